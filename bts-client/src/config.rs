@@ -156,25 +156,12 @@ struct Timeouts {
 #[cfg(test)]
 mod tests {
     use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
-    use bts_certs::directory::{ClusterPlan, Existing};
-    use bts_certs::{Validity, directory};
+    use bts_certs::directory::{self, Existing};
 
     use super::*;
 
     fn deployment(folder: &Path) {
-        let plan = DeploymentPlan {
-            members: ClusterPlan {
-                replicas: 4,
-                clients: vec!["alice".into()],
-                hosts: vec!["127.0.0.1".into()],
-                authority_validity: Validity::days(1),
-                validity: Validity::days(1),
-            },
-            faults: 1,
-            addresses: (0..4).map(|i| format!("127.0.0.1:{}", 7400 + i)).collect(),
-            operators: Vec::new(),
-            in_memory: false,
-        };
+        let plan = DeploymentPlan::temporary(4, vec!["alice".into()]).expect("free ports");
         create_deployment(folder, &plan, Existing::Keep).expect("a new folder");
     }
 

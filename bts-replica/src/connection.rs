@@ -48,12 +48,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, peer: Authenticated) {
         Ok(hello) => hello,
         Err(NoHello::ConnectionEnded) => return,
         Err(NoHello::Broke(why)) => {
-            shared.event_log.record(
-                EventKind::Broke,
-                key,
-                &identity,
-                &format_args!("it was told: {why}"),
-            );
+            shared.record_told(EventKind::Broke, key, &identity, &why);
             return link.closer.close(&why);
         }
     };
@@ -202,12 +197,7 @@ async fn read(
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
 ) {
     let broke = |reader: &FrameReader, why: &str| {
-        shared.event_log.record(
-            EventKind::Broke,
-            key,
-            &who,
-            &format_args!("it was told: {why}"),
-        );
+        shared.record_told(EventKind::Broke, key, &who, why);
         reader.close(why);
     };
     let mut checks = interval_at(Instant::now() + FRAME_TIMEOUT, FRAME_TIMEOUT);
@@ -329,12 +319,7 @@ async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloRe
         HelloReply::Refused(why) | HelloReply::LogRejected(why) => why.clone(),
         HelloReply::Ack { .. } => String::new(),
     };
-    shared.event_log.record(
-        EventKind::ConnectionRefused,
-        key,
-        identity,
-        &format_args!("it was told: {why}"),
-    );
+    shared.record_told(EventKind::ConnectionRefused, key, identity, &why);
     reply_and_close(link, &reply, &why).await;
 }
 

@@ -203,8 +203,9 @@ impl Route {
                 (EventKind::RefusedUs, "it said: ")
             }
             DialError::Hello(_) => (EventKind::ConnectionRefused, "it was told: "),
-            DialError::Answer(_) => (EventKind::ConnectionRefused, ""),
-            DialError::Link(LinkError::OtherKey(_)) => (EventKind::ConnectionRefused, ""),
+            DialError::Answer(_) | DialError::Link(LinkError::OtherKey(_)) => {
+                (EventKind::ConnectionRefused, "")
+            }
             DialError::Link(_) | DialError::Stopping => (EventKind::Unreached, ""),
         };
         let event_log = &self.shared.event_log;

@@ -1,6 +1,7 @@
 //! State that the tasks of one replica share.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::configuration::Configuration;
@@ -129,6 +130,18 @@ impl Shared {
             Ok(LogState::Rejected) => Err(LOG_REJECTED),
             Ok(LogState::Pending) | Err(_) => Err("this replica is stopping"),
         }
+    }
+
+    /// Logs an event whose reason the other side was told.
+    pub(crate) fn record_told(
+        &self,
+        kind: EventKind,
+        key: PublicKey,
+        who: &dyn Display,
+        why: &str,
+    ) {
+        let why = format_args!("it was told: {why}");
+        self.event_log.record(kind, key, who, &why);
     }
 
     /// Logs the end of a connection, and counts it if the other side broke the protocol.

@@ -49,7 +49,7 @@ pub struct Return {
     pub served: Duration,
     /// Time from the start of the replica until it had caught up.
     pub caught_up: Duration,
-    /// EntryStatus reports that showed it catching up.
+    /// Status reports that showed it catching up.
     pub seen: u64,
     /// Entries that it fetched by anti-entropy.
     pub fetched: u64,

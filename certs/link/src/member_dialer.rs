@@ -74,18 +74,18 @@ impl MemberDialer {
 
     /// Closes all links with this reason, and does not wait for the replicas.
     pub fn close(&self, reason: &str) {
-        self.dialers().for_each(|dialer| dialer.close(reason));
+        for dialer in [&self.v4, &self.v6].into_iter().flatten() {
+            dialer.close(reason);
+        }
     }
 
     /// Closes all links with this reason, and waits until the replicas know, at most three seconds.
     pub async fn shutdown(&self, reason: &str) {
-        self.close(reason);
-        for dialer in self.dialers() {
-            dialer.shutdown(reason).await;
-        }
-    }
-
-    fn dialers(&self) -> impl Iterator<Item = &Dialer> {
-        [&self.v4, &self.v6].into_iter().flatten()
+        let shutdown = async |dialer: &Option<Dialer>| {
+            if let Some(dialer) = dialer {
+                dialer.shutdown(reason).await;
+            }
+        };
+        tokio::join!(shutdown(&self.v4), shutdown(&self.v6));
     }
 }

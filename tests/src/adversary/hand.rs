@@ -1,4 +1,4 @@
-//! What all misbehaviours of a [liar](super::liar) use: its keys, its knowledge, and functions that create messages.
+//! The keys and the knowledge of a [liar](super::liar), and functions that create messages. All its misbehaviours use them.
 
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage, Reply, ReplyBody};

@@ -1,8 +1,8 @@
 //! Fuzzes the parsers for text and files that people write or copy: tuples, configurations, certificates and keys.
 
+use bts_certs::Description;
 use bts_certs::deployment::{DeploymentPlan, create_deployment};
-use bts_certs::directory::{ClusterPlan, Existing};
-use bts_certs::{Description, Validity};
+use bts_certs::directory::Existing;
 use bts_client::Config;
 use bts_client::text;
 use bts_link::cluster::Cluster;
@@ -118,19 +118,7 @@ fn toml(bytes: &[u8], name: &str) -> Option<TomlFile> {
 /// Creates a deployment of four replicas and a client.
 pub(super) fn deployment() -> TempDir {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let plan = DeploymentPlan {
-        members: ClusterPlan {
-            replicas: 4,
-            clients: vec!["alice".into()],
-            hosts: vec!["127.0.0.1".into()],
-            authority_validity: Validity::days(2),
-            validity: Validity::days(2),
-        },
-        faults: 1,
-        addresses: (0..4).map(|i| format!("127.0.0.1:{}", 7400 + i)).collect(),
-        operators: Vec::new(),
-        in_memory: false,
-    };
+    let plan = DeploymentPlan::temporary(4, vec!["alice".into()]).expect("free ports");
     create_deployment(folder.path(), &plan, Existing::Keep).expect("a new folder");
     folder
 }

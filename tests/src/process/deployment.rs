@@ -24,27 +24,21 @@ pub struct Deployment {
 impl Deployment {
     /// Creates a deployment with this many replicas and clients. Up to `faults` replicas may be faulty.
     pub fn new(replicas: u32, faults: usize, clients: usize) -> Self {
-        let clients = (0..clients).map(client_name).collect();
-        let plan = DeploymentPlan::temporary(replicas, clients).expect("free ports");
-        Self::create(DeploymentPlan { faults, ..plan })
+        Self::create(&plan(replicas, faults, clients))
     }
 
     /// Creates a deployment whose replicas listen at these addresses.
     pub fn at(addresses: &[SocketAddr], faults: usize, clients: usize) -> Self {
         let replicas = u32::try_from(addresses.len()).expect("few replicas");
-        let clients = (0..clients).map(client_name).collect();
-        let plan = DeploymentPlan::temporary(replicas, clients).expect("free ports");
-        Self::create(DeploymentPlan {
-            faults,
+        Self::create(&DeploymentPlan {
             addresses: addresses.iter().map(SocketAddr::to_string).collect(),
-            ..plan
+            ..plan(replicas, faults, clients)
         })
     }
 
-    fn create(mut plan: DeploymentPlan) -> Self {
+    fn create(plan: &DeploymentPlan) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        plan.operators = vec![client_name(0)];
-        create_deployment(folder.path(), &plan, Existing::Keep).expect("an empty folder");
+        create_deployment(folder.path(), plan, Existing::Keep).expect("an empty folder");
         let file = settings_path(folder.path(), "cluster");
         let cluster = Cluster::load(&file).expect("the cluster file was just written");
         Self { folder, cluster }
@@ -166,4 +160,14 @@ pub(crate) fn load(folder: &Path, number: usize) -> (Cluster, LocalIdentity) {
 
 fn client_name(number: usize) -> String {
     format!("c{number}")
+}
+
+fn plan(replicas: u32, faults: usize, clients: usize) -> DeploymentPlan {
+    let clients = (0..clients).map(client_name).collect();
+    let plan = DeploymentPlan::temporary(replicas, clients).expect("free ports");
+    DeploymentPlan {
+        faults,
+        operators: vec![client_name(0)],
+        ..plan
+    }
 }

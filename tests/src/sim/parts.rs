@@ -46,7 +46,7 @@ pub fn visit<'a>(message: &'a Message, see: &mut dyn FnMut(Part<'a>)) {
     }
 }
 
-type See<'s, 'a> = &'s mut dyn FnMut(Part<'a>);
+pub type See<'s, 'a> = &'s mut dyn FnMut(Part<'a>);
 
 fn of_request<'a>(body: &'a ClientBody, see: See<'_, 'a>) {
     match body {
@@ -65,7 +65,8 @@ fn of_request<'a>(body: &'a ClientBody, see: See<'_, 'a>) {
     }
 }
 
-fn of_reply<'a>(body: &'a ReplyBody, see: See<'_, 'a>) {
+/// Passes each signed part of a reply to `see`.
+pub fn of_reply<'a>(body: &'a ReplyBody, see: See<'_, 'a>) {
     match body {
         ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
             candidates.iter().for_each(|c| of_candidate(c, see));

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::message::{Candidate, Disclosed, ReplyBody};
+use bts_core::message::ReplyBody;
 use bts_core::verified::Verifier;
+use bts_tests::sim::parts::{self, Part};
 use serde::Serialize;
 use serde_json::Value;
 
@@ -37,30 +37,13 @@ pub(crate) struct Shown(SignedBytes);
 impl Shown {
     /// Returns the signed entries in a reply.
     pub(crate) fn of(body: &ReplyBody) -> Vec<Self> {
-        let entry = |content: &Content| match content {
-            Content::Signed(entry) => Some(Self(entry.clone())),
-            Content::Replacement(_) => None,
-        };
-        let full = |one: &Candidate| entry(&one.full.as_ref()?.0);
-        match body {
-            ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
-                candidates.iter().filter_map(full).collect()
+        let mut shown = Vec::new();
+        parts::of_reply(body, &mut |part| {
+            if let Part::Entry(entry) = part {
+                shown.push(Self(entry.clone()));
             }
-            ReplyBody::Push(candidate) => full(candidate).into_iter().collect(),
-            ReplyBody::FetchReply {
-                content: Disclosed(content),
-                ..
-            } => entry(content).into_iter().collect(),
-            ReplyBody::Ack
-            | ReplyBody::EmptySince { .. }
-            | ReplyBody::Voted
-            | ReplyBody::Won
-            | ReplyBody::Removed { .. }
-            | ReplyBody::NotHeld { .. }
-            | ReplyBody::Refused(_)
-            | ReplyBody::Report(_)
-            | ReplyBody::Sessions { .. } => Vec::new(),
-        }
+        });
+        shown
     }
 
     /// Returns whether the client has checked the entry before. `verifier` shares the client's memory of checked signatures.

@@ -27,7 +27,7 @@ impl Store {
     pub(in crate::replica) fn admits(&self, change: &Change) -> Result<Admitted, Conflict> {
         self.has_not_stopped()?;
         match change {
-            Change::Entry(content, _) => self.admits_entry(&content.id),
+            Change::Entry(content, _) => self.undecided(&content.id).map(|_| Admitted::Fits),
             Change::FirstVote(take) => {
                 let own = self.undecided(&take.id)?;
                 fits(own.may_first_vote(take.hash()).is_ok())

@@ -99,7 +99,7 @@ fn damage_of_any_byte_is_noticed_or_harmless() {
         .files
         .iter()
         .flat_map(|(name, bytes)| (0..bytes.len()).map(move |place| (name, place)))
-        .filter(|(_, place)| *place < 200 || place % 181 == 0)
+        .filter(|(_, place)| *place < 200 || place % 61 == 0)
         .collect();
     let (next, noticed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let work = || {
