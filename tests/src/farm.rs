@@ -1,8 +1,6 @@
 //! A task farm without a master. Workers are killed and replaced, one is paused for longer than its lease, one replica dies, and
 //! another one lies. Each task must get exactly one result.
 
-pub(crate) mod worker;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
@@ -12,8 +10,8 @@ use bts_certs::deployment::settings_path;
 use bts_client::tasks::Finished;
 use bts_client::template;
 
-use self::worker::{HESITATES, LEASE, QUEUE, REFUSED, STUCK, Squares, space};
 use crate::faulty::Behaviour;
+use crate::process::farm_worker::{HESITATES, LEASE, QUEUE, REFUSED, STUCK, Squares, space};
 use crate::process::{Cluster, Deployment, Node, Role};
 
 /// With 7 replicas, 2 may be faulty: one dies, one lies.

@@ -1,5 +1,6 @@
 //! Tools that test and measure whole clusters.
 //!
+//! * [`kit`]: random numbers, nodes, messages and tuples for all other modules
 //! * [`sim`]: a deterministic simulator, with the state machines of the real programs
 //! * [`adversary`]: malicious replicas and clients
 //! * [`check`]: checks whether histories are linearizable
@@ -19,9 +20,9 @@ pub mod check;
 pub mod crash;
 pub mod directed;
 pub mod farm;
-
 pub mod faulty;
 pub mod fuzz;
+pub mod kit;
 pub mod live;
 pub mod model;
 pub mod mutants;

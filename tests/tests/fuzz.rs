@@ -22,7 +22,7 @@ use bts_core::tuple::{Field, Tuple};
 use bts_core::verified::Verifier;
 use bts_tests::fuzz::machines::spoken;
 use bts_tests::fuzz::{TARGETS, Target};
-use bts_tests::sim::node::Message;
+use bts_tests::kit::node::Message;
 use bts_tests::sim::setup::{Setup, public};
 use proptest::collection::vec;
 use proptest::prelude::*;

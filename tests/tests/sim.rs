@@ -1,9 +1,9 @@
 //! Short runs of the simulator: seeds that failed before, and some others. For long runs, use `cargo run --release -p bts-tests
 //! --bin sim -- --seeds 100000`.
 
+use bts_tests::kit::rng::Rng;
 use bts_tests::sim::batch::{self, Batch, Ended};
 use bts_tests::sim::coverage::Coverage;
-use bts_tests::sim::rng::Rng;
 use bts_tests::sim::run::Run;
 use bts_tests::sim::swarm::Swarm;
 

@@ -19,11 +19,11 @@ use bts_core::tuple::Tuple;
 use super::forge::{self, ClientForge};
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
-use crate::sim::constants::{shared, trusted};
-use crate::sim::machine::ClientMachine;
-use crate::sim::node::Message;
-use crate::sim::rng::Rng;
-use crate::sim::workload::{self, anything};
+use crate::kit::constants::{shared, trusted};
+use crate::kit::machine::ClientMachine;
+use crate::kit::node::Message;
+use crate::kit::rng::Rng;
+use crate::kit::tuples::{self, anything};
 
 /// Number of requests in attacks that send many.
 const MANY: usize = 12;
@@ -348,7 +348,7 @@ impl MaliciousClient {
     fn tuple(&mut self) -> Tuple {
         let number = 9_000_000 + self.rng.below(1_000_000);
         let key = format!("k{}", self.rng.below(3)).into();
-        workload::tuple(key, number, self.adversaries.fields())
+        tuples::tuple(key, number, self.adversaries.fields())
     }
 
     fn someone(&mut self) -> ReplicaId {

@@ -14,10 +14,10 @@ use bts_core::time::{Span, Time};
 use bts_core::tuple::FieldType;
 
 use super::forge::{ClientForge, write_back};
-use crate::sim::constants::shared;
-use crate::sim::machine::ClientMachine;
-use crate::sim::rng::Rng;
-use crate::sim::workload::{anything, tuple};
+use crate::kit::constants::shared;
+use crate::kit::machine::ClientMachine;
+use crate::kit::rng::Rng;
+use crate::kit::tuples::{anything, tuple};
 
 /// Requests that it sends to each replica at once.
 const AT_ONCE: u64 = 200;

@@ -18,7 +18,7 @@ use super::hand::{Hand, answer};
 use super::misbehaviour::Misbehaviour;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
-use crate::sim::node::Message;
+use crate::kit::node::Message;
 
 /// How often a flood repeats a message.
 const FLOOD: usize = 30;

@@ -10,7 +10,7 @@ use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
 use bts_core::replica::reconfiguration::sign_snapshot;
 
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// The logs of the correct replicas, which faulty replicas know when a configuration ends.
 #[derive(Debug)]

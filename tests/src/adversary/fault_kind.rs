@@ -7,8 +7,8 @@ use super::liar::Liar;
 use super::misbehaviour::Misbehaviour;
 use super::scripted_replica::ScriptedReplica;
 use super::two_faced::TwoFaced;
-use crate::sim::machine::ReplicaMachine;
-use crate::sim::rng::Rng;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::rng::Rng;
 
 /// A kind of faulty replica.
 #[derive(Clone, Debug, PartialEq, Eq)]

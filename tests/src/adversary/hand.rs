@@ -6,8 +6,8 @@ use bts_core::replica::Outgoing;
 
 use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
-use crate::sim::node::Message;
-use crate::sim::rng::Rng;
+use crate::kit::node::Message;
+use crate::kit::rng::Rng;
 
 /// The state that the misbehaviours of one faulty replica share.
 #[derive(Debug)]

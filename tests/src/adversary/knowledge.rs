@@ -15,9 +15,9 @@ use bts_core::message::PeerMessage;
 use bts_core::replica::Input;
 
 use super::forge::{self, ClientForge, ReplicaForge};
-use crate::sim::node::Message;
-use crate::sim::parts::{self, Mark, Part, mark};
-use crate::sim::rng::Rng;
+use crate::kit::node::Message;
+use crate::kit::parts::{self, Mark, Part, mark};
+use crate::kit::rng::Rng;
 
 /// Maximum length of each list. New items replace the oldest ones.
 const KEPT_MAX: usize = 64;

@@ -11,9 +11,9 @@ use super::forge::ReplicaForge;
 use super::hand::Hand;
 use super::knowledge::Adversaries;
 use super::misbehaviour::{self, Misbehaviour};
-use crate::sim::machine::ReplicaMachine;
-use crate::sim::node::Message;
-use crate::sim::rng::Rng;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::node::Message;
+use crate::kit::rng::Rng;
 
 /// The correct core of a faulty replica. It has no disk: all records count as synced at once.
 #[derive(Debug)]

@@ -5,8 +5,8 @@ use bts_core::ids::ReplicaId;
 use bts_core::message::ClientBody;
 use bts_core::replica::Outgoing;
 
-use crate::sim::node::Message;
-use crate::sim::rng::Rng;
+use crate::kit::node::Message;
+use crate::kit::rng::Rng;
 
 /// One kind of misbehaviour.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! Faulty replicas and malicious clients. A faulty replica implements the same interface as a correct one
-//! ([`ReplicaMachine`](crate::sim::machine::ReplicaMachine)). So the simulator can run it, and a real process too.
+//! ([`ReplicaMachine`](crate::kit::machine::ReplicaMachine)). So the simulator can run it, and a real process too.
 //!
 //! * [`fault_kind`] draws the kind of a faulty replica: mute, [two-faced](two_faced), or a [`liar`] that
 //!   [misbehaves](misbehaviour) in some ways.

@@ -10,7 +10,7 @@ use bts_core::ids::{AbsenceCheckId, Lsn, RequestId};
 use bts_core::message::{ClientBody, Disclosed, PeerMessage, RangeDigest, ReplyBody, Since};
 
 use super::knowledge::Adversaries;
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// Creates random messages.
 #[derive(Debug)]

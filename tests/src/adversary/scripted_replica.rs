@@ -9,7 +9,7 @@ use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::replica::{Input, Outputs};
 use bts_core::time::Time;
 
-use crate::sim::machine::ReplicaMachine;
+use crate::kit::machine::ReplicaMachine;
 
 /// A message that a scripted replica received.
 #[derive(Clone, Debug)]

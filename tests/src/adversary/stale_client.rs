@@ -17,8 +17,8 @@ use bts_core::time::{Span, Time};
 
 use super::false_snapshots::takes_of;
 use super::forge::write_back;
-use crate::sim::machine::ClientMachine;
-use crate::sim::rng::Rng;
+use crate::kit::machine::ClientMachine;
+use crate::kit::rng::Rng;
 
 /// Maximum number of requests.
 const REQUESTS: usize = 60;

@@ -8,8 +8,8 @@ use bts_core::time::Time;
 use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
 use super::liar::Core;
-use crate::sim::machine::ReplicaMachine;
-use crate::sim::rng::Rng;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::rng::Rng;
 
 #[derive(Debug)]
 pub struct TwoFaced {

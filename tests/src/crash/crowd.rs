@@ -11,8 +11,8 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 use tokio::task::JoinSet;
 
 use crate::check::history::Call;
+use crate::kit::rng::Rng;
 use crate::process::{Deployment, HistoryRecorder, Told, of_key};
-use crate::sim::rng::Rng;
 
 /// The first fields of most tuples.
 const KEYS: [&str; 3] = ["a", "b", "c"];

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// Maximum number of operations that end before replicas are killed.
 const OPERATIONS_MAX: u64 = 12;

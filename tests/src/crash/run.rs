@@ -15,8 +15,8 @@ use tokio::time::sleep;
 use super::accounts::Accounts;
 use super::crowd::{Book, Crowd, counter_in, list};
 use super::kill_schedule::{KillSchedule, When};
+use crate::kit::rng::Rng;
 use crate::process::{CheckedBy, Cluster, Deployment, number_of};
-use crate::sim::rng::Rng;
 
 /// Number of replicas. None of them is malicious.
 const REPLICAS: u16 = 4;

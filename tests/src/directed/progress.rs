@@ -15,8 +15,8 @@ use super::stage::Stage;
 use super::steps::play;
 use crate::adversary::forge::content_hash;
 use crate::adversary::scripted_replica::Heard;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::cluster::{Cluster, read, space, swap, take, template, tuple};
-use crate::sim::node::{Flight, Message, Node, replica};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = &[

@@ -9,9 +9,9 @@ use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, ReplyBo
 use super::Schedule;
 use super::colluder::{self, COLLUDER};
 use super::steps::play;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, swap, take, template, tuple};
-use crate::sim::node::{Flight, Message, Node, replica};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = &[

@@ -9,8 +9,8 @@ use bts_core::time::Span;
 use super::Schedule;
 use super::stage::Mute;
 use crate::adversary::forge::ClientForge;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::cluster::{Cluster, take, template, tuple};
-use crate::sim::node::{Flight, Message, Node, replica};
 use crate::sim::setup::{Setup, client_ref, public};
 
 pub(super) const ALL: &[Schedule] = &[

@@ -22,10 +22,10 @@ use bts_core::time::{Span, Time};
 use crate::adversary::forge::{
     ClientForge, certificate, content_hash, first_statement, take_hash_of,
 };
+use crate::kit::machine::ClientMachine;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, space, template, tuple};
-use crate::sim::machine::ClientMachine;
-use crate::sim::node::{Flight, Message, Node, replica};
 use crate::sim::setup::{Setup, client_ref};
 
 mod received;

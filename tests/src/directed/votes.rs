@@ -14,8 +14,8 @@ use super::stage::FAULTY;
 use super::steps::play;
 use crate::adversary::forge::first_statement;
 use crate::adversary::scripted_replica::Heard;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::cluster::{Cluster, read, take, template, tuple};
-use crate::sim::node::{Flight, Message, Node, replica};
 
 pub(super) const ALL: &[Schedule] = &[
     Schedule::new("clients_compete", clients_compete),

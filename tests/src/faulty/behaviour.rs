@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use crate::adversary::FaultKind;
 use crate::adversary::misbehaviour::Misbehaviour;
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// A way in which a replica misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,8 +11,8 @@ use bts_replica::StateMachine;
 
 use super::behaviour::Behaviour;
 use crate::adversary::Adversaries;
-use crate::sim::machine::ReplicaMachine;
-use crate::sim::rng::Rng;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::rng::Rng;
 
 /// Maximum delay of a message.
 const DELAY_MS_MAX: u64 = 1000;

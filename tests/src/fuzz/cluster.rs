@@ -13,10 +13,10 @@ use super::machines::Faulty;
 use crate::adversary::Adversaries;
 use crate::adversary::scripted_replica::Heard;
 use crate::check;
+use crate::kit::machine::ClientMachine;
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Invocation;
 use crate::sim::cluster::{Cluster, take, template};
-use crate::sim::machine::ClientMachine;
-use crate::sim::node::{Flight, Message, Node, replica};
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 

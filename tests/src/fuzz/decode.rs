@@ -15,7 +15,7 @@ use bts_core::tuple::Tuple;
 use bts_link::FrameDecoder;
 
 use super::Draw;
-use crate::sim::node::Message;
+use crate::kit::node::Message;
 
 /// Decodes a stream of frames. The first bytes determine the maximum length of a frame, and the size of the pieces in which the
 /// stream arrives. This size must not change the frames.

@@ -15,7 +15,7 @@ use super::Draw;
 use super::words::Speaker;
 use crate::adversary::Adversaries;
 use crate::adversary::forge::{ClientForge, ReplicaForge};
-use crate::sim::node::Message;
+use crate::kit::node::Message;
 use crate::sim::setup::{Setup, client_ref};
 
 /// Maximum number of inputs.

@@ -24,9 +24,9 @@ use super::decode::same_again;
 use super::machines::Faulty;
 use super::words::Speaker;
 use crate::adversary::forge::ReplicaForge;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::node::{Message, Node, replica};
 use crate::sim::cluster::{Cluster, take, template, tuple};
-use crate::sim::machine::ReplicaMachine;
-use crate::sim::node::{Message, Node, replica};
 use crate::sim::setup::Setup;
 
 /// The purpose for which the replicas stop.

@@ -14,10 +14,10 @@ use bts_core::message::{
 use bts_core::replica::Record;
 
 use super::files;
+use crate::kit::node::Message;
+use crate::kit::parts::{self, Part};
+use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, take, template, tuple};
-use crate::sim::node::Message;
-use crate::sim::parts::{self, Part};
-use crate::sim::rng::Rng;
 use crate::sim::run::Run;
 
 const RUNS: u64 = 60;

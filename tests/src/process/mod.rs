@@ -12,6 +12,7 @@
 mod cluster;
 mod deployment;
 mod disk;
+pub(crate) mod farm_worker;
 mod lab;
 mod moves;
 mod node;

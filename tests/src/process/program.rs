@@ -9,7 +9,7 @@ use bts_replica::Settings;
 use clap::Subcommand;
 use tracing_subscriber::filter::LevelFilter;
 
-use crate::farm::worker;
+use super::farm_worker;
 use crate::faulty::{self, Behaviour};
 
 /// The role of a process that tests start.
@@ -49,7 +49,7 @@ impl Guise {
             Self::Faulty { config, behaviour } => be_replica(config, Some(*behaviour)),
             Self::Worker { config } => {
                 std::thread::spawn(end_with_stdin);
-                worker::run(config)
+                farm_worker::run(config)
             }
         }
     }

@@ -17,7 +17,7 @@ use super::deployment::Deployment;
 use super::recorder::{HistoryRecorder, Told};
 use super::until;
 use crate::check::history::Call;
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 pub const SPACE: &str = "jobs";
 /// First fields of the tuples that clients look for without waiting.

@@ -4,7 +4,7 @@
 use bts_core::client::{self, Client};
 use bts_core::time::{Span, Time};
 
-use super::machine::ClientMachine;
+use crate::kit::machine::ClientMachine;
 
 #[derive(Debug)]
 pub struct BatchingClient {

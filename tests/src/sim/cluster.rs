@@ -2,7 +2,7 @@
 //!
 //! ```no_run
 //! use bts_tests::sim::cluster::{Cluster, template, tuple};
-//! use bts_tests::sim::node::replica;
+//! use bts_tests::kit::node::replica;
 //!
 //! let mut c = Cluster::new(4, 1, &[3]);              // s3 sends only what the test makes it send
 //! let (a, b) = (c.client(), c.client());             // two clients, connected to all replicas
@@ -34,13 +34,13 @@ use bts_core::message::FoundEntry;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
-use super::machine::ReplicaMachine;
-use super::node::{Node, replica};
 use super::setup::Setup;
 use super::world::World;
 use crate::adversary::forge::{ClientForge, ReplicaForge};
 use crate::adversary::scripted_replica::{Heard, Inbox, ScriptedReplica};
 use crate::check;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::node::{Node, replica};
 
 /// How long an operation may take, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 60_000_000;

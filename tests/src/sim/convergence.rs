@@ -8,10 +8,10 @@ use bts_core::limits::RANGE_CONTENTS_PER_ENTRY_MAX;
 use bts_core::message::ClientBody;
 
 use super::intercepts::Interception;
-use super::node::{Flight, Message, Node};
-use super::parts::mark;
 use super::run::Run;
 use super::world::World;
+use crate::kit::node::{Flight, Message, Node};
+use crate::kit::parts::mark;
 
 /// Time limit in microseconds of virtual time. Each replica compares its entries with those of all peers, some of which do not
 /// answer, and repeats lost fetches.

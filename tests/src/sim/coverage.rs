@@ -12,7 +12,7 @@ use bts_core::message::{EntryStatus, FetchKey, PeerMessage, Proposal, Refused, R
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::Event;
 
-use super::node::Message;
+use crate::kit::node::Message;
 
 /// How often runs reached each mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

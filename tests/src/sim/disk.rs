@@ -10,7 +10,7 @@ use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_logs::Peers;
 use bts_core::replica::Record;
 
-use super::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// The log of a replica, and what it stores about itself and its peers.
 #[derive(Clone, Debug)]

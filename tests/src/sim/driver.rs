@@ -8,9 +8,9 @@ use bts_core::replica::Outgoing;
 use bts_core::{client, replica};
 
 use super::log_check::LogCheck;
-use super::node::{Flight, Message, Node};
 use super::schedule::Event;
 use super::world::{ReplicaNode, World};
+use crate::kit::node::{Flight, Message, Node};
 
 impl World {
     /// Passes an input to a replica, unless the peers have not accepted its log.

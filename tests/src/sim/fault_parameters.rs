@@ -3,8 +3,8 @@
 
 use bts_core::ids::ReplicaId;
 
-use super::rng::Rng;
 use crate::adversary::FaultKind;
+use crate::kit::rng::Rng;
 
 /// The fault of a replica that may be faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,13 +3,13 @@
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Room};
 
-use super::constants::RESTART_US;
 use super::disk::Disk;
 use super::fault_parameters::Fate;
-use super::node::Node;
-use super::rng::Rng;
 use super::swarm::Swarm;
 use super::world::World;
+use crate::kit::constants::RESTART_US;
+use crate::kit::node::Node;
+use crate::kit::rng::Rng;
 
 /// Plans when replicas lose their disks, or restart with older copies.
 pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {

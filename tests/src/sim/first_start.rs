@@ -4,13 +4,13 @@
 use bts_core::ids::ReplicaId;
 use bts_core::replica::Replica;
 
-use super::constants::RESTART_US;
 use super::disk::Disk;
 use super::fault_parameters::{Fate, Loss, lasting};
 use super::log_check::LogCheck;
-use super::rng::Rng;
 use super::setup::incarnation;
 use super::world::World;
+use crate::kit::constants::RESTART_US;
+use crate::kit::rng::Rng;
 
 /// Maximum time until all replicas have started, in microseconds.
 const BIRTHS_US: u64 = 200_000;

@@ -9,9 +9,9 @@ use bts_core::replica::Input;
 
 use super::log_check::LogCheck;
 use super::network::Link;
-use super::node::Node;
 use super::schedule::Event;
 use super::world::{ReplicaNode, World};
+use crate::kit::node::Node;
 
 /// Time after which a refused replica connects again, in microseconds.
 const REDIAL_US: u64 = 250_000;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::node::Flight;
+use crate::kit::node::Flight;
 
 /// The handle of an interception.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,9 @@ use bts_core::{client, replica};
 
 use super::intercepts::Interception;
 use super::network::{Delivery, Link};
-use super::node::{Flight, Node};
 use super::schedule::{Event, Notice};
 use super::world::World;
+use crate::kit::node::{Flight, Node};
 
 impl World {
     /// Plans the connections between all nodes, at random times within `spread_us` microseconds.

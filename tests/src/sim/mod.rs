@@ -3,7 +3,7 @@
 //!
 //! * [`cluster`]: directed tests. Start there.
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.
-//! * [`network`], [`disk`], [`clock`], [`rng`]: what the state machines depend on.
+//! * [`network`], [`disk`], [`clock`]: what the state machines depend on.
 //! * [`run`], [`swarm`], [`workload`]: random runs, each determined by a seed.
 //! * [`observer`], [`coverage`]: checks and counts of all messages.
 
@@ -11,18 +11,13 @@ pub mod batch;
 pub mod batching_client;
 pub mod clock;
 pub mod cluster;
-pub mod constants;
 mod convergence;
 pub mod coverage;
 pub mod disk;
 pub mod fault_parameters;
-pub mod machine;
 pub mod network;
-pub mod node;
 pub mod observer;
-pub mod parts;
 pub mod rights;
-pub mod rng;
 pub mod run;
 pub mod setup;
 pub mod swarm;

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::node::{Flight, Message, Node};
-use super::rng::Rng;
+use crate::kit::node::{Flight, Message, Node};
+use crate::kit::rng::Rng;
 
 /// How the network treats messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,7 +212,7 @@ impl Network {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sim::node::replica;
+    use crate::kit::node::replica;
     use bts_core::ids::EntryId;
     use bts_core::message::{FetchKey, PeerMessage};
 

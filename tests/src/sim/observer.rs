@@ -22,10 +22,10 @@ use bts_core::replica::{Event, Principal, Record};
 use bts_core::tuple::Tuple;
 
 use super::coverage::Coverage;
-use super::node::{Flight, Node};
-use super::parts::{self, Mark, Part};
 use super::secrets::Secrets;
 use crate::check::history::{Moment, Operation};
+use crate::kit::node::{Flight, Node};
+use crate::kit::parts::{self, Mark, Part};
 
 /// A Take that somebody sent.
 #[derive(Clone, Debug)]

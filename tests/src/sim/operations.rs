@@ -6,9 +6,9 @@ use bts_core::ids::{ClientRef, EntryId};
 use bts_core::message::FoundEntry;
 
 use super::invocation::{Invocation, Offers, describe};
-use super::node::Node;
 use super::world::World;
 use crate::check::history::{Answer, Call, Effect, Moment, Operation};
+use crate::kit::node::Node;
 
 impl World {
     /// Starts an operation.

@@ -12,10 +12,10 @@ use bts_core::message::ConfigurationStatus;
 use bts_core::replica::reconfiguration::{WrongStatus, check_status};
 
 use super::reconfiguration::{NextConfiguration, RECONFIGURATION_ID, SPREAD_US};
-use super::rng::Rng;
 use super::run::Run;
 use super::world::World;
 use crate::adversary::false_snapshots::StoppedLogs;
+use crate::kit::rng::Rng;
 
 /// Combined with the seed of a run to get an independent random sequence.
 const LOST: u64 = 0x1057;

@@ -4,14 +4,14 @@
 
 use bts_core::ids::ReplicaId;
 
-use super::constants::RESTART_US;
 use super::fault_parameters::{Fate, Phases};
 use super::intercepts::Interception;
 use super::network::link_of;
-use super::node::{Flight, Node, replica};
-use super::rng::Rng;
 use super::run::Run;
 use super::world::World;
+use crate::kit::constants::RESTART_US;
+use crate::kit::node::{Flight, Node, replica};
+use crate::kit::rng::Rng;
 
 impl Run {
     /// Runs all phases.

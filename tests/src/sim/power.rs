@@ -9,10 +9,10 @@ use bts_core::replica::{self, Replica};
 use super::disk::Disk;
 use super::log_check::LogCheck;
 use super::network::Link;
-use super::node::Node;
 use super::schedule::Event;
 use super::setup::incarnation;
 use super::world::{ReplicaNode, World};
+use crate::kit::node::Node;
 
 impl World {
     /// Crashes a replica, and restarts it after `away_us`. Does nothing to a paused replica, because the events that wait for it

@@ -16,14 +16,14 @@ use bts_core::replica::reconfiguration::{
 use bts_core::replica::{self, Input, Outputs, Record, Replica};
 use bts_core::verified::Verifier;
 
-use super::constants::{MALICIOUS, RESTART_US};
 use super::log_check::LogCheck;
-use super::rng::Rng;
 use super::run::Run;
 use super::setup::client_ref;
 use super::world::World;
 use crate::adversary::false_snapshots::{SignedLog, StoppedLogs};
 use crate::adversary::stale_client::StaleClient;
+use crate::kit::constants::{MALICIOUS, RESTART_US};
+use crate::kit::rng::Rng;
 
 /// The purpose for which the replicas stop.
 pub(super) const RECONFIGURATION_ID: Digest = Digest([7; 32]);

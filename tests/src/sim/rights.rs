@@ -7,9 +7,9 @@ use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::content::Access;
 use bts_core::ids::PublicKey;
 
-use super::constants::{FINAL_CLIENTS, MALICIOUS};
-use super::rng::Rng;
 use super::setup::{Setup, public};
+use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS};
+use crate::kit::rng::Rng;
 
 /// Combined with the seed of a run to get an independent random sequence.
 const RIGHTS: u64 = 0x41c7;
@@ -57,7 +57,7 @@ impl Lists {
     }
 }
 
-/// Draws the rights in the space [`restricted`](super::constants::restricted) and the access lists, or `None` if all clients have
+/// Draws the rights in the space [`restricted`](crate::kit::constants::restricted) and the access lists, or `None` if all clients have
 /// the same rights.
 pub(super) fn draw_rights(
     setup: &Setup,

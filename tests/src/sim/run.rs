@@ -13,16 +13,13 @@ use std::sync::Arc;
 use bts_core::client::{Handle, Op, Outcome};
 use bts_core::ids::{Session, SpaceName};
 
-use super::constants::{FINAL_CLIENTS, MALICIOUS, restricted, shared, trusted};
 use super::coverage::Coverage;
 use super::fault_parameters::Fate;
 use super::faults::{plan_faults, plan_losses};
 use super::network::NetworkConditions;
-use super::node::{Node, replica};
-use super::rng::Rng;
 use super::setup::client_ref;
 use super::swarm::Swarm;
-use super::workload::{self, Workload};
+use super::workload::Workload;
 use super::world::World;
 use crate::adversary::Adversaries;
 use crate::adversary::client::MaliciousClient;
@@ -30,6 +27,10 @@ use crate::adversary::costly::Costly;
 use crate::adversary::forge::ClientForge;
 use crate::check;
 use crate::check::history::{Call, Operation};
+use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS, restricted, shared, trusted};
+use crate::kit::node::{Node, replica};
+use crate::kit::rng::Rng;
+use crate::kit::tuples;
 
 /// Time limit for each condition that must hold after the faults have ended, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
@@ -269,7 +270,7 @@ impl Run {
             other => unreachable!("{other} does not wait"),
         };
         self.numbers += 2;
-        let new = workload::matching(&template, 500_000 + self.numbers * 2).into();
+        let new = tuples::matching(&template, 500_000 + self.numbers * 2).into();
         self.world.invoke(feeder, Op::Out { space, new });
     }
 
@@ -283,7 +284,7 @@ impl Run {
             while left < LEFT_OVER_MAX && self.world.violations().is_empty() {
                 let take = Op::Take {
                     space: space.clone(),
-                    template: workload::anything(self.swarm.workload.fields),
+                    template: tuples::anything(self.swarm.workload.fields),
                     wait: false,
                     with: None,
                 };

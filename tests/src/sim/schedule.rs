@@ -7,7 +7,7 @@ use bts_core::ids::ReplicaId;
 use bts_core::{client, replica};
 
 use super::network::{Delivery, Link};
-use super::node::Node;
+use crate::kit::node::Node;
 
 /// An event in a simulated cluster of type `W`.
 pub(super) enum Event<W> {

@@ -11,9 +11,9 @@ use bts_core::ids::{EntryId, PublicKey, SpaceName};
 use bts_core::message::FoundEntry;
 use bts_core::tuple::Tuple;
 
-use super::node::Message;
-use super::parts::{self, Part};
 use crate::check::history::{Call, Operation, short};
+use crate::kit::node::Message;
+use crate::kit::parts::{self, Part};
 
 /// The access lists of all contents, and the policy.
 #[derive(Debug)]

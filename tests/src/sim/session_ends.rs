@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 use bts_core::client::Op;
 use bts_core::ids::{ClientRef, PublicKey, ReplicaId, Session};
 
-use super::constants::FINAL_CLIENTS;
-use super::node::Node;
-use super::rng::Rng;
 use super::run::Run;
 use super::setup::public;
 use super::workload::Workload;
 use super::world::World;
+use crate::kit::constants::FINAL_CLIENTS;
+use crate::kit::node::Node;
+use crate::kit::rng::Rng;
 
 /// The session number of the first successor.
 const SESSION: u64 = 1 << 20;

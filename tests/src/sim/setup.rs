@@ -11,7 +11,7 @@ use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
 use super::network::NetworkConditions;
-use super::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// The parameters of a simulated cluster.
 #[derive(Clone, Debug)]

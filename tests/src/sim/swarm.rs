@@ -7,15 +7,15 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::ReplicaId;
 use bts_core::time::Span;
 
-use super::constants::{FINAL_CLIENTS, restricted, trusted};
 use super::fault_parameters::{self, Fate, Loss, Phases, Rates};
 use super::first_start::FirstStart;
 use super::network::NetworkConditions;
 use super::rights::draw_rights;
-use super::rng::Rng;
 use super::setup::{Setup, public};
 use super::workload::{Weights, Workload};
 use crate::adversary::FaultKind;
+use crate::kit::constants::{FINAL_CLIENTS, restricted, trusted};
+use crate::kit::rng::Rng;
 
 /// Cluster sizes: `n` and `f`. The most important ones occur several times.
 const SIZES: &[(u16, usize)] = &[

@@ -9,8 +9,8 @@ use bts_core::content::{Decision, EndPayload, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::{Candidate, ClientBody, EntryStatus, FetchReply, PeerMessage, ReplyBody};
 
-use super::node::Message;
 use crate::check::history::{short, short_template};
+use crate::kit::node::Message;
 
 impl Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

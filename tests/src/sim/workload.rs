@@ -7,9 +7,10 @@ use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
-use super::constants::{restricted, shared, trusted};
 use super::rights::Lists;
-use super::rng::Rng;
+use crate::kit::constants::{restricted, shared, trusted};
+use crate::kit::rng::Rng;
+use crate::kit::tuples::{anything, filler, tuple};
 
 /// The parameters of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -231,30 +232,4 @@ impl Workload {
             (!(declines && odd)).then(|| new.clone())
         }))
     }
-}
-
-/// Returns the value of all fields after the second.
-fn filler() -> Field {
-    0_u64.into()
-}
-
-/// Returns a template that matches every tuple with this number of fields.
-pub fn anything(fields: usize) -> Template {
-    Template(vec![Pattern::Any; fields])
-}
-
-/// Returns a tuple with this number of fields.
-pub fn tuple(key: Field, number: u64, fields: usize) -> Tuple {
-    let mut tuple = vec![key, number.into()];
-    tuple.resize(fields, filler());
-    Tuple(tuple)
-}
-
-/// Returns a tuple that the template matches. `number` makes it unique.
-pub fn matching(template: &Template, number: u64) -> Tuple {
-    let field = |pattern: &Pattern| match pattern {
-        Pattern::Exact(field) => field.clone(),
-        Pattern::Typed(_) | Pattern::Any => number.into(),
-    };
-    template.patterns().iter().map(field).collect()
 }

@@ -20,16 +20,16 @@ use super::disk::Disk;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::log_check::LogCheck;
-use super::machine::{ClientMachine, ReplicaMachine};
 use super::network::{Delivery, Link, Network};
-use super::node::{Flight, Message, Node};
 use super::observer::Observer;
-use super::rng::Rng;
 use super::schedule::{Event, Notice, Schedule};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
 use super::work_limits::WorkLimits;
+use crate::kit::machine::{ClientMachine, ReplicaMachine};
+use crate::kit::node::{Flight, Message, Node};
+use crate::kit::rng::Rng;
 
 /// A replica, its disk, its timing, and the server around it.
 #[derive(Debug)]

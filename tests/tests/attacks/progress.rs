@@ -7,11 +7,11 @@ use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest
 use bts_tests::adversary::forge;
 use bts_tests::adversary::misbehaviour::Misbehaviour;
 use bts_tests::adversary::scripted_replica::Heard;
+use bts_tests::kit::node::{Flight, Message, Node, replica};
+use bts_tests::kit::tuples::anything;
 use bts_tests::sim::Interception;
 use bts_tests::sim::cluster::{Cluster, out, space, take, template, tuple};
-use bts_tests::sim::node::{Flight, Message, Node, replica};
 use bts_tests::sim::setup::Setup;
-use bts_tests::sim::workload::anything;
 
 use crate::support::{
     Entry, MaliciousClient, beside, beside_an_accomplice, number_owned_by, overhear, promise_of_s3,

@@ -12,10 +12,10 @@ use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session};
 use bts_core::message::{ClientBody, PeerMessage};
 use bts_tests::adversary::forge;
 use bts_tests::directed::restarts::DISK_LOST;
+use bts_tests::kit::node::{Flight, Message, Node, replica};
 use bts_tests::sim::Interception;
 use bts_tests::sim::batch::quietly;
 use bts_tests::sim::cluster::{Cluster, space, swap, template, tuple};
-use bts_tests::sim::node::{Flight, Message, Node, replica};
 use bts_tests::sim::setup::{Setup, public};
 
 use crate::support::{

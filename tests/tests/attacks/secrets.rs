@@ -6,8 +6,8 @@ use bts_core::client::{Op, Outcome, With};
 use bts_core::codec;
 use bts_core::content::{Access, NewTuple};
 use bts_core::ids::ReplicaId;
+use bts_tests::kit::node::{Message, Node, replica};
 use bts_tests::sim::cluster::{Cluster, read, space, take, template, tuple};
-use bts_tests::sim::node::{Message, Node, replica};
 use bts_tests::sim::setup::public;
 use bts_tests::sim::world::World;
 

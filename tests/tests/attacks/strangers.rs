@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bts_tests::kit::node::Node;
 use bts_tests::sim::cluster::{Cluster, out, swap, take, template, tuple};
-use bts_tests::sim::node::Node;
 
 /// Maximum number of messages before a client crashes. None of its operations needs more.
 const MESSAGES: usize = 40;

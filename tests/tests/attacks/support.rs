@@ -15,9 +15,9 @@ use bts_tests::adversary::client;
 use bts_tests::adversary::forge::{self, ClientForge};
 use bts_tests::adversary::misbehaviour::Misbehaviour;
 use bts_tests::adversary::{Adversaries, FaultKind};
+use bts_tests::kit::node::{Flight, Message, Node, replica};
+use bts_tests::kit::rng::Rng;
 use bts_tests::sim::cluster::{Cluster, space};
-use bts_tests::sim::node::{Flight, Message, Node, replica};
-use bts_tests::sim::rng::Rng;
 use bts_tests::sim::setup::{Setup, client_ref};
 
 /// A malicious client that a test drives step by step.

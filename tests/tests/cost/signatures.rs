@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::ReplyBody;
 use bts_core::verified::Verifier;
-use bts_tests::sim::parts::{self, Part};
+use bts_tests::kit::parts::{self, Part};
 use serde::Serialize;
 use serde_json::Value;
 

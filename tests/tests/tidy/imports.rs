@@ -1,5 +1,5 @@
 //! Checks that the modules of a package do not import each other in cycles, so that they can be read from the bottom up. A module
-//! and its parent may import each other.
+//! and its parent may import each other. The top-level folders of a package must not form cycles either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,11 +25,15 @@ type Imports = BTreeMap<String, BTreeSet<String>>;
 fn imports_have_no_cycle() {
     let files = tree::files("rs");
     let findings = PACKAGES.iter().flat_map(|package| {
-        let cyclic = cyclic(imports(&files, package));
-        cyclic.into_iter().map(move |(module, imports)| {
-            let imports: Vec<_> = imports.into_iter().collect();
-            format!("{package}: {module} imports {}", imports.join(", "))
-        })
+        let modules = imports(&files, package);
+        let folders = cyclic(by_folder(&modules));
+        cyclic(modules)
+            .into_iter()
+            .chain(folders)
+            .map(move |(module, imports)| {
+                let imports: Vec<_> = imports.into_iter().collect();
+                format!("{package}: {module} imports {}", imports.join(", "))
+            })
     });
     demand_none(
         "modules import each other in a circle",
@@ -71,6 +75,21 @@ fn imports_in_a_circle_are_found() {
     assert_eq!(found.into_keys().collect::<Vec<_>>(), ["a", "b", "d::c"]);
 }
 
+#[test]
+fn imports_between_folders_can_form_a_cycle_without_a_cycle_of_files() {
+    let source = |name: &str, text: &str| Source::new(&format!("{CORE}{name}.rs"), text);
+    let files = [
+        source("a/high", "use crate::b::low::B;"),
+        source("a/low", ""),
+        source("b/high", "use crate::a::low::A;"),
+        source("b/low", ""),
+    ];
+    let modules = imports(&files, CORE);
+    let found = cyclic(by_folder(&modules));
+    assert_eq!(found.into_keys().collect::<Vec<_>>(), ["a", "b"]);
+    assert!(cyclic(modules).is_empty());
+}
+
 /// Returns what each module of a package imports, except for its parents and children.
 fn imports(files: &[Source], package: &str) -> Imports {
     let files = files.iter().filter_map(|file| {
@@ -87,6 +106,18 @@ fn imports(files: &[Source], package: &str) -> Imports {
         (module.clone(), used)
     });
     imports.collect()
+}
+
+/// Merges each top-level module with all modules within it.
+fn by_folder(modules: &Imports) -> Imports {
+    let top = |module: &String| module.split("::").next().unwrap_or_default().to_owned();
+    let mut folders = Imports::new();
+    for (module, used) in modules {
+        let folder = top(module);
+        let others = used.iter().map(top).filter(|other| *other != folder);
+        folders.entry(folder.clone()).or_default().extend(others);
+    }
+    folders
 }
 
 fn is_within(inner: &str, outer: &str) -> bool {

@@ -15,8 +15,8 @@ use bts_core::tuple::Tuple;
 
 use super::super::forge;
 use super::RandomMessages;
-use crate::sim::constants::{shared, trusted};
-use crate::sim::workload::{self, anything};
+use crate::kit::constants::{shared, trusted};
+use crate::kit::tuples::{self, anything};
 
 impl RandomMessages<'_> {
     pub(super) fn id(&mut self) -> Option<EntryId> {
@@ -102,7 +102,7 @@ impl RandomMessages<'_> {
     pub(super) fn tuple(&mut self) -> Tuple {
         let number = 8_000_000 + self.rng.below(1_000_000);
         let key = format!("k{}", self.rng.below(3)).into();
-        workload::tuple(key, number, self.adversaries.fields())
+        tuples::tuple(key, number, self.adversaries.fields())
     }
 
     /// Returns a statement to vote for: a known one, or a new one.

@@ -10,7 +10,7 @@ use bts_core::message::FoundEntry;
 use super::fast;
 use super::history::{Answer, Call, Effect, Operation};
 use super::linearize::{self, Verdict};
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 use planted::{FAULTS, shake};
 use right::{Style, all, found, only, op, replacement, right, show};
 use twin::any_order;

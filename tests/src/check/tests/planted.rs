@@ -7,7 +7,7 @@ use bts_core::message::FoundEntry;
 
 use super::super::history::{Answer, Call, Effect, Operation};
 use super::right::{all, found, op, tuple};
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 /// A kind of fault, and the name that the fast checker gives it.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 
 use super::super::history::{Answer, Call, Effect, Operation};
-use crate::sim::rng::Rng;
+use crate::kit::rng::Rng;
 
 #[derive(Clone, Copy)]
 pub(super) struct Style {

@@ -10,7 +10,7 @@ use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, Reply, Re
 use super::{FAULTY, Item, Stage};
 use crate::adversary::forge::votes_of;
 use crate::adversary::scripted_replica::Heard;
-use crate::sim::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::setup::public;
 
 impl Stage {

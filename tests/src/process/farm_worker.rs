@@ -12,20 +12,20 @@ use tokio::time::sleep;
 /// Tasks that a worker executes at the same time.
 const AT_ONCE: usize = 4;
 
-pub(super) const QUEUE: &str = "squares";
+pub(crate) const QUEUE: &str = "squares";
 
 /// A task is a number. Its result is the square, with the process id of the worker.
-pub(super) type Squares = Tasks<u64, (u64, u32)>;
+pub(crate) type Squares = Tasks<u64, (u64, u32)>;
 
 /// Environment variables of workers.
-pub(super) const LEASE: &str = "BTS_FARM_LEASE_MS";
-pub(super) const HESITATES: &str = "BTS_FARM_HESITATES";
+pub(crate) const LEASE: &str = "BTS_FARM_LEASE_MS";
+pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
 /// First fields of the tuples that the paused worker writes: its first task, and how many of its results were refused.
-pub(super) const STUCK: &str = "stuck";
-pub(super) const REFUSED: &str = "refused";
+pub(crate) const STUCK: &str = "stuck";
+pub(crate) const REFUSED: &str = "refused";
 
 /// Runs a worker of the farm until the queue is empty.
-pub(crate) fn run(settings: &Path) -> ExitCode {
+pub(super) fn run(settings: &Path) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match runtime.block_on(work(settings)) {
         Ok(()) => ExitCode::SUCCESS,
@@ -75,7 +75,7 @@ async fn until_paused(lease: Duration) {
 }
 
 /// Connects to the space of the farm.
-pub(super) async fn space(settings: &Path) -> Result<Space, String> {
+pub(crate) async fn space(settings: &Path) -> Result<Space, String> {
     let config = Config::load(settings).map_err(|error| error.to_string())?;
     let client = Client::connect(config).await;
     let client = client.map_err(|error| error.to_string())?;
