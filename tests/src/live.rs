@@ -4,18 +4,18 @@
 mod fill;
 
 use std::fmt;
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use bts_bench::usage::{Memory, cpu_of};
 use bts_client::{Client, Config, template};
 use bts_core::ids::ReplicaId;
 use bts_replica::Settings;
 use tokio::time::{sleep, timeout};
 
 use crate::process::{Deployment, Node, Role, ScriptedClient};
-use crate::soak::{Memory, disk_kib, memory};
+use crate::soak::{disk_kib, memory};
 
 pub use fill::Share;
 
@@ -164,15 +164,7 @@ async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start),
 
 /// Returns the CPU time of all threads of a process so far. Linux reports it in hundredths of a second.
 pub(crate) fn busy(pid: u32) -> Duration {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let (_, after_name) = stat.rsplit_once(')').unwrap_or_default();
-    let ticks = |field: usize| -> u64 {
-        let field = after_name.split_whitespace().nth(field);
-        field
-            .and_then(|field| field.parse().ok())
-            .unwrap_or_default()
-    };
-    Duration::from_millis(10 * (ticks(11) + ticks(12)))
+    cpu_of(pid).unwrap_or_default()
 }
 
 /// Reads a tuple by a template of a new shape, and returns how long this takes.

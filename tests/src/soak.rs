@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bts_bench::usage::{Memory, memory_of};
 use bts_client::{Client, Config, Space, template};
 use bts_core::ids::ReplicaId;
 use tokio::task::JoinSet;
@@ -174,26 +175,9 @@ pub(crate) fn per_mille(sorted: &[Duration], share: usize) -> Duration {
     sorted.get(place).copied().unwrap_or_default()
 }
 
-/// The memory usage of a process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Memory {
-    pub(crate) resident_kib: u64,
-    /// The highest value so far.
-    pub(crate) peak_kib: u64,
-}
-
 /// Returns the memory usage of a process, or zeros if the system does not report it.
 pub(crate) fn memory(pid: u32) -> Memory {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    let kib = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name));
-        let kib = line.and_then(|line| line.split_whitespace().next());
-        kib.and_then(|kib| kib.parse().ok()).unwrap_or_default()
-    };
-    Memory {
-        resident_kib: kib("VmRSS:"),
-        peak_kib: kib("VmHWM:"),
-    }
+    memory_of(pid).unwrap_or_default()
 }
 
 /// Returns the size of all files in a folder.

@@ -1,8 +1,7 @@
 //! A replica or a worker in a process of its own.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -23,44 +22,31 @@ pub enum Role {
 
 /// The process. It is killed when the handle is dropped. Its log is in a file beside its settings.
 #[derive(Debug)]
-pub struct Node {
-    child: Child,
-    log: PathBuf,
-}
+pub struct Node(bts_bench::Node);
 
 impl Node {
     /// Starts the program of this command, which must be `bts-node`, with these settings.
     pub fn start(mut command: Command, role: Role, settings: &Path) -> Self {
-        let log = settings.with_extension("log");
-        let file = File::options().create(true).append(true).open(&log);
         match role {
             Role::Replica => command.arg("replica"),
             Role::Worker => command.arg("worker"),
             Role::Faulty(behaviour) => command.args(["faulty", "--behaviour", behaviour.name()]),
         };
-        let child = command
-            .arg("--config")
-            .arg(settings)
-            // The process ends when this pipe is closed, which also happens if the test is killed.
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(file.expect("the folder is ours"))
-            .spawn()
-            .expect("bts-node was built with the tests");
-        Self { child, log }
+        let node = bts_bench::Node::start(&mut command, settings);
+        Self(node.expect("bts-node was built with the tests"))
     }
 
     /// Kills the process, like a crash or `kill -9`.
     pub fn kill(&mut self) {
         self.strike();
         // This fails only if the process has already ended.
-        let _ = self.child.wait();
+        let _ = self.0.child().wait();
     }
 
     /// Kills the process, but does not wait until it has ended.
     pub(crate) fn strike(&mut self) {
         // This fails only if the process has already ended.
-        let _ = self.child.kill();
+        let _ = self.0.child().kill();
     }
 
     /// Suspends the process.
@@ -78,7 +64,7 @@ impl Node {
         self.signal("TERM");
         let began = Instant::now();
         loop {
-            match self.child.try_wait().expect("it is our child") {
+            match self.0.child().try_wait().expect("it is our child") {
                 Some(status) => return status.success(),
                 None => assert!(
                     began.elapsed() < TIMEOUT,
@@ -92,29 +78,29 @@ impl Node {
 
     /// Returns whether the process is running or suspended.
     pub fn is_alive(&mut self) -> bool {
-        self.child.try_wait().expect("it is our child").is_none()
+        self.0
+            .child()
+            .try_wait()
+            .expect("it is our child")
+            .is_none()
     }
 
     pub fn log(&self) -> String {
-        let bytes = fs::read(&self.log).unwrap_or_default();
-        String::from_utf8_lossy(&bytes).into_owned()
+        self.0.log()
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.0.pid()
     }
 
     /// Deletes the log so far. Otherwise a long run could fill the disk.
     pub fn clear_log(&self) {
-        // This fails only if there is no log yet.
-        let _ = File::options().write(true).truncate(true).open(&self.log);
+        self.0.clear_log();
     }
 
     /// Returns the end of the log.
     pub fn last_words(&self) -> String {
-        let log = self.log();
-        let lines: Vec<&str> = log.lines().collect();
-        lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
+        self.0.end_of_log(LOG_LINES_SHOWN)
     }
 
     fn signal(&self, name: &str) {
@@ -122,11 +108,5 @@ impl Node {
         let status = Command::new("kill").args(["-s", name, &pid]).status();
         let sent = status.is_ok_and(|status| status.success());
         assert!(sent, "SIG{name} cannot be sent to process {pid}");
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
     }
 }

@@ -12,6 +12,7 @@ const PACKAGES: &[&str] = &[
     // One package per line.
     CORE,
     "bts-client/src/",
+    "bts-client/bench/src/",
     "bts-client/command/src/bts/",
     "bts-replica/src/",
     "certs/link/src/",

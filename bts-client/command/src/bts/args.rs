@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bts_bench::Bench;
 use bts_client::text::{
     ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
 };
 use bts_client::{Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
-use crate::bench::{self, Bench};
 use crate::exit::{Exit, Failure};
 use crate::tasks;
 
@@ -113,7 +113,7 @@ pub(crate) enum Command {
     /// Measure the speed of a temporary cluster on this machine, or of a running one
     Bench(Bench),
     /// Compute until stdin ends; `bench --busy` starts it
-    #[command(name = bench::busy::COMMAND, hide = true)]
+    #[command(name = bts_bench::busy::COMMAND, hide = true)]
     Busy,
     /// Change the cluster. You must be an operator of it
     #[command(subcommand)]
@@ -192,15 +192,16 @@ impl Args {
     }
 
     /// Returns the global options that `bench` needs. Without `--space`, it uses a new space.
-    pub(crate) fn bench_context(&self) -> Result<bench::Context, Failure> {
+    pub(crate) fn bench_context(&self) -> Result<bts_bench::Context, Failure> {
         let new = || format!("bench-{:08x}", rand::random::<u32>());
         let name = self.space.clone().unwrap_or_else(new);
         let space = SpaceName::new(&name).map_err(|error| Failure::new(Exit::Usage, error))?;
-        Ok(bench::Context {
+        Ok(bts_bench::Context {
             config: self.config.clone(),
             space,
             limit: Box::new(self.limit()),
             is_limited: self.timeout.is_some(),
+            json: self.json,
         })
     }
 

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use bts_bench::BenchError;
 use bts_client::admin::ReplaceError;
 use bts_client::{ConfigError, ConnectError, Error};
 
@@ -37,6 +38,25 @@ impl Failure {
     pub(crate) fn of_config(error: ConfigError) -> Self {
         let help = "name the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate";
         Self::new(Exit::Usage, format!("{error}\n{help}"))
+    }
+}
+
+impl From<BenchError> for Failure {
+    fn from(error: BenchError) -> Self {
+        match error {
+            BenchError::Config(error) => Self::of_config(error),
+            BenchError::Connect(error) => error.into(),
+            BenchError::Operation(error) => error.into(),
+            BenchError::Task(error) => error.into(),
+            BenchError::Measurement { name, cause } => {
+                let Self { exit, message } = (*cause).into();
+                Self::new(exit, format!("{name}: {message}"))
+            }
+            BenchError::Usage(_) => Self::new(Exit::Usage, error),
+            BenchError::Unreachable(_) => Self::new(Exit::NoQuorum, error),
+            BenchError::Interrupted => Self::new(Exit::Interrupted, error),
+            BenchError::Failed(_) => Self::new(Exit::Failed, error),
+        }
     }
 }
 

@@ -3,7 +3,6 @@
 
 mod admin;
 mod args;
-mod bench;
 mod dump;
 mod exit;
 mod load;
@@ -17,6 +16,7 @@ mod tasks;
 use std::io::Write;
 use std::process::ExitCode;
 
+use bts_bench::BenchError;
 use bts_client::{Client, Config, Space};
 use clap::Parser;
 use mimalloc::MiMalloc;
@@ -54,7 +54,8 @@ fn main() -> ExitCode {
 
 fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     if matches!(args.command, Command::Busy) {
-        return Ok(bench::busy::run());
+        bts_bench::busy::run();
+        return Ok(Exit::Done);
     }
     // The worker thread sends heartbeats while the main thread waits for a slow reader of its output.
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -63,7 +64,13 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         .build()
         .map_err(|error| Failure::new(Exit::Failed, error))?;
     if let Command::Bench(options) = &args.command {
-        return runtime.block_on(bench::run(options, args.bench_context()?, output));
+        let print = |line: &str| {
+            let printed = output.line(line);
+            printed.map_err(|failure| BenchError::Failed(failure.message))
+        };
+        let context = args.bench_context()?;
+        runtime.block_on(bts_bench::run(options, context, print, interrupted))?;
+        return Ok(Exit::Done);
     }
     let config = Config::load(&args.config).map_err(Failure::of_config)?;
     let config = args.limit()(config);

@@ -7,11 +7,11 @@ use bts_client::{Field, Template, Tuple};
 use bts_core::codec;
 
 /// Minimum size of tuples, in encoded bytes. Every tuple without padding is shorter.
-pub(super) const SIZE_MIN: u32 = 48;
+pub(crate) const SIZE_MIN: u32 = 48;
 
 /// The workload to which a tuple belongs, so that workloads do not take each other's tuples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tag {
+pub(crate) enum Tag {
     /// Stays in the space all the time.
     Live,
     /// Written by `out`, and taken by `inp`.
@@ -43,7 +43,7 @@ impl Tag {
 }
 
 /// Returns a tuple of `size` encoded bytes, or up to 2 less.
-pub(super) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
+pub(crate) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
     let of = |padding: usize| {
         Tuple(vec![
             tag.name().into(),
@@ -63,7 +63,7 @@ pub(super) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
 }
 
 /// Returns the number of a tuple of the benchmark.
-pub(super) fn number_of(tuple: &Tuple) -> Option<u64> {
+pub(crate) fn number_of(tuple: &Tuple) -> Option<u64> {
     match tuple.fields().get(2) {
         Some(Field::Int(number)) => (*number).try_into().ok(),
         _ => None,
@@ -71,7 +71,7 @@ pub(super) fn number_of(tuple: &Tuple) -> Option<u64> {
 }
 
 /// Returns a template for the tuple with this number.
-pub(super) fn the_one(tag: Tag, queue: usize, number: u64) -> Template {
+pub(crate) fn the_one(tag: Tag, queue: usize, number: u64) -> Template {
     Template(vec![
         Pattern::Exact(tag.name().into()),
         Pattern::Exact((queue as u64).into()),
@@ -81,7 +81,7 @@ pub(super) fn the_one(tag: Tag, queue: usize, number: u64) -> Template {
 }
 
 /// Returns a template for all tuples of a queue.
-pub(super) fn any_of(tag: Tag, queue: usize) -> Template {
+pub(crate) fn any_of(tag: Tag, queue: usize) -> Template {
     Template(vec![
         Pattern::Exact(tag.name().into()),
         Pattern::Exact((queue as u64).into()),
@@ -90,17 +90,17 @@ pub(super) fn any_of(tag: Tag, queue: usize) -> Template {
     ])
 }
 
-pub(super) fn exactly(tuple: &Tuple) -> Template {
+pub(crate) fn exactly(tuple: &Tuple) -> Template {
     tuple.fields().iter().cloned().map(Pattern::Exact).collect()
 }
 
 /// Returns a template for all tuples of the benchmark. It may match others too.
-pub(super) fn everything() -> Template {
+pub(crate) fn everything() -> Template {
     Template(vec![Pattern::Any; 4])
 }
 
 /// Returns whether the benchmark wrote this tuple.
-pub(super) fn is_ours(tuple: &Tuple) -> bool {
+pub(crate) fn is_ours(tuple: &Tuple) -> bool {
     matches!(tuple.fields().first(), Some(Field::Text(tag)) if tag.starts_with("bench-"))
 }
 

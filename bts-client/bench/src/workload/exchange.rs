@@ -6,9 +6,9 @@ use std::time::Instant;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::Assignment;
-use crate::bench::tuples::{Tag, any_of};
-use crate::bench::worker::Worker;
-use crate::exit::Failure;
+use crate::error::BenchError;
+use crate::tuples::{Tag, any_of};
+use crate::worker::Worker;
 
 /// Number of queues in the workload `queues`.
 pub(super) const QUEUES: usize = 32;
@@ -61,7 +61,7 @@ pub(super) fn roles(workers: usize, producers: Option<usize>, queues: usize) -> 
 pub(super) async fn exchange(
     worker: Worker,
     assignment: Assignment,
-) -> Result<Option<Worker>, Failure> {
+) -> Result<Option<Worker>, BenchError> {
     match assignment.role {
         Role::None => Ok(None),
         Role::Producer { credits, takers } => produce(worker, credits, takers).await.map(|()| None),
@@ -74,7 +74,7 @@ async fn produce(
     worker: Worker,
     mut credits: UnboundedReceiver<usize>,
     takers: Vec<usize>,
-) -> Result<(), Failure> {
+) -> Result<(), BenchError> {
     loop {
         tokio::select! {
             biased;
@@ -92,7 +92,7 @@ async fn take(
     mut worker: Worker,
     queue: usize,
     credits: UnboundedSender<usize>,
-) -> Result<Worker, Failure> {
+) -> Result<Worker, BenchError> {
     let template = any_of(Tag::Work, queue);
     while !worker.clock.is_over() {
         let began = Instant::now();

@@ -13,12 +13,12 @@ use bts_core::quorum::ClusterSize;
 use bts_link::LocalIdentity;
 use ed25519_dalek::Signer as _;
 
-use super::echo::{Echo, Echoed, failed, identity};
-use super::histogram::Histogram;
-use super::load::Load;
-use super::options::Durability;
-use super::workload::Workload;
-use crate::exit::Failure;
+use crate::echo::{Echo, Echoed, failed, identity};
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::load::Load;
+use crate::options::Durability;
+use crate::workload::Workload;
 
 /// Minimum duration and minimum number of repetitions of each measurement.
 const MEASURED: Duration = Duration::from_millis(300);
@@ -29,15 +29,15 @@ const BLOCKS: u64 = 256;
 
 /// The measured costs, as medians.
 #[derive(Clone, Debug)]
-pub(super) struct Floors {
+pub(crate) struct Floors {
     /// Time from a request to `n` servers until `q` have replied.
-    pub(super) echo: Duration,
-    pub(super) sign: Duration,
-    pub(super) verify: Duration,
+    pub(crate) echo: Duration,
+    pub(crate) sign: Duration,
+    pub(crate) verify: Duration,
     /// `None` if replicas store nothing.
-    pub(super) sync: Option<Duration>,
+    pub(crate) sync: Option<Duration>,
     /// The round trip under each load.
-    pub(super) loaded: Vec<Echoed>,
+    pub(crate) loaded: Vec<Echoed>,
     size: ClusterSize,
 }
 
@@ -49,13 +49,13 @@ const ALONE: Load = Load {
 
 impl Floors {
     /// Measures all costs. Uses the identities in `folder`, and its file system.
-    pub(super) async fn measure(
+    pub(crate) async fn measure(
         folder: &Path,
         client: &str,
         size: ClusterSize,
         durability: Durability,
         loads: &[Load],
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BenchError> {
         let client = identity(folder, client)?;
         let (sign, verify) = signatures(&client);
         let sync = match durability {
@@ -78,7 +78,7 @@ impl Floors {
     }
 
     /// Returns the minimum latency of an operation of a workload, without other load.
-    pub(super) fn of(&self, workload: Workload) -> Option<Duration> {
+    pub(crate) fn of(&self, workload: Workload) -> Option<Duration> {
         let sync = self.sync.unwrap_or_default();
         // The writer signs the entry. A replica checks the signature, and stores the entry.
         let out = self.echo + self.sign + self.verify + sync;
@@ -106,7 +106,7 @@ impl Floors {
 
     /// Returns the CPU time that all processes together need for the messages of an operation, under this load. The numbers of
     /// messages are estimates.
-    pub(super) fn cpu_of(&self, workload: Workload, load: Load) -> Option<Duration> {
+    pub(crate) fn cpu_of(&self, workload: Workload, load: Load) -> Option<Duration> {
         let echoed = self.loaded.iter().find(|echoed| echoed.load == load)?;
         let (n, q) = (self.size.replicas(), self.size.ack_quorum());
         let messages = match workload {
@@ -127,7 +127,7 @@ impl Floors {
         Some(echoed.cpu? * u32::try_from(messages).unwrap_or(u32::MAX))
     }
 
-    pub(super) fn as_text(&self) -> String {
+    pub(crate) fn as_text(&self) -> String {
         let us = |floor: Duration| format!("{:.0} us", floor.as_secs_f64() * 1e6);
         let sync = self.sync.map(|sync| format!("; fdatasync {}", us(sync)));
         let loaded = self.loaded.iter().map(|echoed| {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bts_core::quorum::ClusterSize;
 use serde_json::{Value, json};
 
-use super::machine::Machine;
-use super::options::{Bench, Durability};
+use crate::machine::Machine;
+use crate::options::{Bench, Durability};
 
 #[derive(Debug)]
-pub(super) struct Setting {
+pub(crate) struct Setting {
     machine: Machine,
     replicas: usize,
     faults: usize,
@@ -26,7 +26,7 @@ pub(super) struct Setting {
 }
 
 impl Setting {
-    pub(super) fn of(options: &Bench, size: ClusterSize) -> Self {
+    pub(crate) fn of(options: &Bench, size: ClusterSize) -> Self {
         Self {
             machine: Machine::this(),
             replicas: size.replicas(),
@@ -46,7 +46,7 @@ impl Setting {
         }
     }
 
-    pub(super) fn as_text(&self) -> String {
+    pub(crate) fn as_text(&self) -> String {
         let cluster = match self.durability {
             Some(Durability::Sync) => "temporary cluster on this machine, durability sync",
             Some(Durability::Memory) => {
@@ -78,7 +78,7 @@ impl Setting {
         )
     }
 
-    pub(super) fn as_json(&self) -> Value {
+    pub(crate) fn as_json(&self) -> Value {
         json!({
             "machine": self.machine.as_json(),
             "cluster": {

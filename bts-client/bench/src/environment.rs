@@ -10,17 +10,17 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Context;
-use super::histogram::Histogram;
-use super::load::Load;
-use super::options::Bench;
-use super::process;
-use super::recorder::HistoryRecorder;
-use super::temporary::TemporaryCluster;
-use super::tuples::{Tag, everything, exactly, is_ours};
-use super::worker::{Clock, Common, Worker};
-use super::workload::{QUEUE, Workload};
-use crate::exit::{Exit, Failure};
+use crate::Context;
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::load::Load;
+use crate::options::Bench;
+use crate::recorder::HistoryRecorder;
+use crate::temporary::TemporaryCluster;
+use crate::tuples::{Tag, everything, exactly, is_ours};
+use crate::usage;
+use crate::worker::{Clock, Common, Worker};
+use crate::workload::{QUEUE, Workload};
 
 /// How long replicas may take to start and to connect to each other.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,7 +33,7 @@ const CONCURRENT: usize = 128;
 /// Number of clients that write and remove these tuples.
 const CLIENTS: usize = 4;
 
-pub(super) struct Environment {
+pub(crate) struct Environment {
     own: Option<TemporaryCluster>,
     /// The settings of all clients, if the cluster is given.
     given: Option<Config>,
@@ -42,14 +42,14 @@ pub(super) struct Environment {
     clients: Vec<Client>,
     common: Arc<Common>,
     /// Number of workers whose queues still contain all jobs that `out` has written.
-    pub(super) stocked: usize,
+    pub(crate) stocked: usize,
 }
 
 impl Environment {
     /// Starts a cluster, or loads the settings of the given one.
-    pub(super) fn prepare(options: &Bench, context: Context) -> Result<Self, Failure> {
+    pub(crate) fn prepare(options: &Bench, context: Context) -> Result<Self, BenchError> {
         let given = options.cluster.then(|| Config::load(&context.config));
-        let given = given.transpose().map_err(Failure::of_config)?;
+        let given = given.transpose().map_err(BenchError::Config)?;
         let own = match &given {
             Some(_) => None,
             None => Some(TemporaryCluster::start(options)?),
@@ -76,7 +76,7 @@ impl Environment {
 
     /// Connects the first client, and waits until it is connected to all replicas. If the benchmark has started them, a missing
     /// replica is an error.
-    pub(super) async fn open(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
         let all_seen = async {
             loop {
                 if let Some(own) = &mut self.own {
@@ -91,7 +91,7 @@ impl Environment {
                     *link == LinkState::Connected || !self.options.is_usual(replica.0)
                 };
                 if links.iter().all(is_up) {
-                    return Ok::<(), Failure>(());
+                    return Ok::<(), BenchError>(());
                 }
                 sleep(Duration::from_millis(5)).await;
             }
@@ -113,7 +113,7 @@ impl Environment {
                     "not all replicas have started:{}",
                     missing.collect::<String>()
                 );
-                return Err(Failure::new(Exit::NoQuorum, why));
+                return Err(BenchError::Unreachable(why));
             }
         }
         // Replicas refuse operations until enough of them are connected to each other.
@@ -123,7 +123,7 @@ impl Environment {
 
     /// Writes the live tuples. Returns how many bytes of memory a replica needs for each. Returns `None` if this is unknown or
     /// there are fewer than [`LIVE_MIN`] tuples.
-    pub(super) async fn fill(&mut self) -> Result<Option<f64>, Failure> {
+    pub(crate) async fn fill(&mut self) -> Result<Option<f64>, BenchError> {
         let live = self.options.live;
         let before = self.memory();
         let style =
@@ -155,11 +155,11 @@ impl Environment {
 
     /// Returns the memory of all replicas together, in bytes.
     fn memory(&self) -> Option<u64> {
-        process::memory_of_all(&self.own.as_ref()?.pids())
+        usage::memory_of_all(&self.own.as_ref()?.pids())
     }
 
     /// Fills the queues of all workers with jobs for the duration `within`, unless `out` has filled them.
-    pub(super) async fn stock(&mut self, load: Load, within: Duration) -> Result<(), Failure> {
+    pub(crate) async fn stock(&mut self, load: Load, within: Duration) -> Result<(), BenchError> {
         let workers = load.workers();
         if self.stocked < workers {
             let until = Instant::now() + within;
@@ -178,7 +178,7 @@ impl Environment {
     }
 
     /// Removes the benchmark's tuples from a given cluster.
-    pub(super) async fn clear(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn clear(&mut self) -> Result<(), BenchError> {
         if self.given.is_none() {
             return Ok(());
         }
@@ -206,7 +206,7 @@ impl Environment {
         .await
     }
 
-    pub(super) async fn close(&mut self) {
+    pub(crate) async fn close(&mut self) {
         let mut closing = JoinSet::new();
         for client in self.clients.drain(..) {
             closing.spawn(async move { client.close().await });
@@ -215,7 +215,7 @@ impl Environment {
     }
 
     /// Returns a worker whose operations are not measured.
-    pub(super) async fn worker(&mut self) -> Result<Worker, Failure> {
+    pub(crate) async fn worker(&mut self) -> Result<Worker, BenchError> {
         let one = Load {
             clients: 1,
             in_flight: 1,
@@ -226,11 +226,11 @@ impl Environment {
     }
 
     /// Returns the workers of a load, which share a clock. Connects more clients if necessary.
-    pub(super) async fn workers(
+    pub(crate) async fn workers(
         &mut self,
         load: Load,
         clock: impl FnOnce() -> Clock,
-    ) -> Result<Vec<Worker>, Failure> {
+    ) -> Result<Vec<Worker>, BenchError> {
         let missing = self.clients.len()..load.clients;
         for number in missing {
             let client = Client::connect(self.config(number)?).await?;
@@ -251,29 +251,29 @@ impl Environment {
         (0..load.workers()).map(worker).collect()
     }
 
-    pub(super) fn own(&mut self) -> Option<&mut TemporaryCluster> {
+    pub(crate) fn own(&mut self) -> Option<&mut TemporaryCluster> {
         self.own.as_mut()
     }
 
-    pub(super) fn recorder(&self) -> Option<&HistoryRecorder> {
+    pub(crate) fn recorder(&self) -> Option<&HistoryRecorder> {
         self.common.recorder.as_ref()
     }
 
-    pub(super) fn traffic(&self) -> Traffic {
+    pub(crate) fn traffic(&self) -> Traffic {
         self.clients.iter().map(Client::traffic).sum()
     }
 
-    pub(super) async fn inspect(&self) -> Result<Vec<Report>, Failure> {
+    pub(crate) async fn inspect(&self) -> Result<Vec<Report>, BenchError> {
         let replicas = self.clients[0].inspect(INSPECT_TIMEOUT).await?;
         Ok(replicas.into_iter().filter_map(|one| one.report).collect())
     }
 
     /// Returns the settings of the first client, which describe the cluster.
-    pub(super) fn config_of_all(&self) -> Result<Config, Failure> {
+    pub(crate) fn config_of_all(&self) -> Result<Config, BenchError> {
         self.config(0)
     }
 
-    fn config(&self, client: usize) -> Result<Config, Failure> {
+    fn config(&self, client: usize) -> Result<Config, BenchError> {
         let config = match (&self.given, &self.own) {
             (Some(given), _) => given.clone(),
             (None, Some(own)) => own.config(client)?,
@@ -282,13 +282,13 @@ impl Environment {
         Ok((self.context.limit)(config))
     }
 
-    fn space(&self, client: usize) -> Result<Space, Failure> {
+    fn space(&self, client: usize) -> Result<Space, BenchError> {
         let space = self.clients[client].space(self.context.space.as_str());
-        space.map_err(|error| Failure::new(Exit::Usage, error))
+        space.map_err(BenchError::usage)
     }
 
     /// Runs `work` with at least `count` workers, and passes each its number.
-    async fn each<F, W>(&mut self, count: usize, work: F) -> Result<(), Failure>
+    async fn each<F, W>(&mut self, count: usize, work: F) -> Result<(), BenchError>
     where
         F: Fn(Worker, usize) -> W,
         W: Future<Output = Result<(), bts_client::Error>> + Send + 'static,
@@ -306,7 +306,7 @@ impl Environment {
             working.spawn(work(worker, number));
         }
         while let Some(done) = working.join_next().await {
-            done.map_err(|error| Failure::new(Exit::Failed, error))??;
+            done.map_err(BenchError::failed)??;
         }
         Ok(())
     }

@@ -8,18 +8,18 @@ use bts_client::history::{Argument, Op};
 use bts_client::{Config, Error, Space, Template, Tuple};
 use tokio::sync::Notify;
 
-use super::histogram::Histogram;
-use super::recorder::{Answered, HistoryRecorder, Note};
-use super::tuples::{Tag, tuple};
+use crate::histogram::Histogram;
+use crate::recorder::{Answered, HistoryRecorder, Note};
+use crate::tuples::{Tag, tuple};
 
 /// How long a worker waits for a tuple, unless the command line has a timeout.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The interval in which operations are measured.
 #[derive(Debug)]
-pub(super) struct Clock {
+pub(crate) struct Clock {
     /// Operations that end earlier do not count.
-    pub(super) from: Instant,
+    pub(crate) from: Instant,
     /// Workers begin no operation after this time.
     until: Instant,
     stopped: OnceLock<Instant>,
@@ -27,7 +27,7 @@ pub(super) struct Clock {
 }
 
 impl Clock {
-    pub(super) fn new(warm_up: Duration, measured: Duration) -> Self {
+    pub(crate) fn new(warm_up: Duration, measured: Duration) -> Self {
         let from = Instant::now() + warm_up;
         Self {
             from,
@@ -38,17 +38,17 @@ impl Clock {
     }
 
     /// Ends the measurement early, because a worker has failed or has nothing left to do.
-    pub(super) fn stop(&self) {
+    pub(crate) fn stop(&self) {
         self.stopped.get_or_init(|| Instant::now().min(self.until));
         self.stopping.notify_waiters();
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.stopped.get().is_some() || Instant::now() >= self.until
     }
 
     /// Waits for the end of the measurement, and returns when it was.
-    pub(super) async fn over(&self) -> Instant {
+    pub(crate) async fn over(&self) -> Instant {
         // Created before the check, so that it cannot miss a notification.
         let stopping = self.stopping.notified();
         if !self.is_over() {
@@ -66,28 +66,28 @@ impl Clock {
 }
 
 #[derive(Debug)]
-pub(super) struct Common {
+pub(crate) struct Common {
     /// The number of the next tuple.
-    pub(super) numbers: AtomicU64,
-    pub(super) size: u32,
+    pub(crate) numbers: AtomicU64,
+    pub(crate) size: u32,
     /// Whether the command line has a timeout.
-    pub(super) is_limited: bool,
-    pub(super) recorder: Option<HistoryRecorder>,
+    pub(crate) is_limited: bool,
+    pub(crate) recorder: Option<HistoryRecorder>,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Worker {
-    pub(super) client: usize,
-    pub(super) config: Config,
-    pub(super) space: Space,
-    pub(super) common: Arc<Common>,
-    pub(super) clock: Arc<Clock>,
-    pub(super) took: Histogram,
+pub(crate) struct Worker {
+    pub(crate) client: usize,
+    pub(crate) config: Config,
+    pub(crate) space: Space,
+    pub(crate) common: Arc<Common>,
+    pub(crate) clock: Arc<Clock>,
+    pub(crate) took: Histogram,
 }
 
 impl Worker {
     /// Counts an operation that ends now, if it ends within the measured interval.
-    pub(super) fn count(&mut self, began: Instant) {
+    pub(crate) fn count(&mut self, began: Instant) {
         let ended = Instant::now();
         if ended >= self.clock.from && ended <= self.clock.end() {
             self.took.add(ended - began);
@@ -95,12 +95,12 @@ impl Worker {
     }
 
     /// Returns a tuple with a new number.
-    pub(super) fn new_tuple(&self, tag: Tag, queue: usize) -> Tuple {
+    pub(crate) fn new_tuple(&self, tag: Tag, queue: usize) -> Tuple {
         let number = self.common.numbers.fetch_add(1, Ordering::Relaxed);
         tuple(tag, queue, number, self.common.size)
     }
 
-    pub(super) async fn out(&self, tuple: Tuple) -> Result<(), Error> {
+    pub(crate) async fn out(&self, tuple: Tuple) -> Result<(), Error> {
         let began = Instant::now();
         let written = self.space.out(&tuple).await;
         self.note(Op::Out, Argument::Tuple(tuple), began, || match &written {
@@ -110,21 +110,21 @@ impl Worker {
         written.map(drop)
     }
 
-    pub(super) async fn rdp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
+    pub(crate) async fn rdp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
         let began = Instant::now();
         let found = self.space.rdp(template).await;
         self.note_found(Op::Rdp, template, began, &found);
         found
     }
 
-    pub(super) async fn inp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
+    pub(crate) async fn inp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
         let began = Instant::now();
         let found = self.space.inp(template).await;
         self.note_found(Op::Inp, template, began, &found);
         found
     }
 
-    pub(super) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
+    pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
         let began = Instant::now();
         // Other workers may have to write a tuple first.
         let taken = match self.common.is_limited {
@@ -140,7 +140,7 @@ impl Worker {
     }
 
     /// Replaces a matching tuple by `replacement`. Returns false if there is none.
-    pub(super) async fn swapp(
+    pub(crate) async fn swapp(
         &self,
         template: &Template,
         replacement: Tuple,

@@ -20,10 +20,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::histogram::Histogram;
-use super::load::Load;
-use super::process::cpu_of_this;
-use crate::exit::{Exit, Failure};
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::load::Load;
+use crate::usage::cpu_of_this;
 
 /// Bytes of a request and of its reply.
 const BYTES: usize = 256;
@@ -34,19 +34,19 @@ const WARM_UP: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Servers that send back each request, and the identity of their clients.
-pub(super) struct Echo {
+pub(crate) struct Echo {
     servers: Vec<Server>,
     client: LocalIdentity,
     size: ClusterSize,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Echoed {
-    pub(super) load: Load,
+pub(crate) struct Echoed {
+    pub(crate) load: Load,
     /// Median time from a request to `n` servers until `q` have replied.
-    pub(super) took: Duration,
+    pub(crate) took: Duration,
     /// CPU time to send and receive one message, of both sides together, if known.
-    pub(super) cpu: Option<Duration>,
+    pub(crate) cpu: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -58,11 +58,11 @@ struct Counts {
 
 impl Echo {
     /// Starts the servers, with the identities in this folder.
-    pub(super) fn start(
+    pub(crate) fn start(
         folder: &Path,
         client: LocalIdentity,
         size: ClusterSize,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, BenchError> {
         let server = |index: usize| {
             let name = replica_name(u32::try_from(index).unwrap_or(u32::MAX));
             Server::start(identity(folder, &name)?).map_err(|error| failed(&error))
@@ -76,7 +76,7 @@ impl Echo {
     }
 
     /// Measures a load. All clients share one thread.
-    pub(super) async fn measure(&self, load: Load) -> Result<Echoed, Failure> {
+    pub(crate) async fn measure(&self, load: Load) -> Result<Echoed, BenchError> {
         let counts = Arc::new(Counts::default());
         let addresses: Vec<_> = self.servers.iter().map(|server| server.address).collect();
         let clients = (0..load.clients).map(|_| Asker {
@@ -93,7 +93,7 @@ impl Echo {
                 asking.spawn(client.ask());
             });
             match asking.join_next().await {
-                Some(Ok(Err(failure))) => failure.message,
+                Some(Ok(Err(failure))) => failure.to_string(),
                 _ => "a client ended".into(),
             }
         });
@@ -147,7 +147,7 @@ struct Asker {
 
 impl Asker {
     /// Sends requests until it is dropped, `in_flight` at a time.
-    async fn ask(self) -> Result<(), Failure> {
+    async fn ask(self) -> Result<(), BenchError> {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let dialer = Dialer::bind(any, &self.local, LinkLimits::default());
         let dialer = dialer.map_err(|error| failed(&error))?;
@@ -202,15 +202,15 @@ impl Asker {
     }
 }
 
-pub(super) fn failed(error: &dyn std::fmt::Display) -> Failure {
-    Failure::new(Exit::Failed, format!("cannot measure the floors: {error}"))
+pub(crate) fn failed(error: &dyn std::fmt::Display) -> BenchError {
+    BenchError::failed(format!("cannot measure the floors: {error}"))
 }
 
-pub(super) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, Failure> {
+pub(crate) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, BenchError> {
     load_member(folder, name).map_err(|error| failed(&error))
 }
 
-fn to_all(writers: &[FrameWriter], question: [u8; 8]) -> Result<(), Failure> {
+fn to_all(writers: &[FrameWriter], question: [u8; 8]) -> Result<(), BenchError> {
     let mut frame = [0; BYTES];
     frame[..question.len()].copy_from_slice(&question);
     writers

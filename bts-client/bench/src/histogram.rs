@@ -8,13 +8,13 @@ const CLASSES: u64 = 128;
 const CLASSES_BITS: u32 = CLASSES.ilog2();
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Histogram {
+pub(crate) struct Histogram {
     counts: Vec<u64>,
     total: u64,
 }
 
 impl Histogram {
-    pub(super) fn add(&mut self, took: Duration) {
+    pub(crate) fn add(&mut self, took: Duration) {
         let class = class_of(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
         if self.counts.len() <= class {
             self.counts.resize(class + 1, 0);
@@ -23,7 +23,7 @@ impl Histogram {
         self.total += 1;
     }
 
-    pub(super) fn merge(&mut self, other: &Self) {
+    pub(crate) fn merge(&mut self, other: &Self) {
         if self.counts.len() < other.counts.len() {
             self.counts.resize(other.counts.len(), 0);
         }
@@ -33,17 +33,17 @@ impl Histogram {
         self.total += other.total;
     }
 
-    pub(super) fn total(&self) -> u64 {
+    pub(crate) fn total(&self) -> u64 {
         self.total
     }
 
     /// Returns the latency that `per_mille` of 1000 operations did not exceed. Returns `None` if there were no operations.
-    pub(super) fn per_mille(&self, per_mille: u64) -> Option<Duration> {
+    pub(crate) fn per_mille(&self, per_mille: u64) -> Option<Duration> {
         self.of_rank((self.total * per_mille).div_ceil(1000))
     }
 
     /// Returns the latency that a share of the operations, from 0 to 1, did not exceed.
-    pub(super) fn quantile(&self, share: f64) -> Option<Duration> {
+    pub(crate) fn quantile(&self, share: f64) -> Option<Duration> {
         self.of_rank(((self.total as f64 * share).ceil() as u64).min(self.total))
     }
 

@@ -14,10 +14,10 @@ use bts_client::history::{Argument, Effect, Entry, HistoryLine, Op, OperationLin
 use bts_client::{EntryId, PublicKey, SpaceName, Tuple};
 use bts_core::ids::{Seq, Session};
 
-use super::tuples::number_of;
+use crate::tuples::number_of;
 
 #[derive(Debug)]
-pub(super) struct HistoryRecorder {
+pub(crate) struct HistoryRecorder {
     space: SpaceName,
     began: Instant,
     notes: Mutex<Vec<(Note, Instant)>>,
@@ -25,16 +25,16 @@ pub(super) struct HistoryRecorder {
 
 /// A finished operation.
 #[derive(Debug)]
-pub(super) struct Note {
-    pub(super) client: usize,
-    pub(super) op: Op,
-    pub(super) arg: Argument,
-    pub(super) began: Instant,
-    pub(super) told: Answered,
+pub(crate) struct Note {
+    pub(crate) client: usize,
+    pub(crate) op: Op,
+    pub(crate) arg: Argument,
+    pub(crate) began: Instant,
+    pub(crate) told: Answered,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Answered {
+pub(crate) enum Answered {
     Written(EntryId),
     Found(Tuple),
     /// The tuple that was taken, and its replacement.
@@ -45,7 +45,7 @@ pub(super) enum Answered {
 }
 
 impl HistoryRecorder {
-    pub(super) fn new(space: SpaceName) -> Self {
+    pub(crate) fn new(space: SpaceName) -> Self {
         Self {
             space,
             began: Instant::now(),
@@ -54,12 +54,12 @@ impl HistoryRecorder {
     }
 
     /// Adds an operation that ends now.
-    pub(super) fn note(&self, note: Note) {
+    pub(crate) fn note(&self, note: Note) {
         let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
         notes.push((note, Instant::now()));
     }
 
-    pub(super) fn write(&self, file: &Path) -> io::Result<()> {
+    pub(crate) fn write(&self, file: &Path) -> io::Result<()> {
         let mut file = BufWriter::new(File::create(file)?);
         writeln!(file, "{}", HistoryLine::Begin("bench".into()))?;
         let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
@@ -225,7 +225,7 @@ fn number(tuple: &Tuple) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bench::tuples::{Tag, any_of, tuple};
+    use crate::tuples::{Tag, any_of, tuple};
 
     fn note(op: Op, arg: Argument, told: Answered) -> Note {
         Note {

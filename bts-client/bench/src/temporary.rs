@@ -3,6 +3,7 @@
 
 use std::env::{self, consts::EXE_SUFFIX};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
@@ -11,15 +12,15 @@ use bts_link::cluster::Cluster;
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 
-use super::busy;
-use super::node::{self, Node, Process};
-use super::options::{Bench, Durability};
-use crate::exit::{Exit, Failure};
+use crate::busy;
+use crate::error::BenchError;
+use crate::node::{self, Node, Process};
+use crate::options::{Bench, Durability};
 
 const PROGRAM: &str = "bts-replica";
 
 #[derive(Debug)]
-pub(super) struct TemporaryCluster {
+pub(crate) struct TemporaryCluster {
     // Fields are dropped in this order: the processes must end before their files are deleted.
     nodes: Vec<(ReplicaId, Node)>,
     /// Tasks that suspend the slow replicas.
@@ -30,7 +31,7 @@ pub(super) struct TemporaryCluster {
 }
 
 impl TemporaryCluster {
-    pub(super) fn start(options: &Bench) -> Result<Self, Failure> {
+    pub(crate) fn start(options: &Bench) -> Result<Self, BenchError> {
         let folder = match &options.dir {
             Some(dir) => TempDir::with_prefix_in("bts-bench-", dir),
             None => TempDir::with_prefix("bts-bench-"),
@@ -38,9 +39,9 @@ impl TemporaryCluster {
         let folder = folder.map_err(|error| {
             let dir = options.dir.clone().unwrap_or_else(env::temp_dir);
             let why = format!("cannot create a directory in {}: {error}", dir.display());
-            Failure::new(Exit::Usage, why)
+            BenchError::usage(why)
         })?;
-        let failed = |error: &dyn std::fmt::Display| Failure::new(Exit::Failed, error);
+        let failed = |error: &dyn std::fmt::Display| BenchError::failed(error);
         let clients = (0..options.clients_max()).map(client_name).collect();
         let plan = DeploymentPlan::temporary(options.replicas, clients);
         let plan = DeploymentPlan {
@@ -61,21 +62,22 @@ impl TemporaryCluster {
         for (replica, member) in cluster.members().filter(is_alive) {
             let settings = settings_path(own.folder.path(), &member.name);
             let command = command_of(options, replica)?;
-            let node = Node::start(&command, &settings).map_err(|error| {
-                Failure::new(Exit::Usage, format!("cannot start {}: {error}", command[0]))
+            let node = Node::start(Command::new(&command[0]).args(&command[1..]), &settings);
+            let node = node.map_err(|error| {
+                BenchError::usage(format!("cannot start {}: {error}", command[0]))
             })?;
             own.nodes.push((replica, node));
         }
         Ok(own)
     }
 
-    pub(super) fn keep_busy(&mut self, count: u16) -> Result<(), Failure> {
+    pub(crate) fn keep_busy(&mut self, count: u16) -> Result<(), BenchError> {
         let busy: std::io::Result<_> = (0..count).map(|_| busy::start()).collect();
-        self.busy = busy.map_err(|error| Failure::new(Exit::Failed, error))?;
+        self.busy = busy.map_err(BenchError::failed)?;
         Ok(())
     }
 
-    pub(super) fn slow_down(&mut self, replicas: &[u16]) {
+    pub(crate) fn slow_down(&mut self, replicas: &[u16]) {
         for (_, node) in self
             .nodes
             .iter()
@@ -85,42 +87,47 @@ impl TemporaryCluster {
         }
     }
 
-    pub(super) fn config(&self, client: usize) -> Result<Config, Failure> {
+    pub(crate) fn config(&self, client: usize) -> Result<Config, BenchError> {
         let path = settings_path(self.folder.path(), &client_name(client));
-        Config::load(path).map_err(|error| Failure::new(Exit::Failed, error))
+        Config::load(path).map_err(BenchError::failed)
     }
 
-    pub(super) fn folder(&self) -> &Path {
+    pub(crate) fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|(_, node)| node.pid()).collect()
     }
 
     /// Returns the last lines that a replica has logged.
-    pub(super) fn end_of_log(&self, replica: ReplicaId) -> Option<String> {
+    pub(crate) fn end_of_log(&self, replica: ReplicaId) -> Option<String> {
         let mut nodes = self.nodes.iter();
-        Some(nodes.find(|(one, _)| *one == replica)?.1.end_of_log())
+        Some(
+            nodes
+                .find(|(one, _)| *one == replica)?
+                .1
+                .end_of_log(node::LOG_LINES_SHOWN),
+        )
     }
 
     /// Fails if a replica has ended.
-    pub(super) fn check(&mut self) -> Result<(), Failure> {
+    pub(crate) fn check(&mut self) -> Result<(), BenchError> {
         for (replica, node) in &mut self.nodes {
             if let Some(report) = node.exit_report() {
                 let why = format!("replica {replica} has ended: {report}");
-                return Err(Failure::new(Exit::Failed, why));
+                return Err(BenchError::failed(why));
             }
         }
         Ok(())
     }
 }
 
-pub(super) fn client_name(number: usize) -> String {
+pub(crate) fn client_name(number: usize) -> String {
     format!("client-{number}")
 }
 
-fn command_of(options: &Bench, replica: ReplicaId) -> Result<Vec<String>, Failure> {
+fn command_of(options: &Bench, replica: ReplicaId) -> Result<Vec<String>, BenchError> {
     let programs = &options.replica_program;
     let of_replica = programs.iter().find(|one| one.replica == Some(replica.0));
     let of_all = || programs.iter().find(|one| one.replica.is_none());
@@ -133,7 +140,7 @@ fn command_of(options: &Bench, replica: ReplicaId) -> Result<Vec<String>, Failur
 }
 
 /// Finds `bts-replica` in the folder of this program, or else on `PATH`.
-fn find_program() -> Result<PathBuf, Failure> {
+fn find_program() -> Result<PathBuf, BenchError> {
     let file = format!("{PROGRAM}{EXE_SUFFIX}");
     let here = env::current_exe().ok();
     let here = here.as_deref().and_then(Path::parent);
@@ -149,6 +156,6 @@ fn find_program() -> Result<PathBuf, Failure> {
             "{PROGRAM} is neither in {beside} nor on PATH: build it with `cargo build --release`, \
              specify it with --replica-program, or measure a running cluster with --cluster"
         );
-        Failure::new(Exit::Usage, why)
+        BenchError::usage(why)
     })
 }

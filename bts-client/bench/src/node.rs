@@ -1,4 +1,4 @@
-//! A replica process of the benchmark's own cluster.
+//! A replica process of a temporary cluster.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,68 +9,81 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 /// Lines of a log that are shown when a replica ends by itself.
-const LOG_LINES_SHOWN: usize = 10;
+pub(crate) const LOG_LINES_SHOWN: usize = 10;
 /// How long a slow replica is suspended, and how long it then runs.
 const STANDS: Duration = Duration::from_millis(45);
 const RUNS: Duration = Duration::from_millis(5);
 
 /// A process that is killed when this handle is dropped.
 #[derive(Debug)]
-pub(super) struct Process(pub(super) Child);
+pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The process has nothing to finish, because its data is deleted too. Both calls fail only if it has already ended.
+        // Both calls fail only if the process has already ended.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
+/// A process with settings and a log. Dropping the handle kills the process.
 #[derive(Debug)]
-pub(super) struct Node {
+pub struct Node {
     process: Process,
     log: PathBuf,
 }
 
 impl Node {
     /// Starts a program with these settings. Its log is a file in the same folder.
-    pub(super) fn start(command: &[String], settings: &Path) -> io::Result<Self> {
+    pub fn start(command: &mut Command, settings: &Path) -> io::Result<Self> {
         let log = settings.with_extension("log");
-        let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
-        let child = Command::new(program)
-            .args(arguments)
+        let child = command
             .arg("--config")
             .arg(settings)
             // With `--end-with-stdin`, a replica ends when this pipe is closed.
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
-            .stderr(File::create(&log)?)
+            .stderr(File::options().create(true).append(true).open(&log)?)
             .spawn()?;
         let process = Process(child);
         Ok(Self { process, log })
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub fn child(&mut self) -> &mut Child {
+        &mut self.process.0
+    }
+
+    pub fn pid(&self) -> u32 {
         self.process.0.id()
     }
 
     /// Returns the exit status and the end of the log, if the process has ended.
-    pub(super) fn exit_report(&mut self) -> Option<String> {
+    pub(crate) fn exit_report(&mut self) -> Option<String> {
         let status = self.process.0.try_wait().ok()??;
-        Some(format!("{status}\n{}", self.end_of_log()))
+        Some(format!("{status}\n{}", self.end_of_log(LOG_LINES_SHOWN)))
     }
 
-    /// Returns the last lines of the log.
-    pub(super) fn end_of_log(&self) -> String {
-        let log = fs::read_to_string(&self.log).unwrap_or_default();
+    /// Returns the last `count` lines of the log.
+    pub fn end_of_log(&self, count: usize) -> String {
+        let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
-        let end = &lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..];
-        end.join("\n")
+        lines[lines.len().saturating_sub(count)..].join("\n")
+    }
+
+    pub fn log(&self) -> String {
+        let bytes = fs::read(&self.log).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Deletes the log so far. Otherwise a long run could fill the disk.
+    pub fn clear_log(&self) {
+        // This fails only if there is no log yet.
+        let _ = File::options().write(true).truncate(true).open(&self.log);
     }
 }
 
 /// Suspends a process most of the time, until it has ended.
-pub(super) async fn pulse(pid: u32) {
+pub(crate) async fn pulse(pid: u32) {
     while signal(pid, Pulse::Stop) {
         sleep(STANDS).await;
         if !signal(pid, Pulse::Go) {

@@ -5,13 +5,13 @@ use std::time::Instant;
 use tokio::sync::mpsc;
 
 use super::Assignment;
-use crate::bench::tuples::{Tag, any_of};
-use crate::bench::worker::Worker;
-use crate::exit::Failure;
+use crate::error::BenchError;
+use crate::tuples::{Tag, any_of};
+use crate::worker::Worker;
 
 /// Measures the time from the start of the `out` until both operations have ended. The last tuple is written after the end of the
 /// measurement, so that no taker waits forever.
-pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     let mut giver = assignment.other;
     let template = any_of(Tag::Worker, assignment.worker);
     let (waits, mut is_waiting) = mpsc::unbounded_channel();
@@ -25,7 +25,7 @@ pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Wo
             };
             // `biased`: the take must begin before the giver is notified.
             let (taken, ()) = tokio::join!(biased; taker.take(&template), say);
-            taken.map_err(Failure::from)?;
+            taken.map_err(BenchError::from)?;
             let is_last = clock.is_over();
             let _ = has.send(is_last);
             if is_last {

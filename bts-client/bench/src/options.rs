@@ -8,13 +8,13 @@ use std::time::Duration;
 use bts_core::limits::{REPLICAS_MAX, TUPLE_BYTES_MAX};
 use clap::{ArgAction, ValueEnum, value_parser};
 
-use super::load::Load;
-use super::tuples::SIZE_MIN;
-use super::workload::Workload;
-use crate::exit::{Exit, Failure};
+use crate::error::BenchError;
+use crate::load::Load;
+use crate::tuples::SIZE_MIN;
+use crate::workload::Workload;
 
 #[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Bench {
+pub struct Bench {
     /// Workloads to measure [default: those marked with *]
     #[arg(value_name = "WORKLOAD", value_enum)]
     workloads: Vec<Workload>,
@@ -28,55 +28,55 @@ pub(crate) struct Bench {
         value_delimiter = ',',
         default_value = "1,4,32,32x8"
     )]
-    pub(super) clients: Vec<Load>,
+    pub(crate) clients: Vec<Load>,
     /// Duration of each measurement in seconds, after a short warm-up
     #[arg(long, value_name = "SECONDS", default_value = "2", value_parser = seconds)]
-    pub(super) seconds: Duration,
+    pub(crate) seconds: Duration,
     /// Size of each tuple in encoded bytes
     #[arg(long, value_name = "BYTES", default_value_t = 64,
           value_parser = value_parser!(u32).range(SIZE_MIN as i64..=TUPLE_BYTES_MAX as i64))]
-    pub(super) size: u32,
+    pub(crate) size: u32,
     /// Number of tuples that stay in the space all the time
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = value_parser!(u64).range(1..=100_000_000))]
-    pub(super) live: u64,
+    pub(crate) live: u64,
     /// Number of replicas
     #[arg(long, short = 'n', value_name = "N", default_value_t = 4,
           value_parser = value_parser!(u32).range(1..=REPLICAS_MAX as i64))]
-    pub(super) replicas: u32,
+    pub(crate) replicas: u32,
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3]
     #[arg(long, short = 'f', value_name = "F")]
     faults: Option<usize>,
     /// Whether replicas store their data on disk
     #[arg(long, value_enum, default_value_t = Durability::Sync)]
-    pub(super) durability: Durability,
+    pub(crate) durability: Durability,
     /// Directory for temporary data of the replicas [default: the system's directory for temporary files]
     #[arg(long, value_name = "DIR")]
-    pub(super) dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Program to start instead of bts-replica, with its arguments, for all replicas or for one
     #[arg(long, value_name = "[INDEX=]COMMAND", action = ArgAction::Append, value_parser = program)]
-    pub(super) replica_program: Vec<ReplicaProgram>,
+    pub(crate) replica_program: Vec<ReplicaProgram>,
     /// Replicas that are not started
     #[arg(long, value_name = "INDEX,...", value_delimiter = ',')]
-    pub(super) dead: Vec<u16>,
+    pub(crate) dead: Vec<u16>,
     /// Replicas that are suspended for 45 of every 50 ms
     #[arg(long, value_name = "INDEX,...", value_delimiter = ',')]
-    pub(super) slow: Vec<u16>,
+    pub(crate) slow: Vec<u16>,
     /// Number of other processes that use a processor all the time
     #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(super) busy: u16,
+    pub(crate) busy: u16,
     /// Number of workers that write tuples in `queue` and `queues` [default: half of them]
     #[arg(long, value_name = "N")]
     producers: Option<u16>,
     /// Measure the cluster of `--config`, instead of a temporary one
     #[arg(long, conflicts_with_all = ["replicas", "faults", "durability", "dir", "replica_program", "dead", "slow", "busy"])]
-    pub(super) cluster: bool,
+    pub(crate) cluster: bool,
     /// Draw the latencies as SVG
     #[arg(long, value_name = "FILE")]
-    pub(super) plot: Option<PathBuf>,
+    pub(crate) plot: Option<PathBuf>,
     /// Write the history of all operations, for a checker (docs/histories.md)
     #[arg(long, value_name = "FILE")]
-    pub(super) history: Option<PathBuf>,
+    pub(crate) history: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -90,8 +90,8 @@ pub(crate) enum Durability {
 /// A program that is started with `--config FILE` as one replica, or as all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaProgram {
-    pub(super) replica: Option<u16>,
-    pub(super) command: Vec<String>,
+    pub(crate) replica: Option<u16>,
+    pub(crate) command: Vec<String>,
 }
 
 impl fmt::Display for ReplicaProgram {
@@ -105,7 +105,7 @@ impl fmt::Display for ReplicaProgram {
 
 impl Bench {
     /// Returns the workloads to measure. `out` comes before `inp`, which takes the tuples that `out` has written.
-    pub(super) fn workloads(&self) -> Vec<Workload> {
+    pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
         let is_wanted = |one: &Workload| match self.workloads.is_empty() {
             true => self.all || one.is_usual(),
@@ -114,35 +114,35 @@ impl Bench {
         all.filter(is_wanted).collect()
     }
 
-    pub(super) fn faults(&self) -> usize {
+    pub(crate) fn faults(&self) -> usize {
         self.faults
             .unwrap_or((self.replicas as usize).saturating_sub(1) / 3)
     }
 
-    pub(super) fn producers(&self) -> Option<usize> {
+    pub(crate) fn producers(&self) -> Option<usize> {
         self.producers.map(usize::from)
     }
 
     /// Returns whether this replica must start and answer. Dead replicas need not, nor do those with their own program.
-    pub(super) fn is_usual(&self, replica: u16) -> bool {
+    pub(crate) fn is_usual(&self, replica: u16) -> bool {
         let mut others = self.replica_program.iter().filter_map(|one| one.replica);
         !self.dead.contains(&replica) && others.all(|other| other != replica)
     }
 
-    pub(super) fn clients_max(&self) -> usize {
+    pub(crate) fn clients_max(&self) -> usize {
         let clients = self.clients.iter().map(|load| load.clients);
         clients.max().unwrap_or(1)
     }
 
     /// Checks the options that depend on each other.
-    pub(super) fn check(&self) -> Result<(), Failure> {
+    pub(crate) fn check(&self) -> Result<(), BenchError> {
         let (n, f) = (self.replicas as usize, self.faults());
         if n < 3 * f + 1 {
             let why = format!(
                 "of {n} replicas, at most {} may be faulty, not {f}",
                 (n - 1) / 3
             );
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(BenchError::usage(why));
         }
         let programs = self.replica_program.iter().filter_map(|one| one.replica);
         let mut replicas = programs.chain(self.dead.iter().chain(&self.slow).copied());
@@ -151,7 +151,7 @@ impl Bench {
                 "there is no replica s{replica}: the replicas are s0 to s{}",
                 n - 1
             );
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(BenchError::usage(why));
         }
         let dead: BTreeSet<u16> = self.dead.iter().copied().collect();
         if dead.len() > f {
@@ -159,7 +159,7 @@ impl Bench {
                 "{} replicas cannot be dead: at most {f} may be faulty",
                 dead.len()
             );
-            return Err(Failure::new(Exit::Usage, why));
+            return Err(BenchError::usage(why));
         }
         Ok(())
     }

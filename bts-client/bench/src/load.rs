@@ -9,15 +9,15 @@ const IN_FLIGHT_MAX: usize = 1024;
 
 /// A number of clients that work at the same time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Load {
-    pub(super) clients: usize,
+pub(crate) struct Load {
+    pub(crate) clients: usize,
     /// Number of concurrent operations of each client.
-    pub(super) in_flight: usize,
+    pub(crate) in_flight: usize,
 }
 
 impl Load {
     /// Returns the number of concurrent operations of all clients.
-    pub(super) fn workers(self) -> usize {
+    pub(crate) fn workers(self) -> usize {
         self.clients * self.in_flight
     }
 }

@@ -12,7 +12,7 @@ use clap::ValueEnum;
 use super::load::Load;
 use super::tuples::{Tag, any_of};
 use super::worker::Worker;
-use crate::exit::{Exit, Failure};
+use crate::error::BenchError;
 
 use exchange::Role;
 pub(super) use farm::QUEUE;
@@ -114,7 +114,7 @@ impl Workload {
     }
 
     /// Prepares the space. Replicas build an index for each new template shape, and this must not be measured.
-    pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), Failure> {
+    pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
             Self::Hot => Ok(worker.out(worker.new_tuple(Tag::Lock, 0)).await?),
             Self::RdpHit | Self::RdpMiss | Self::Mixed | Self::Connect => {
@@ -132,7 +132,7 @@ impl Workload {
         self,
         worker: Worker,
         assignment: Assignment,
-    ) -> Result<Option<Worker>, Failure> {
+    ) -> Result<Option<Worker>, BenchError> {
         match self {
             Self::Out => plain::out(worker, assignment).await.map(Some),
             Self::RdpHit => plain::rdp_hit(worker, assignment).await.map(Some),
@@ -149,7 +149,7 @@ impl Workload {
     }
 
     /// Removes tuples that would disturb the next load.
-    pub(super) async fn clean(self, worker: &Worker) -> Result<(), Failure> {
+    pub(super) async fn clean(self, worker: &Worker) -> Result<(), BenchError> {
         if self == Self::Hot {
             worker.inp(&the_lock()).await?;
         }
@@ -161,6 +161,6 @@ fn the_lock() -> Template {
     any_of(Tag::Lock, 0)
 }
 
-fn wrong(what: &str) -> Failure {
-    Failure::new(Exit::Failed, format!("WRONG ANSWER: {what}"))
+fn wrong(what: &str) -> BenchError {
+    BenchError::failed(format!("WRONG ANSWER: {what}"))
 }

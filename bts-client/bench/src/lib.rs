@@ -1,8 +1,11 @@
 //! `bts bench`: measures how fast a cluster is, and what an operation costs. See docs/performance.md.
+//!
+//! The command calls [`run`]. Tests with real processes also use [`Node`] and [`usage`].
 
-pub(crate) mod busy;
+pub mod busy;
 mod echo;
 mod environment;
+mod error;
 mod floors;
 mod histogram;
 mod load;
@@ -11,12 +14,12 @@ mod measure;
 mod node;
 mod options;
 mod plot;
-mod process;
 mod recorder;
 mod report;
 mod setting;
 mod temporary;
 mod tuples;
+pub mod usage;
 mod worker;
 mod workload;
 
@@ -24,39 +27,44 @@ use std::path::{Path, PathBuf};
 
 use bts_client::{Config, SpaceName};
 
-use crate::exit::{Exit, Failure};
-use crate::interrupted;
-use crate::output::Output;
-
 use environment::Environment;
 use floors::Floors;
 use measure::Figures;
 use report::Report;
 use setting::Setting;
 
-pub(crate) use options::Bench;
+pub use error::BenchError;
+pub use node::Node;
+pub use options::Bench;
 
 /// The global options that `bench` uses.
-pub(crate) struct Context {
+#[expect(missing_debug_implementations, reason = "it contains a closure")]
+pub struct Context {
     /// The settings of a client, for `--cluster`.
-    pub(crate) config: PathBuf,
-    pub(crate) space: SpaceName,
+    pub config: PathBuf,
+    pub space: SpaceName,
     /// Applies the timeout of the command line to settings.
-    pub(crate) limit: Box<dyn Fn(Config) -> Config>,
+    pub limit: Box<dyn Fn(Config) -> Config>,
     /// Whether the command line has a timeout.
-    pub(crate) is_limited: bool,
+    pub is_limited: bool,
+    /// Whether to print one JSON object instead of a table.
+    pub json: bool,
 }
 
 /// Measures the workloads, and prints the figures of each when it has ended. After an interrupt, removes the tuples from a given
 /// cluster. A second interrupt leaves them there.
-pub(crate) async fn run(
+///
+/// `print` prints a line, and `interrupted` waits for the next interrupt.
+pub async fn run(
     options: &Bench,
     context: Context,
-    output: &Output,
-) -> Result<Exit, Failure> {
+    print: impl Fn(&str) -> Result<(), BenchError>,
+    interrupted: impl AsyncFn(),
+) -> Result<(), BenchError> {
+    let json = context.json;
     options.check()?;
     let mut environment = Environment::prepare(options, context)?;
-    until_interrupted(environment.open()).await?;
+    until(interrupted(), environment.open()).await?;
     let cluster = environment.config_of_all()?;
     let size = cluster.cluster().configuration().size();
     let floors = match environment.own() {
@@ -64,19 +72,20 @@ pub(crate) async fn run(
             let name = temporary::client_name(0);
             let (folder, loads) = (own.folder(), &options.clients);
             let floors = Floors::measure(folder, &name, size, options.durability, loads);
-            Some(until_interrupted(floors).await?)
+            Some(until(interrupted(), floors).await?)
         }
         None => None,
     };
     let mut report = Report::new(Setting::of(options, size), floors);
     let mut all = Vec::new();
-    let measuring = measure_all(options, &mut environment, &mut report, output, &mut all);
-    let measured = until_interrupted(measuring).await;
+    let table = |text: &str| if json { Ok(()) } else { print(text) };
+    let measuring = measure_all(options, &mut environment, &mut report, &table, &mut all);
+    let measured = until(interrupted(), measuring).await;
     if let (Some(file), Some(recorder)) = (&options.history, environment.recorder()) {
         let written = recorder.write(file);
         written.map_err(|error| cannot_write(file, &error))?;
     }
-    let cleared = until_interrupted(async {
+    let cleared = until(interrupted(), async {
         let cleared = environment.clear().await;
         environment.close().await;
         cleared
@@ -87,19 +96,20 @@ pub(crate) async fn run(
         let written = std::fs::write(file, plot::svg(&all, &report.circumstances()));
         written.map_err(|error| cannot_write(file, &error))?;
     }
-    if output.json {
-        output.line(&report.as_json(&all).to_string())?;
+    if json {
+        print(&report.as_json(&all).to_string())?;
     }
-    Ok(Exit::Done)
+    Ok(())
 }
 
 /// Drops `work` if the process is interrupted.
-async fn until_interrupted<T>(
-    work: impl Future<Output = Result<T, Failure>>,
-) -> Result<T, Failure> {
+async fn until<T>(
+    interrupted: impl Future<Output = ()>,
+    work: impl Future<Output = Result<T, BenchError>>,
+) -> Result<T, BenchError> {
     tokio::select! {
         done = work => done,
-        () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted")),
+        () = interrupted => Err(BenchError::Interrupted),
     }
 }
 
@@ -109,13 +119,9 @@ async fn measure_all(
     options: &Bench,
     environment: &mut Environment,
     report: &mut Report,
-    output: &Output,
+    print: &dyn Fn(&str) -> Result<(), BenchError>,
     all: &mut Vec<Figures>,
-) -> Result<(), Failure> {
-    let print = |text: &str| match output.json {
-        true => Ok(()),
-        false => output.line(text),
-    };
+) -> Result<(), BenchError> {
     print(&report.circumstances())?;
     report.bytes_per_tuple = environment.fill().await?;
     print(&report.head())?;
@@ -126,9 +132,9 @@ async fn measure_all(
     for &load in &options.clients {
         for workload in options.workloads() {
             let figures = measure::measure(environment, options, workload, load).await;
-            let figures = figures.map_err(|failure| {
-                let what = format!("{} with {} clients", workload.name(), load.clients);
-                Failure::new(failure.exit, format!("{what}: {}", failure.message))
+            let figures = figures.map_err(|cause| BenchError::Measurement {
+                name: format!("{} with {} clients", workload.name(), load.clients),
+                cause: Box::new(cause),
             })?;
             report
                 .rows(&figures)
@@ -140,7 +146,7 @@ async fn measure_all(
     Ok(())
 }
 
-fn cannot_write(file: &Path, error: &std::io::Error) -> Failure {
+fn cannot_write(file: &Path, error: &std::io::Error) -> BenchError {
     let why = format!("cannot write {}: {error}", file.display());
-    Failure::new(Exit::Failed, why)
+    BenchError::failed(why)
 }

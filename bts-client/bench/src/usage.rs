@@ -6,36 +6,51 @@ use std::time::Duration;
 /// The unit of CPU times in `/proc`.
 const TICK: Duration = Duration::from_millis(10);
 
+/// The memory usage of a process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Memory {
+    pub resident_kib: u64,
+    /// The highest value so far.
+    pub peak_kib: u64,
+}
+
+/// Returns the memory usage of a process.
+pub fn memory_of(pid: u32) -> Option<Memory> {
+    of_status(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?)
+}
+
 /// Returns the CPU time of a process, including threads that have ended.
-fn cpu_of(pid: u32) -> Option<Duration> {
+pub fn cpu_of(pid: u32) -> Option<Duration> {
     of_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
 }
 
-pub(super) fn cpu_of_all(pids: &[u32]) -> Option<Duration> {
+pub(crate) fn cpu_of_all(pids: &[u32]) -> Option<Duration> {
     let all: Option<Vec<Duration>> = pids.iter().map(|pid| cpu_of(*pid)).collect();
     all.filter(|all| !all.is_empty())
         .map(|all| all.into_iter().sum())
 }
 
-pub(super) fn cpu_of_this() -> Option<Duration> {
+pub(crate) fn cpu_of_this() -> Option<Duration> {
     cpu_of(std::process::id())
 }
 
 /// Returns the memory of all these processes together, in bytes.
-pub(super) fn memory_of_all(pids: &[u32]) -> Option<u64> {
-    let of_process =
-        |pid: &u32| of_status(&fs::read_to_string(format!("/proc/{pid}/status")).ok()?);
+pub(crate) fn memory_of_all(pids: &[u32]) -> Option<u64> {
+    let of_process = |pid: &u32| memory_of(*pid)?.resident_kib.checked_mul(1024);
     let all: Option<Vec<u64>> = pids.iter().map(of_process).collect();
     all.filter(|all| !all.is_empty())
         .map(|all| all.into_iter().sum())
 }
 
-fn of_status(status: &str) -> Option<u64> {
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kib: u64 = line.split_whitespace().next()?.parse().ok()?;
-    kib.checked_mul(1024)
+fn of_status(status: &str) -> Option<Memory> {
+    let kib = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
+        line.split_whitespace().next()?.parse().ok()
+    };
+    Some(Memory {
+        resident_kib: kib("VmRSS:")?,
+        peak_kib: kib("VmHWM:").unwrap_or_default(),
+    })
 }
 
 fn of_stat(stat: &str) -> Option<Duration> {
@@ -56,7 +71,8 @@ mod tests {
         let stat = "17 (a) b) S 1 17 17 0 -1 4194304 1 2 3 4 120 30 7 8 20 0 1 0 5 6";
         assert_eq!(of_stat(stat), Some(Duration::from_millis(1500)));
         assert_eq!(of_stat("17 (a"), None);
-        assert_eq!(of_status("Name:\ta\nVmRSS:\t   12 kB\n"), Some(12 * 1024));
+        let memory = of_status("VmHWM:\t 20 kB\nVmRSS:\t   12 kB\n").expect("a status");
+        assert_eq!((memory.resident_kib, memory.peak_kib), (12, 20));
         assert_eq!(of_status("Name:\ta\n"), None);
     }
 

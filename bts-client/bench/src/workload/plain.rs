@@ -5,14 +5,14 @@ use std::time::Instant;
 use bts_client::Client;
 
 use super::{Assignment, wrong};
-use crate::bench::tuples::{Tag, any_of, the_one};
-use crate::bench::worker::Worker;
-use crate::exit::{Exit, Failure};
+use crate::error::BenchError;
+use crate::tuples::{Tag, any_of, the_one};
+use crate::worker::Worker;
 
 /// No tuple has this number or a higher one.
 const NOBODYS: u64 = 1 << 62;
 
-pub(super) async fn out(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn out(mut worker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
         let tuple = worker.new_tuple(Tag::Job, assignment.worker);
         let began = Instant::now();
@@ -22,7 +22,10 @@ pub(super) async fn out(mut worker: Worker, assignment: Assignment) -> Result<Wo
     Ok(worker)
 }
 
-pub(super) async fn rdp_hit(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn rdp_hit(
+    mut worker: Worker,
+    assignment: Assignment,
+) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
         let began = Instant::now();
         read_live(&worker, assignment.live).await?;
@@ -32,14 +35,17 @@ pub(super) async fn rdp_hit(mut worker: Worker, assignment: Assignment) -> Resul
 }
 
 /// Connects a new client for each read. Their traffic does not count.
-pub(super) async fn connect(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn connect(
+    mut worker: Worker,
+    assignment: Assignment,
+) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
         let began = Instant::now();
         let client = Client::connect(worker.config.clone()).await?;
         let new = Worker {
             space: client
                 .space(worker.space.name())
-                .map_err(|error| Failure::new(Exit::Usage, error))?,
+                .map_err(BenchError::usage)?,
             ..worker.clone()
         };
         read_live(&new, assignment.live).await?;
@@ -51,7 +57,7 @@ pub(super) async fn connect(mut worker: Worker, assignment: Assignment) -> Resul
 }
 
 /// Reads one of the live tuples.
-pub(super) async fn read_live(worker: &Worker, live: u64) -> Result<(), Failure> {
+pub(super) async fn read_live(worker: &Worker, live: u64) -> Result<(), BenchError> {
     let template = the_one(Tag::Live, 0, rand::random_range(0..live));
     match worker.rdp(&template).await? {
         Some(_) => Ok(()),
@@ -59,7 +65,7 @@ pub(super) async fn read_live(worker: &Worker, live: u64) -> Result<(), Failure>
     }
 }
 
-pub(super) async fn rdp_miss(mut worker: Worker) -> Result<Worker, Failure> {
+pub(super) async fn rdp_miss(mut worker: Worker) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
         let template = the_one(Tag::Live, 0, NOBODYS + rand::random_range(0..NOBODYS));
         let began = Instant::now();
@@ -72,7 +78,7 @@ pub(super) async fn rdp_miss(mut worker: Worker) -> Result<Worker, Failure> {
 }
 
 /// Takes jobs from the worker's queue until it is empty.
-pub(super) async fn inp(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn inp(mut worker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     let template = any_of(Tag::Job, assignment.worker);
     while !worker.clock.is_over() {
         let began = Instant::now();
@@ -84,7 +90,7 @@ pub(super) async fn inp(mut worker: Worker, assignment: Assignment) -> Result<Wo
     Ok(worker)
 }
 
-pub(super) async fn swap(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn swap(mut worker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     let template = any_of(Tag::Count, assignment.worker);
     worker
         .out(worker.new_tuple(Tag::Count, assignment.worker))
@@ -102,7 +108,10 @@ pub(super) async fn swap(mut worker: Worker, assignment: Assignment) -> Result<W
     Ok(worker)
 }
 
-pub(super) async fn mixed(mut worker: Worker, assignment: Assignment) -> Result<Worker, Failure> {
+pub(super) async fn mixed(
+    mut worker: Worker,
+    assignment: Assignment,
+) -> Result<Worker, BenchError> {
     let own = any_of(Tag::Mixed, assignment.worker);
     while !worker.clock.is_over() {
         let began = Instant::now();

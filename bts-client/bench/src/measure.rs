@@ -6,60 +6,60 @@ use std::time::{Duration, Instant};
 use bts_client::{Report, Traffic};
 use tokio::task::JoinSet;
 
-use super::environment::Environment;
-use super::histogram::Histogram;
-use super::load::Load;
-use super::options::Bench;
-use super::process;
-use super::worker::{Clock, Worker};
-use super::workload::Workload;
-use crate::exit::{Exit, Failure};
+use crate::environment::Environment;
+use crate::error::BenchError;
+use crate::histogram::Histogram;
+use crate::load::Load;
+use crate::options::Bench;
+use crate::usage;
+use crate::worker::{Clock, Worker};
+use crate::workload::Workload;
 
 /// Duration of the warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(300);
 
 #[derive(Clone, Debug)]
-pub(super) struct Figures {
-    pub(super) workload: Workload,
-    pub(super) load: Load,
-    pub(super) elapsed: Duration,
-    pub(super) took: Histogram,
+pub(crate) struct Figures {
+    pub(crate) workload: Workload,
+    pub(crate) load: Load,
+    pub(crate) elapsed: Duration,
+    pub(crate) took: Histogram,
     /// Number of operations of the slowest worker, divided by the mean. `None` if workers do not compete.
-    pub(super) evenness: Option<f64>,
+    pub(crate) evenness: Option<f64>,
     /// CPU time of all replicas, if known.
-    pub(super) replicas_cpu: Option<Duration>,
+    pub(crate) replicas_cpu: Option<Duration>,
     /// CPU time of this process, if known.
-    pub(super) clients_cpu: Option<Duration>,
+    pub(crate) clients_cpu: Option<Duration>,
     /// Bytes that the clients sent and received.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     /// Increase of each counter of the replicas, all replicas together.
-    pub(super) counters: BTreeMap<String, u64>,
+    pub(crate) counters: BTreeMap<String, u64>,
 }
 
 impl Figures {
-    pub(super) fn per_second(&self) -> f64 {
+    pub(crate) fn per_second(&self) -> f64 {
         self.took.total() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
     /// Returns the latency in microseconds that `per_mille` of 1000 operations did not exceed.
-    pub(super) fn us(&self, per_mille: u64) -> Option<f64> {
+    pub(crate) fn us(&self, per_mille: u64) -> Option<f64> {
         Some(self.took.per_mille(per_mille)?.as_secs_f64() * 1e6)
     }
 
-    pub(super) fn bytes_per_op(&self) -> Option<f64> {
+    pub(crate) fn bytes_per_op(&self) -> Option<f64> {
         let total = self.took.total();
         (total > 0 && self.workload != Workload::Connect).then(|| self.bytes as f64 / total as f64)
     }
 
     /// Returns the share of decisions that needed no lock, or `None` if there were no decisions.
-    pub(super) fn fast_share(&self) -> Option<f64> {
+    pub(crate) fn fast_share(&self) -> Option<f64> {
         let count = |name| self.counters.get(name).copied().unwrap_or(0) as f64;
         let (decided, locked) = (count("decided"), count("locked"));
         (decided > 0.0).then(|| (1.0 - locked / decided).max(0.0))
     }
 
     /// Divides the CPU time of all operations by their number. Returns microseconds.
-    pub(super) fn us_per_op(&self, all: Option<Duration>) -> Option<f64> {
+    pub(crate) fn us_per_op(&self, all: Option<Duration>) -> Option<f64> {
         let total = self.took.total();
         all.filter(|_| total > 0)
             .map(|all| all.as_secs_f64() * 1e6 / total as f64)
@@ -77,20 +77,20 @@ impl Counts {
     fn now(environment: &mut Environment) -> Self {
         let pids = environment.own().map(|own| own.pids()).unwrap_or_default();
         Self {
-            replicas_cpu: process::cpu_of_all(&pids),
-            clients_cpu: process::cpu_of_this(),
+            replicas_cpu: usage::cpu_of_all(&pids),
+            clients_cpu: usage::cpu_of_this(),
             traffic: environment.traffic(),
         }
     }
 }
 
 /// Runs all workers of a load for the duration in the options, and returns the figures.
-pub(super) async fn measure(
+pub(crate) async fn measure(
     environment: &mut Environment,
     options: &Bench,
     workload: Workload,
     load: Load,
-) -> Result<Figures, Failure> {
+) -> Result<Figures, BenchError> {
     if workload == Workload::Inp {
         environment.stock(load, options.seconds).await?;
     }
@@ -131,7 +131,7 @@ pub(super) async fn measure(
     })
 }
 
-type Working = JoinSet<Result<Option<Worker>, Failure>>;
+type Working = JoinSet<Result<Option<Worker>, BenchError>>;
 
 fn start(workload: Workload, options: &Bench, workers: &[Worker]) -> Working {
     let mut working = JoinSet::new();
@@ -150,15 +150,12 @@ fn start(workload: Workload, options: &Bench, workers: &[Worker]) -> Working {
 }
 
 /// Waits for all workers. Returns the latencies, and the number of operations of the slowest worker divided by the mean.
-async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), Failure> {
+async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), BenchError> {
     let (mut all, mut each) = (Histogram::default(), Vec::new());
     let mut failed = None;
     // After a failure, the other workers still finish their operations, so that the history is complete.
     while let Some(done) = working.join_next().await {
-        match done
-            .map_err(|error| Failure::new(Exit::Failed, error))
-            .flatten()
-        {
+        match done.map_err(BenchError::failed).flatten() {
             Ok(Some(worker)) => {
                 all.merge(&worker.took);
                 each.push(worker.took.total());

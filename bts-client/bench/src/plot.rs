@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::measure::Figures;
+use crate::measure::Figures;
 
 const PANEL_WIDTH: f64 = 520.0;
 const PANEL_HEIGHT: f64 = 380.0;
@@ -17,7 +17,7 @@ const COLOURS: [&str; 10] = [
     "#bcbd22", "#17becf",
 ];
 
-pub(super) fn svg(all: &[Figures], below: &str) -> String {
+pub(crate) fn svg(all: &[Figures], below: &str) -> String {
     let mut loads: Vec<(usize, usize)> = Vec::new();
     for figures in all {
         let load = key(figures);

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::floors::Floors;
-use super::measure::Figures;
-use super::setting::Setting;
+use crate::floors::Floors;
+use crate::measure::Figures;
+use crate::setting::Setting;
 
 #[derive(Debug)]
-pub(super) struct Report {
+pub(crate) struct Report {
     setting: Setting,
     /// `None` for a given cluster, which may run on other machines.
     floors: Option<Floors>,
     /// Bytes of memory that a replica needs for each live tuple, if known.
-    pub(super) bytes_per_tuple: Option<f64>,
+    pub(crate) bytes_per_tuple: Option<f64>,
 }
 
 /// A column of the table: the two lines of its title, its width, and a function for its cells.
@@ -54,7 +54,7 @@ const COLUMNS: &[Column] = &[
 const NAMES: usize = 10;
 
 impl Report {
-    pub(super) fn new(setting: Setting, floors: Option<Floors>) -> Self {
+    pub(crate) fn new(setting: Setting, floors: Option<Floors>) -> Self {
         Self {
             setting,
             floors,
@@ -63,7 +63,7 @@ impl Report {
     }
 
     /// Describes the machine, the cluster and the floors.
-    pub(super) fn circumstances(&self) -> String {
+    pub(crate) fn circumstances(&self) -> String {
         let floors = self
             .floors
             .as_ref()
@@ -72,7 +72,7 @@ impl Report {
     }
 
     /// Returns the lines above the rows.
-    pub(super) fn head(&self) -> String {
+    pub(crate) fn head(&self) -> String {
         let line = |first: &str, titles: fn(&Column) -> (&'static str, usize)| {
             let cells = COLUMNS.iter().map(titles);
             let cells = cells.map(|(title, width)| format!("{title:>width$}"));
@@ -87,7 +87,7 @@ impl Report {
     }
 
     /// Returns the row of a workload. If its workers compete, a second line compares the slowest worker with the mean.
-    pub(super) fn rows(&self, figures: &Figures) -> Vec<String> {
+    pub(crate) fn rows(&self, figures: &Figures) -> Vec<String> {
         let cells = COLUMNS.iter().map(|(_, _, width, of)| {
             let text = of(self, figures).unwrap_or_else(|| "-".into());
             format!("{text:>width$}")
@@ -104,7 +104,7 @@ impl Report {
         rows
     }
 
-    pub(super) fn as_json(&self, all: &[Figures]) -> Value {
+    pub(crate) fn as_json(&self, all: &[Figures]) -> Value {
         let mut value = self.setting.as_json();
         value["version"] = env!("CARGO_PKG_VERSION").into();
         value["memory_bytes_per_live_tuple"] = self.bytes_per_tuple.into();

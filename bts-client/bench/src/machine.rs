@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 #[derive(Debug)]
-pub(super) struct Machine {
+pub(crate) struct Machine {
     cpus: usize,
     /// Processor and kernel, known on Linux only.
     cpu: Option<String>,
@@ -18,7 +18,7 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    pub(super) fn this() -> Self {
+    pub(crate) fn this() -> Self {
         let cpus = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let mut names = cpus
             .lines()
@@ -36,7 +36,7 @@ impl Machine {
         }
     }
 
-    pub(super) fn as_text(&self) -> String {
+    pub(crate) fn as_text(&self) -> String {
         let known = [self.cpu.as_deref(), self.kernel.as_deref()];
         let known: String = known
             .into_iter()
@@ -46,7 +46,7 @@ impl Machine {
         format!("{} CPUs{known} ({OS}, {ARCH})", self.cpus)
     }
 
-    pub(super) fn as_json(&self) -> Value {
+    pub(crate) fn as_json(&self) -> Value {
         json!({
             "os": OS,
             "arch": ARCH,

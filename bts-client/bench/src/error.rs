@@ -1,0 +1,44 @@
+//! The errors that end a benchmark.
+
+use std::fmt::Display;
+
+use bts_client::tasks::TaskError;
+use bts_client::{ConfigError, ConnectError};
+
+/// Why a benchmark has ended early.
+#[derive(Debug, thiserror::Error)]
+pub enum BenchError {
+    /// The options contradict each other, or name something that does not exist.
+    #[error("{0}")]
+    Usage(String),
+    /// The settings for `--cluster` cannot be loaded.
+    #[error(transparent)]
+    Config(ConfigError),
+    /// A replica that the benchmark needs does not answer.
+    #[error("{0}")]
+    Unreachable(String),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Operation(#[from] bts_client::Error),
+    #[error(transparent)]
+    Task(#[from] TaskError),
+    /// An error during the measurement with this name.
+    #[error("{name}: {cause}")]
+    Measurement { name: String, cause: Box<Self> },
+    #[error("interrupted")]
+    Interrupted,
+    /// Any other error, such as a wrong answer or a crash of a replica.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl BenchError {
+    pub(crate) fn usage(why: impl Display) -> Self {
+        Self::Usage(why.to_string())
+    }
+
+    pub(crate) fn failed(why: impl Display) -> Self {
+        Self::Failed(why.to_string())
+    }
+}
