@@ -11,7 +11,7 @@ use super::timer::Wake;
 use crate::codec;
 use crate::content::Access;
 use crate::hash::id_hash;
-use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId, SpaceName};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
@@ -115,6 +115,11 @@ impl Candidates {
                 view.close_requests(step);
             }
         }
+    }
+
+    /// Returns whether this is an open request about one of the candidates.
+    pub(super) fn owns(&self, request: RequestId) -> bool {
+        self.views.values().any(|view| view.owns(request))
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -12,7 +12,7 @@ use super::step::Step;
 use super::timer::Wake;
 use super::writeback::WriteBack;
 use crate::content::HeldContent;
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
@@ -80,6 +80,12 @@ impl EntryView {
             hash,
             reports: self.reports,
         })
+    }
+
+    /// Returns whether this is an open fetch or write-back of the entry.
+    pub(super) fn owns(&self, request: RequestId) -> bool {
+        let written = self.write_back.as_ref().and_then(|w| w.sent_by(request));
+        written.is_some() || self.fetch.wanted_by(request).is_some()
     }
 
     /// Closes the requests about this entry. Another operation can then continue with it.

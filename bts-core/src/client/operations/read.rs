@@ -149,11 +149,6 @@ impl Reading {
         }
     }
 
-    /// Returns whether this is the request of round 1.
-    pub(super) fn asked(&self, request: RequestId) -> bool {
-        request == self.request
-    }
-
     /// Returns the candidates that were not used, and when the client asked for them.
     pub(super) fn rest(&mut self) -> (Time, Candidates) {
         let Candidates {
@@ -173,10 +168,9 @@ impl Reading {
         step.others(self.replies.all()).is_empty()
     }
 
-    /// Returns whether a reply to this request belongs to this read. The operation must have begun all its other reads earlier, and
-    /// sent nothing for them since then: later requests have higher numbers.
+    /// Returns whether this read has sent the request: in round 1, in round 2, or about a candidate.
     pub(super) fn owns(&self, request: RequestId) -> bool {
-        request >= self.request
+        request == self.request || self.absence.owns(request) || self.candidates.owns(request)
     }
 
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {

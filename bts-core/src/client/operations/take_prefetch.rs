@@ -68,7 +68,7 @@ impl TakePrefetch {
 
     /// Returns whether a reply to this request contains candidates for the next takes.
     pub(super) fn owns(&self, request: RequestId) -> bool {
-        self.next.as_ref().is_some_and(|next| next.asked(request))
+        self.next.as_ref().is_some_and(|next| next.owns(request))
     }
 
     /// Handles a reply with candidates. After the last reply, all operations of this client can use them.
