@@ -158,3 +158,73 @@ fn shell_task_list_shows_when_the_last_heartbeat_was() {
     worker.wait().expect("it is ours");
     wait_for_silence(3);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn shell_task_results_end_with_their_reader_and_keep_the_rest() {
+    let cluster = Cluster::start();
+    let mut push = start(&cluster, "alice", &["tasks", "push", "echo"]);
+    let tasks = b"x\n".repeat(20);
+    drop(push.stdin.take().map(|mut input| input.write_all(&tasks)));
+    let ids = end(push);
+    end(start(&cluster, "alice", &["tasks", "close", "echo"]));
+    end(start(
+        &cluster,
+        "bob",
+        &["tasks", "work", "echo", "--", "cat"],
+    ));
+
+    let first = head_of_results(&cluster, "echo", "3");
+    let rest = end(start(&cluster, "alice", &["tasks", "results", "echo"]));
+    assert_eq!((first.lines().count(), rest.lines().count()), (3, 17));
+    assert!(
+        ids.lines()
+            .all(|id| first.contains(id) != rest.contains(id))
+    );
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn shell_task_results_stop_waiting_when_their_reader_ends() {
+    assert_eq!(head_of_results(&Cluster::start(), "empty", "0"), "");
+}
+
+/// Returns the output of `bts tasks results QUEUE | head -n LINES`.
+#[cfg(target_os = "linux")]
+fn head_of_results(cluster: &Cluster, queue: &str, lines: &str) -> String {
+    let mut results = start(cluster, "alice", &["tasks", "results", queue]);
+    let head = Command::new("head")
+        .args(["-n", lines])
+        .stdin(results.stdout.take().expect("a pipe"))
+        .stdout(Stdio::piped())
+        .spawn();
+    let printed = end(head.expect("head is installed"));
+    let began = Instant::now();
+    while results.try_wait().expect("it is ours").is_none() {
+        if began.elapsed() > Duration::from_secs(30) {
+            results.kill().expect("it runs");
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    end(results);
+    printed
+}
+
+/// Unknown ids count as finished, so a task would start too early after a typing error.
+#[test]
+fn shell_task_push_refuses_ids_that_cannot_exist() {
+    let cluster = Cluster::start();
+    let push_after = |id: &str| {
+        let mut push = start(&cluster, "alice", &["tasks", "push", "q", "--after", id]);
+        drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
+        push.wait_with_output().expect("it is ours").status.code()
+    };
+    let id = "019b52f0-7c00-7abc-8def-0123456789ab";
+    let (upper, version_4) = (id.to_uppercase(), id.replace("-7abc", "-4abc"));
+    for wrong in ["", "first", &id[1..], &upper, &version_4] {
+        assert_eq!(push_after(wrong), Some(2), "{wrong:?}");
+    }
+    assert_eq!(push_after(id), Some(0));
+    let cleared = end(start(&cluster, "alice", &["tasks", "clear", "q"]));
+    assert_eq!(cleared, "1 tasks removed\n");
+}

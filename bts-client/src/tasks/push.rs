@@ -47,7 +47,8 @@ impl Push {
     }
 
     /// Lets the task wait until these tasks of the same queue have finished. If one of them fails for good, this one
-    /// fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished.
+    /// fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished, because
+    /// finished tasks leave the queue. A text that cannot be an id causes [`TaskError::InvalidId`].
     #[must_use]
     pub fn after<I: Into<String>>(mut self, ids: impl IntoIterator<Item = I>) -> Self {
         self.after.extend(ids.into_iter().map(Into::into));
@@ -84,6 +85,9 @@ impl<T: Serialize, R> Tasks<T, R> {
         tasks: impl IntoIterator<Item = T>,
         options: Push,
     ) -> Result<Vec<String>, TaskError> {
+        if let Some(id) = options.after.iter().find(|id| !is_task_id(id)) {
+            return Err(TaskError::InvalidId { id: id.clone() });
+        }
         if self.queue.is_closed().await? {
             return Err(self.queue.closed_error());
         }
@@ -124,6 +128,11 @@ impl<T: Serialize, R> Tasks<T, R> {
             )),
         }
     }
+}
+
+/// Returns whether `push` can return this text. Ids are compared as text, so other spellings of a UUID do not count.
+fn is_task_id(text: &str) -> bool {
+    Uuid::try_parse(text).is_ok_and(|id| id.get_version_num() == 7 && id.to_string() == text)
 }
 
 /// Writes a task. Returns it if it waits for another one.

@@ -107,6 +107,12 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
         Ok(())
     }
 
+    /// Stops reading, and returns the last result to the queue. Call this if you could not use the result.
+    pub async fn abandon(mut self) -> Result<(), TaskError> {
+        self.current = None;
+        self.finish().await
+    }
+
     fn use_current(&mut self, result: Result<(), String>) {
         if let Some(held) = self.current.take() {
             // The reader may have ended with an error, which the caller gets.

@@ -30,6 +30,11 @@ impl Output {
     }
 
     pub(crate) fn line(&self, line: &str) -> Result<(), Failure> {
+        self.try_line(line).map(drop)
+    }
+
+    /// Prints a line. Returns false if the reader has closed the pipe.
+    pub(crate) fn try_line(&self, line: &str) -> Result<bool, Failure> {
         let line = match self.json {
             true => escape_json(line),
             false => escape(line),
@@ -40,7 +45,7 @@ impl Output {
                 let lost = format!("cannot print: {error}\nthe output was: {line}");
                 Err(Failure::new(Exit::Failed, lost))
             }
-            _ => Ok(()),
+            written => Ok(written.is_ok()),
         }
     }
 

@@ -1,6 +1,7 @@
 //! `bts tasks`: a task farm from the shell.
 
 mod list;
+mod pipe;
 mod push;
 mod results;
 mod spinner;
@@ -42,7 +43,9 @@ pub(crate) enum Command {
     /// Several readers share the results. After a crash, a result may be printed again, with the same id. Ends when the queue is
     /// closed and empty.
     ///
-    /// Printed results are removed from the queue. To read only some of them, use --count: with `| head`, more would be lost.
+    /// Printed results are removed from the queue. If the reader of a pipe ends, as `head` does, this command ends too. On Linux,
+    /// it waits until each line was read, so unread results stay in the queue. Use --count on other systems, and if another program
+    /// stands before `head`.
     Results {
         queue: String,
         /// End after this number of results
@@ -75,8 +78,8 @@ pub(crate) struct PushOptions {
     /// Priority of the tasks. Only `work --order priority` respects it
     #[arg(long, value_enum, default_value_t)]
     priority: Urgency,
-    /// Let the new tasks wait until the task with this id has finished. Repeat the option to wait for several tasks. Unknown
-    /// ids count as finished
+    /// Let the new tasks wait until the task with this id has finished. Repeat the option to wait for several tasks. Tasks that
+    /// are no longer in the queue count as finished
     #[arg(long, value_name = "ID")]
     after: Vec<String>,
 }
@@ -218,7 +221,9 @@ impl From<TaskError> for Failure {
                 Exit::Refused,
                 format!("{error}; `bts tasks clear` reopens it, but deletes its tasks and results"),
             ),
-            TaskError::Unstorable { .. } => Self::new(Exit::Usage, error),
+            TaskError::InvalidId { .. } | TaskError::Unstorable { .. } => {
+                Self::new(Exit::Usage, error)
+            }
             _ => Self::new(Exit::Failed, error),
         }
     }

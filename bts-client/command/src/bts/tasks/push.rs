@@ -31,6 +31,7 @@ pub(super) async fn run(
             .after(push.after.clone());
         let ids = queue.push_all_with(tasks, options).await.map_err(|error| {
             let added = match error {
+                TaskError::InvalidId { .. } => return error.into(),
                 TaskError::Closed { .. } => format!("{pushed} tasks were added before that"),
                 _ => format!("{pushed} tasks were added before that, and perhaps some more"),
             };

@@ -1,9 +1,12 @@
 //! `bts tasks results`: prints results as JSON, and their number on a terminal.
 
+use std::pin::pin;
+
 use bts_client::Field;
 use bts_client::tasks::Finished;
 use bts_client::text::{escape, escape_json};
 
+use super::pipe;
 use super::spinner::spinner;
 use super::{Queue, json};
 use crate::exit::{Exit, Failure};
@@ -18,6 +21,7 @@ pub(super) async fn run(
     let mut results = queue.results();
     let mut printed = 0;
     let bar = spinner();
+    let mut interrupted = pin!(interrupted());
     let exit = loop {
         bar.set_message(progress(queue.name(), printed, count));
         if count == Some(printed) {
@@ -25,15 +29,26 @@ pub(super) async fn run(
         }
         let finished = tokio::select! {
             finished = results.next() => finished,
-            () = interrupted() => break Exit::Interrupted,
+            () = pipe::closed() => break Exit::Done,
+            () = &mut interrupted => break Exit::Interrupted,
         };
-        match finished {
-            Some(finished) => {
-                let line = line(&finished?);
-                // Both may go to the same terminal.
-                bar.suspend(|| output.line(&line))?;
-            }
-            None => return Ok(Exit::Done),
+        let Some(finished) = finished else {
+            return Ok(Exit::Done);
+        };
+        let line = line(&finished?);
+        // Both may go to the same terminal.
+        let undelivered = match bar.suspend(|| output.try_line(&line)) {
+            Ok(true) => tokio::select! {
+                biased;
+                is_read = pipe::drain() => (!is_read).then_some(Ok(Exit::Done)),
+                () = &mut interrupted => Some(Ok(Exit::Interrupted)),
+            },
+            Ok(false) => Some(Ok(Exit::Done)),
+            Err(failure) => Some(Err(failure)),
+        };
+        if let Some(exit) = undelivered {
+            results.abandon().await?;
+            return exit;
         }
         printed += 1;
     };
