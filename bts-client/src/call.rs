@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use bts_core::client::{Handle, Op, Outcome};
+use bts_core::client::{Handle, Op, Outcome, WatchEvent};
 use bts_core::content::{Access, NewTuple};
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FoundEntry, Refused};
@@ -21,6 +21,8 @@ pub(crate) enum Command {
     Invoke(Invocation),
     /// Cancels an operation, because its caller has left.
     Cancel(Handle),
+    /// Confirms that the caller has consumed this many events of a watch.
+    Consumed(Handle, usize),
     /// Writes a tuple again, because its caller left before receiving it.
     PutBack(Op),
     /// Waits for the connections to a quorum, at most for this time.
@@ -35,7 +37,11 @@ pub(crate) struct Invocation {
     pub(crate) op: Op,
     pub(crate) timeout: Timeout,
     pub(crate) answer: oneshot::Sender<Ended>,
+    pub(crate) events: Option<WatchEvents>,
 }
+
+/// The channel for the events of a watch. The state machine limits their number.
+pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 
 /// How an operation ended.
 #[derive(Debug)]
@@ -73,7 +79,7 @@ impl Commands {
     }
 
     /// Fails in a process that was forked after the client had been created.
-    fn check_process(&self) -> Result<(), Forked> {
+    pub(crate) fn check_process(&self) -> Result<(), Forked> {
         let created_by = self.created_by;
         match created_by == std::process::id() {
             true => Ok(()),
@@ -117,6 +123,7 @@ impl Drop for Commands {
 }
 
 /// The caller's side of an operation.
+#[derive(Debug)]
 pub(crate) struct Call {
     handle: Handle,
     commands: Commands,
@@ -125,13 +132,20 @@ pub(crate) struct Call {
 }
 
 impl Call {
-    pub(crate) fn start(commands: &Commands, handle: Handle, op: Op, timeout: Timeout) -> Self {
+    pub(crate) fn start(
+        commands: &Commands,
+        handle: Handle,
+        op: Op,
+        timeout: Timeout,
+        events: Option<WatchEvents>,
+    ) -> Self {
         let (sender, answer) = oneshot::channel();
         let invocation = Invocation {
             handle,
             op,
             timeout,
             answer: sender,
+            events,
         };
         if let Some(Command::Invoke(refused)) = commands.send(Command::Invoke(invocation)) {
             // This cannot fail, because the receiver still exists.
@@ -147,6 +161,16 @@ impl Call {
 
     /// Waits until the operation ends. Dropping the future earlier cancels the operation.
     pub(crate) async fn ended(mut self) -> Ended {
+        self.wait().await
+    }
+
+    /// Confirms that the caller has consumed this many events of a watch.
+    pub(crate) fn confirm(&self, events: usize) {
+        let _ = self.commands.send(Command::Consumed(self.handle, events));
+    }
+
+    /// Waits until the operation ends. Cancel-safe.
+    pub(crate) async fn wait(&mut self) -> Ended {
         let ended = self.commands.answer(&mut self.answer).await;
         self.ended = true;
         match ended {
@@ -215,6 +239,7 @@ mod tests {
         Access {
             read: None,
             take: Some(vec![PublicKey([1; 32])]),
+            expiry: None,
         }
     }
 
@@ -226,7 +251,7 @@ mod tests {
         mpsc::UnboundedReceiver<Command>,
     ) {
         let (commands, mut received) = Commands::channel();
-        let call = Call::start(&commands, Handle(7), op, Timeout::Never);
+        let call = Call::start(&commands, Handle(7), op, Timeout::Never, None);
         match received.try_recv() {
             Ok(Command::Invoke(invocation)) => (call, invocation.answer, received),
             _ => panic!("the first command invokes"),
@@ -279,11 +304,11 @@ mod tests {
     #[tokio::test]
     async fn call_in_a_forked_process_fails_at_once() {
         let (mut commands, mut received) = Commands::channel();
-        let mut begun_before = Call::start(&commands, Handle(1), take(), Timeout::Never);
+        let mut begun_before = Call::start(&commands, Handle(1), take(), Timeout::Never, None);
         assert!(matches!(received.try_recv(), Ok(Command::Invoke(_))));
         begun_before.commands.fork();
         commands.fork();
-        let begun_after = Call::start(&commands, Handle(2), take(), Timeout::Never);
+        let begun_after = Call::start(&commands, Handle(2), take(), Timeout::Never, None);
         for call in [begun_before, begun_after] {
             let Ended::Forked(forked) = call.ended().await else {
                 panic!("there is nobody to answer");
@@ -291,7 +316,13 @@ mod tests {
             let told = format!("this client was created by process {}; ", forked.created_by);
             assert!(forked.to_string().starts_with(&told), "{forked}");
         }
-        drop(Call::start(&commands, Handle(3), take(), Timeout::Never));
+        drop(Call::start(
+            &commands,
+            Handle(3),
+            take(),
+            Timeout::Never,
+            None,
+        ));
         drop(commands);
         let nothing = received.try_recv().err();
         assert_eq!(

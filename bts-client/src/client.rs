@@ -11,13 +11,15 @@ use bts_core::limits::{CANDIDATES_MAX, CLIENT_FRAME_BYTES_MAX};
 use bts_core::message::{Hello, HelloRole, Refused, Report};
 use bts_core::time::Span;
 use bts_link::{LinkLimits, MemberDialer, Traffic};
+use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
-use crate::call::{Call, Command, Commands, Ended};
+use crate::call::{Call, Command, Commands, Ended, WatchEvents};
 use crate::config::{Config, Timeout};
 use crate::connection::{Connection, printable};
 use crate::driver::{Driver, EVENTS_MAX};
-use crate::error::{ConnectError, Effect, Error, LinkState};
+use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
 use crate::process::Process;
 use crate::replicas::ConnectionTable;
 
@@ -51,6 +53,8 @@ pub(crate) struct Shared {
     connections: Arc<ConnectionTable>,
     commands: Commands,
     next_handle: AtomicU64,
+    /// The runtime of the driver.
+    runtime: runtime::Handle,
 }
 
 /// The state of a replica, returned by [`Client::inspect`].
@@ -150,6 +154,7 @@ impl Client {
             connections: table,
             commands,
             next_handle: AtomicU64::new(0),
+            runtime: runtime::Handle::current(),
         });
         Ok((Self { shared }, driving))
     }
@@ -215,8 +220,33 @@ impl Client {
 
 impl Shared {
     pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {
+        self.call_with_events(op, timeout, None)
+    }
+
+    pub(crate) fn call_with_events(
+        &self,
+        op: Op,
+        timeout: Timeout,
+        events: Option<WatchEvents>,
+    ) -> Call {
         let handle = Handle(self.next_handle.fetch_add(1, Ordering::Relaxed));
-        Call::start(&self.commands, handle, op, timeout)
+        Call::start(&self.commands, handle, op, timeout, events)
+    }
+
+    /// Runs a task beside the driver, where a busy program cannot delay it.
+    pub(crate) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> Result<JoinHandle<T>, Forked> {
+        self.commands.check_process()?;
+        Ok(self.runtime.spawn(task))
+    }
+
+    /// Sleeps, whichever async runtime the caller uses.
+    pub(crate) async fn sleep(&self, duration: Duration) {
+        if let Ok(sleeping) = self.spawn(async move { tokio::time::sleep(duration).await }) {
+            let _ = sleeping.await;
+        }
     }
 
     /// Returns the error of an operation that did not succeed.

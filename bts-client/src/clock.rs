@@ -21,7 +21,7 @@ impl Clock {
 }
 
 #[cfg(unix)]
-fn uptime() -> Duration {
+pub(crate) fn uptime() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
 
     // On Linux, the monotonic clock stops during a suspension.
@@ -35,7 +35,7 @@ fn uptime() -> Duration {
 }
 
 #[cfg(not(unix))]
-fn uptime() -> Duration {
+pub(crate) fn uptime() -> Duration {
     use std::sync::LazyLock;
     use std::time::Instant;
 

@@ -5,9 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bts_core::client::With;
-use bts_core::content::{Access, NewTuple};
+
 use serde::Serialize;
 
+use crate::access::WriteOptions;
 use crate::error::Error;
 use crate::template::Query;
 use crate::tuple::{FromTupleError, ToTupleError, Tuple, to_tuple};
@@ -67,7 +68,7 @@ pub(crate) fn check_readable<Q: Query>(declined: Declined) -> With {
 }
 
 /// Returns a function that chooses the new tuple of a swap. It runs on the driver's thread as well.
-pub(crate) fn swap_with<Q, P, F>(mut choose: F, access: Option<Access>, declined: Declined) -> With
+pub(crate) fn swap_with<Q, P, F>(mut choose: F, options: WriteOptions, declined: Declined) -> With
 where
     Q: Query,
     P: Serialize,
@@ -81,13 +82,14 @@ where
         let tuple = tuple
             .map_err(|error| declined.note(Failure::NotATuple(error)))
             .ok()?;
-        let access = access.clone();
-        Some(NewTuple { tuple, access })
+        Some(options.apply(tuple))
     }))
 }
 
 #[cfg(test)]
 mod tests {
+    use bts_core::content::NewTuple;
+
     use super::*;
     use crate::template;
     use crate::template::Template;
@@ -98,7 +100,9 @@ mod tests {
     ) -> (Option<NewTuple>, Declined) {
         let declined = Declined::default();
         let taken = Tuple(vec!["task".into(), 17u64.into()]);
-        let With::Swap(mut swap) = swap_with::<Q, P, _>(with, None, declined.clone()) else {
+        let With::Swap(mut swap) =
+            swap_with::<Q, P, _>(with, WriteOptions::default(), declined.clone())
+        else {
             panic!("it is a swap");
         };
         (swap(&taken), declined)

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::call::{Command, Ended, Invocation, put_back};
+use crate::call::{Command, Ended, Invocation, WatchEvents, put_back};
 use crate::clock::Clock;
 use crate::config::{Config, Timeout};
 use crate::connection::{Connection, Event};
@@ -48,6 +48,7 @@ struct Waiting {
     /// When to check whether the operation takes too long.
     deadline: Option<Time>,
     is_take: bool,
+    events: Option<WatchEvents>,
 }
 
 /// The last encoded request. A request to several replicas is encoded only once.
@@ -184,6 +185,7 @@ impl Driver {
                 self.forget(handle);
                 self.input(Input::Cancel(handle));
             }
+            Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
             Command::PutBack(out) => self.invoke_own(out),
             Command::Ready(within, welcomed) => {
                 self.welcomed.push((self.in_time(within), welcomed));
@@ -222,6 +224,7 @@ impl Driver {
             op,
             timeout,
             answer,
+            events,
         } = invocation;
         if self.closing.is_some() {
             let _ = answer.send(Ended::Closed(Effect::None));
@@ -229,7 +232,7 @@ impl Driver {
         }
         let waits = matches!(
             op,
-            Op::Read { wait: true, .. } | Op::Take { wait: true, .. }
+            Op::Read { wait: true, .. } | Op::Take { wait: true, .. } | Op::Watch { .. }
         );
         let timeout = match timeout {
             Timeout::ExceptWaiting(duration) if !waits => Timeout::Total(duration),
@@ -242,6 +245,7 @@ impl Driver {
             timeout,
             deadline,
             is_take: matches!(op, Op::Take { .. }),
+            events,
         };
         if matches!(op, Op::Inspect) {
             self.inspections.insert(handle);
@@ -303,6 +307,12 @@ impl Driver {
     fn input(&mut self, input: Input) {
         let now = self.now();
         self.machine.accept(now, input, &mut self.outputs);
+        for (handle, event) in self.outputs.watched.drain(..) {
+            if let Some(events) = self.calls.get(&handle).and_then(|it| it.events.as_ref()) {
+                // If the caller has left, its command to cancel the watch follows.
+                let _ = events.send(event);
+            }
+        }
     }
 
     /// Tells callers how their operations ended.

@@ -75,6 +75,23 @@ pub enum Error {
         /// Why the tuple cannot be converted.
         source: FromTupleError,
     },
+    /// A value cannot be stored, or a stored value does not have the type that the program expects.
+    #[error("bad value for {name}: {reason}")]
+    BadValue { name: String, reason: String },
+    /// A client has made the key permanent with [`once`](crate::keys::Key::once). The operation had no effect.
+    #[error("{name} is permanent, so nobody can change it: use another name")]
+    Permanent { name: String },
+    /// Only other clients may change the present value of the key. The operation had no effect.
+    #[error("another client holds {name}: wait until the value is deleted or expires")]
+    HeldByOther { name: String },
+    /// Other clients won all attempts to write the key or log. The operation had no effect.
+    #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
+    Contended { name: String, after: Duration },
+    /// A [`Lease`](crate::Lease) was not renewed in time, so another client may have got it.
+    #[error(
+        "the lease was not renewed in time, so another client may have got it: check the connection, or use a longer TTL"
+    )]
+    LeaseLost,
     /// The client was closed before the operation had ended.
     #[error("the client was closed before the operation ended; {0}")]
     GivenUp(Effect),

@@ -19,6 +19,7 @@
 //! - [`Client`] connects to a cluster, with the settings in a [`Config`].
 //! - [`tasks`] has task queues, which lose no task if workers crash.
 //! - [`Space`] has the operations on tuples. They continue when a lost connection returns.
+//! - [`keys`] has keys, counters, logs, locks, barriers and elections.
 //! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
@@ -29,6 +30,7 @@
 
 #![warn(missing_docs)]
 
+mod access;
 pub mod admin;
 mod call;
 mod client;
@@ -39,25 +41,33 @@ mod convert;
 mod driver;
 mod error;
 pub mod history;
+pub mod keys;
+mod lease;
 mod network;
 mod process;
 mod replicas;
 mod space;
+mod stream;
 pub mod tasks;
 pub mod template;
 pub mod text;
 pub mod tuple;
+mod value;
+mod watch;
 
-pub use bts_core::content::Access;
+pub use access::Access;
 pub use bts_core::ids::{BadSpaceName, EntryId, PublicKey, ReplicaId, SpaceName};
 pub use bts_core::message::{AntiEntropyProgress, Report};
 pub use bts_link::Traffic;
 pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};
 pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};
+pub use lease::Lease;
 pub use space::Space;
+pub use stream::ResultStream;
 pub use template::{Query, Template, TypedTemplate};
 pub use tuple::{Field, Tuple, from_tuple, to_tuple};
+pub use watch::{Event, WatchOptions};
 
 /// Compiles the examples of the README.
 #[cfg(doctest)]

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::{Op, Outcome, With};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::NewTuple;
 use bts_core::ids::{BadSpaceName, EntryId, SpaceName};
-use bts_core::message::FoundEntry;
+
 use serde::Serialize;
 
+use crate::access::{Access, WriteOptions};
 use crate::call::Ended;
 use crate::client::{Client, Shared};
 use crate::config::Timeout;
@@ -29,6 +30,7 @@ use crate::tuple::{Tuple, to_tuple};
 /// | [`swapp`](Self::swapp) | | replaces a matching tuple, if there is one |
 /// | [`swap`](Self::swap) | | replaces a matching tuple, waiting for one |
 /// | [`rd_all`](Self::rd_all) | | reads all matching tuples |
+/// | [`watch`](Self::watch) | | returns a stream of new matching tuples |
 ///
 /// `take` has another name than in Linda because `in` is a keyword in Rust.
 ///
@@ -44,10 +46,10 @@ use crate::tuple::{Tuple, to_tuple};
 /// [`without_deadline`]: Self::without_deadline
 #[derive(Clone, Debug)]
 pub struct Space {
-    shared: Arc<Shared>,
-    name: SpaceName,
-    timeout: Timeout,
-    access: Option<Access>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) name: SpaceName,
+    pub(crate) timeout: Timeout,
+    pub(crate) options: WriteOptions,
 }
 
 impl Client {
@@ -57,7 +59,7 @@ impl Client {
             shared: Arc::clone(&self.shared),
             name: SpaceName::new(name)?,
             timeout: self.config().timeout,
-            access: None,
+            options: WriteOptions::default(),
         })
     }
 }
@@ -86,10 +88,18 @@ impl Space {
     /// through this handle, and only if the policy of the space allows it too.
     #[must_use]
     pub fn with_access(&self, access: Access) -> Self {
-        Self {
-            access: Some(access),
-            ..self.clone()
-        }
+        let mut space = self.clone();
+        space.options.access = access;
+        space
+    }
+
+    /// Returns the same space with a time to live. Tuples and values of keys that are written through this handle expire after this
+    /// time, unless a client replaces them first. [`hold`](Self::hold) renews a tuple in the background.
+    #[must_use]
+    pub fn with_ttl(&self, ttl: Duration) -> Self {
+        let mut space = self.clone();
+        space.options.ttl = Some(ttl);
+        space
     }
 
     /// Returns the name of the space.
@@ -110,14 +120,12 @@ impl Space {
     /// # Ok(()) }
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<EntryId, Error> {
-        let op = Op::Out {
-            space: self.name.clone(),
-            new: NewTuple {
-                tuple: to_tuple(&tuple)?,
-                access: self.access.clone(),
-            },
-        };
-        match self.run(op).await {
+        self.write(self.options.apply(to_tuple(&tuple)?)).await
+    }
+
+    pub(crate) async fn write(&self, new: NewTuple) -> Result<EntryId, Error> {
+        let space = self.name.clone();
+        match self.run(Op::Out { space, new }).await {
             Ended::Outcome(Outcome::Written(id)) => Ok(id),
             ended => Err(self.error(ended)),
         }
@@ -210,7 +218,10 @@ impl Space {
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         let (space, template) = (self.name.clone(), query.template());
         match self.run(Op::List { space, template }).await {
-            Ended::Outcome(Outcome::Listed(found)) => found.into_iter().map(read::<Q>).collect(),
+            Ended::Outcome(Outcome::Listed(found)) => found
+                .into_iter()
+                .map(|found| read::<Q>(found.tuple))
+                .collect(),
             ended => Err(self.error(ended)),
         }
     }
@@ -258,14 +269,14 @@ impl Space {
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
         let declined = Declined::default();
-        let with = swap_with::<Q, P, F>(with, self.access.clone(), declined.clone());
+        let with = swap_with::<Q, P, F>(with, self.options.clone(), declined.clone());
         self.take_with(query, wait, with, declined).await
     }
 
     fn found<Q: Query>(&self, ended: Ended) -> Result<Q::Found, Error> {
         match ended {
             Ended::Outcome(Outcome::Found(found) | Outcome::Swapped(found))
-            | Ended::Taken(found, _) => read::<Q>(found),
+            | Ended::Taken(found, _) => read::<Q>(found.tuple),
             ended => Err(self.error(ended)),
         }
     }
@@ -277,16 +288,15 @@ impl Space {
         }
     }
 
-    async fn run(&self, op: Op) -> Ended {
+    pub(crate) async fn run(&self, op: Op) -> Ended {
         self.shared.call(op, self.timeout).ended().await
     }
 
-    fn error(&self, ended: Ended) -> Error {
+    pub(crate) fn error(&self, ended: Ended) -> Error {
         self.shared.error_of(ended)
     }
 }
 
-fn read<Q: Query>(found: FoundEntry) -> Result<Q::Found, Error> {
-    let tuple: Tuple = found.tuple;
+pub(crate) fn read<Q: Query>(tuple: Tuple) -> Result<Q::Found, Error> {
     Q::read(tuple.clone()).map_err(|source| Error::Unreadable { tuple, source })
 }

@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use crate::codec;
 use crate::crypto::sign::SigningContext;
+use crate::expiry::Expiry;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
@@ -18,6 +19,21 @@ use crate::quorum::{ClusterSize, ClusterSizeError};
 pub struct Access {
     pub read: Option<Vec<PublicKey>>,
     pub take: Option<Vec<PublicKey>>,
+    /// When the replicas may remove the entry, regardless of `take`.
+    pub expiry: Option<Expiry>,
+}
+
+impl Access {
+    /// The access of an entry that everybody may read, and that nobody can ever remove or replace.
+    pub const PERMANENT: Self = Self {
+        read: None,
+        take: Some(Vec::new()),
+        expiry: None,
+    };
+
+    pub fn is_permanent(&self) -> bool {
+        *self == Self::PERMANENT
+    }
 }
 
 /// The clients that have a right.
@@ -119,7 +135,10 @@ impl Policy {
     }
 
     fn of(&self, space: &SpaceName) -> &SpacePolicy {
-        self.spaces.get(space).unwrap_or(&self.others)
+        // Keys have the rights of their space, unless the policy gives them others.
+        let own = self.spaces.get(space);
+        own.or_else(|| self.spaces.get(space.base()))
+            .unwrap_or(&self.others)
     }
 }
 

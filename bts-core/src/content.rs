@@ -17,6 +17,7 @@ use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, Session, TakeHash, 
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
+use crate::{codec, key};
 
 impl Access {
     fn check(&self) -> Result<(), IllFormed> {
@@ -34,8 +35,11 @@ impl Access {
 
 impl Policy {
     /// Returns whether the policy allows the Take of an entry with these access lists. The client needs the right to take and,
-    /// for a swap, the right to insert (C6).
+    /// for a swap, the right to insert (C6). An expiry needs no rights.
     pub fn allows(&self, take: &TakePayload, access: Option<&Access>) -> bool {
+        if take.is_expiry() {
+            return access.is_some_and(|access| access.expiry.is_some());
+        }
         let space = take.id.space();
         let may_insert = take.replacement.is_none() || self.may_insert(&take.client, space);
         may_insert && self.may_take(&take.client, space, access)
@@ -60,6 +64,9 @@ impl EntryPayload {
         }
         if self.id.writer() != signer {
             return Err(IllFormed::ForeignSigner);
+        }
+        if self.id.space().holds_keys() {
+            return Err(IllFormed::TupleAmongKeys);
         }
         check_body(&self.tuple, self.access.as_ref())
     }
@@ -109,7 +116,7 @@ impl EndPayload {
 /// place. Votes name the hash of the whole Take (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePayload {
-    /// The key of the client, which is also the signer.
+    /// The key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
     pub client: PublicKey,
     pub session: Session,
     /// The number of this Take within its session (E4).
@@ -130,6 +137,11 @@ impl TakePayload {
         }
     }
 
+    /// Returns whether the replicas made this Take, to remove an expired content.
+    pub fn is_expiry(&self) -> bool {
+        self.number == TakeNumber::EXPIRY
+    }
+
     /// Returns the access lists of the replacement.
     pub fn replacement_access(&self) -> Option<&Access> {
         self.replacement.as_ref()?.access.as_ref()
@@ -140,9 +152,40 @@ impl TakePayload {
         if self.client != *signer {
             return Err(IllFormed::ForeignSigner);
         }
-        match &self.replacement {
-            Some(replacement) => check_body(&replacement.tuple, replacement.access.as_ref()),
-            None => Ok(()),
+        if self.is_expiry() {
+            return Err(IllFormed::BadExpiry);
+        }
+        self.check_replacement()
+    }
+
+    fn check_replacement(&self) -> Result<(), IllFormed> {
+        let is_key = self.id.space().holds_keys();
+        let Some(NewTuple { tuple, access }) = &self.replacement else {
+            // Without a next version, nobody could write the key again.
+            return if is_key {
+                Err(IllFormed::TupleAmongKeys)
+            } else {
+                Ok(())
+            };
+        };
+        if is_key {
+            key::check(&self.id, tuple, access.as_ref())?;
+        }
+        check_body(tuple, access.as_ref())
+    }
+
+    /// Returns the Take that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
+    fn expiry(author: PublicKey, id: EntryId, content: ContentHash, tuple: Option<&Tuple>) -> Self {
+        let key = tuple
+            .filter(|_| id.space().holds_keys())
+            .and_then(key::parse);
+        Self {
+            client: author,
+            session: Session(0),
+            number: TakeNumber::EXPIRY,
+            id,
+            content,
+            replacement: key.map(|(name, _)| key::tuple(name, None).into()),
         }
     }
 }
@@ -288,10 +331,48 @@ impl Verifier {
 
     /// Verifies a signed Take: its signature and form, and that the signer is the client that it names.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, Forgery> {
+        if signed.signer == SignedBytes::NOBODY {
+            return self.unsigned_take(&signed);
+        }
         let take: Verified<TakePayload> = self.payload(Kind::Take, signed)?;
         take.well_formed(&take.signer())
             .map_err(Forgery::IllFormed)?;
         Ok(take)
+    }
+
+    /// Returns the Take that removes an expired content. All replicas compute the same bytes.
+    pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakePayload> {
+        let (id, tuple) = (content.id.clone(), Some(&content.tuple));
+        self.unsigned(TakePayload::expiry(
+            content.author(),
+            id,
+            content.hash,
+            tuple,
+        ))
+    }
+
+    /// Checks that a Take without a signature has exactly the form of an expiry. Anybody can make such a Take, so replicas vote for
+    /// it only after they have agreed that the content has expired.
+    fn unsigned_take(&self, received: &SignedBytes) -> Result<Verified<TakePayload>, Forgery> {
+        let take: TakePayload =
+            codec::decode_payload(&received.payload).map_err(Forgery::Undecodable)?;
+        take.check_replacement()?;
+        let tuple = take.replacement.as_ref().map(|new| &new.tuple);
+        let expected = self.unsigned(TakePayload::expiry(
+            take.client,
+            take.id,
+            take.content,
+            tuple,
+        ));
+        match expected.signed() == received {
+            true => Ok(expected),
+            false => Err(IllFormed::BadExpiry.into()),
+        }
+    }
+
+    fn unsigned(&self, take: TakePayload) -> Verified<TakePayload> {
+        let bytes = SignedBytes::unsigned(codec::encode(&take));
+        self.own(Kind::Take, take, bytes)
     }
 
     /// Verifies the end of a session: its signature, and that the signer is the key of the session.
@@ -362,6 +443,14 @@ impl HeldContent {
             tuple: entry.tuple.clone(),
             access: entry.access.clone(),
             proof: ContentProof::Entry(entry),
+        }
+    }
+
+    /// Returns the client that wrote the content, by `out` or by a swap.
+    pub fn author(&self) -> PublicKey {
+        match &self.proof {
+            ContentProof::Entry(entry) => entry.signer(),
+            ContentProof::Replacement(decided) => decided.take.client,
         }
     }
 

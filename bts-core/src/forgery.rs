@@ -60,4 +60,16 @@ pub enum IllFormed {
     BadVote,
     #[error("a promise names too many Takes or has ballot 0")]
     BadPromise,
+    #[error(
+        "a space whose name ends in #keys holds only keys: use the operations on keys, or another space"
+    )]
+    TupleAmongKeys,
+    #[error("the new tuple is not a value of this key")]
+    NotThisKey,
+    #[error("a key cannot have a list of readers: restrict the rights for its space instead")]
+    KeyWithReadList,
+    #[error("the values of a log must be permanent")]
+    LogNotPermanent,
+    #[error("an expiry has no signature, and only removes a tuple or deletes a key")]
+    BadExpiry,
 }

@@ -61,6 +61,10 @@ pub enum Domain {
     Genesis = 12,
     /// A key of the index for entries with access lists.
     Audience = 13,
+    /// The name of a key or a log.
+    KeyName = 14,
+    /// A tuple that replicas report to a watch.
+    Watched = 15,
 }
 
 /// A hash that is being computed. It covers the length of each part, so two different lists of parts have different hashes.

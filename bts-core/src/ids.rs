@@ -3,6 +3,7 @@
 
 mod entry;
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
@@ -70,6 +71,41 @@ number!(
 impl Ballot {
     /// The ballot in which clients propose.
     pub const ZERO: Self = Self(0);
+}
+
+impl TakeNumber {
+    /// The number of the Takes by which replicas remove expired contents.
+    pub const EXPIRY: Self = Self(u64::MAX);
+}
+
+/// A set of replicas; a cluster has at most 40.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaSet(u64);
+
+impl ReplicaSet {
+    pub(crate) fn insert(&mut self, replica: ReplicaId) {
+        self.0 |= 1_u64.checked_shl(u32::from(replica.0)).unwrap_or(0);
+    }
+
+    pub(crate) fn contains(self, replica: ReplicaId) -> bool {
+        self.0.checked_shr(u32::from(replica.0)).unwrap_or(0) & 1 == 1
+    }
+
+    pub(crate) fn len(self) -> usize {
+        self.0.count_ones() as usize
+    }
+
+    pub(crate) fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+}
+
+impl FromIterator<ReplicaId> for ReplicaSet {
+    fn from_iter<I: IntoIterator<Item = ReplicaId>>(replicas: I) -> Self {
+        let mut set = Self::default();
+        replicas.into_iter().for_each(|replica| set.insert(replica));
+        set
+    }
 }
 
 /// An Ed25519 public key: the identity of a client or of a replica.
@@ -159,10 +195,14 @@ pub struct SpaceName(Arc<str>);
 )]
 pub struct BadSpaceName(String);
 
+/// The end of the name of a space that holds the keys of another one.
+const KEYS_SUFFIX: &str = "#keys";
+
 impl SpaceName {
     /// Checks a name.
     pub fn new(name: &str) -> Result<Self, BadSpaceName> {
-        let fits = (1..=SPACE_NAME_BYTES_MAX).contains(&name.len());
+        let base = name.strip_suffix(KEYS_SUFFIX).unwrap_or(name);
+        let fits = (1..=SPACE_NAME_BYTES_MAX).contains(&base.len());
         if !fits || name.chars().any(char::is_control) {
             return Err(BadSpaceName(name.chars().take(80).collect()));
         }
@@ -170,6 +210,28 @@ impl SpaceName {
     }
 
     pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the space that holds the keys of this one. So templates for tuples never match keys.
+    #[must_use]
+    pub fn keys(&self) -> Self {
+        Self(format!("{}{KEYS_SUFFIX}", self.base()).into())
+    }
+
+    /// Returns whether this space holds keys instead of tuples.
+    pub fn holds_keys(&self) -> bool {
+        self.0.ends_with(KEYS_SUFFIX)
+    }
+
+    /// Returns the name of the space whose keys this one holds, or else its own name.
+    pub(crate) fn base(&self) -> &str {
+        self.0.strip_suffix(KEYS_SUFFIX).unwrap_or(&self.0)
+    }
+}
+
+impl Borrow<str> for SpaceName {
+    fn borrow(&self) -> &str {
         &self.0
     }
 }

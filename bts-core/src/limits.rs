@@ -33,12 +33,14 @@ pub const SHAPES_PER_CLIENT_MAX: usize = 8;
 pub const INDEX_CHUNK: usize = 512;
 /// Maximum number of reads of one client key that wait until the index for their template is complete.
 pub const READS_KEPT_PER_CLIENT_MAX: usize = 256;
-/// Number of latest entries that a replica remembers, to tell whether a match has arrived since an absence check began. If more
-/// entries arrive during a proof that nothing matches, the proof starts again.
-pub const ARRIVALS_MAX: usize = 16 * 1024;
-/// Maximum number of bytes of these latest entries.
-pub const ARRIVALS_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum number of entries in a page of a listing.
+/// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
+/// nothing matches starts again if its space has more changes meanwhile.
+pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
+/// Maximum number of bytes of these contents.
+pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Maximum number of changes that a watch remembers while it waits for the reports of slower replicas.
+pub const WATCH_CHANGES_MAX: usize = 128 * 1024;
+/// Maximum number of entries in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
 /// Maximum number of undecided first votes for Takes of one client key.

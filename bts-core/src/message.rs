@@ -8,6 +8,7 @@ mod anti_entropy;
 mod disclosed;
 mod hello;
 mod report;
+mod watch;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -28,6 +29,7 @@ pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub use report::Report;
+pub use watch::{Cursor, JournalPage, TupleChange, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,7 +66,7 @@ pub enum ClientBody {
     /// Tells a replica that an entry that it reports is gone. The replica asks its peers for the decision (E5). There is no
     /// reply.
     Dropped { id: EntryId },
-    /// Ends a blocked `rd` or `in`. There is no reply.
+    /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
     Cancel {
         /// The request that began it.
         waiter: RequestId,
@@ -82,6 +84,11 @@ pub enum ClientBody {
     EndSession(SignedBytes),
     /// Requests the sessions of the client's key. The replica replies `Sessions`.
     Sessions,
+    /// Requests the present version of a key. The replica replies `Current`.
+    Get { id: EntryId },
+    /// Requests the next changes that match a template. The replica replies `Journal`. After the last page, it sends `Changed`
+    /// when there is more.
+    Watch(WatchRequest),
 }
 
 impl ClientBody {
@@ -99,6 +106,8 @@ impl ClientBody {
             | Self::Cancel { .. }
             | Self::Inspect
             | Self::Sessions
+            | Self::Get { .. }
+            | Self::Watch(_)
             | Self::List { .. } => false,
         }
     }
@@ -229,6 +238,11 @@ pub enum ReplyBody {
         /// Other sessions that have not ended, and for which the replica keeps decisions. The oldest come first.
         gone: Vec<Session>,
     },
+    /// The number and the content of the present version of a key, or `None` if nobody has written the key.
+    Current(Option<(u64, Disclosed<Content>)>),
+    Journal(Box<JournalPage>),
+    /// The journal has a new change that matches a watch.
+    Changed,
 }
 
 impl ReplyBody {
@@ -246,11 +260,14 @@ impl ReplyBody {
             | Self::Push(_)
             | Self::Removed { .. }
             | Self::Voted
+            | Self::Journal(_)
+            | Self::Changed
             | Self::Won => true,
             Self::EmptySince { .. }
             | Self::NotHeld { .. }
             | Self::Refused(_)
             | Self::Report(_)
+            | Self::Current(_)
             | Self::Sessions { .. } => false,
         }
     }
@@ -384,6 +401,8 @@ pub enum PeerMessage {
     /// The reply to `RangeDigest`.
     RangeContents(RangeContents),
     EndSession(SignedBytes),
+    /// The sender considers this content expired.
+    Expired(EntryId, ContentHash),
 }
 
 impl PeerMessage {
@@ -401,7 +420,11 @@ impl PeerMessage {
             | Self::Propose(_)
             | Self::Relay { .. }
             | Self::Votes(_) => true,
-            Self::RangeDigest(_) | Self::Fetch(_) | Self::NotHeld(_) | Self::Resume { .. } => false,
+            Self::RangeDigest(_)
+            | Self::Fetch(_)
+            | Self::NotHeld(_)
+            | Self::Expired(..)
+            | Self::Resume { .. } => false,
         }
     }
 }

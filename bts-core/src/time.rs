@@ -50,6 +50,11 @@ impl Span {
         Self(self.0.saturating_mul(times))
     }
 
+    /// Adds `other`, saturating.
+    pub const fn plus(self, other: Self) -> Self {
+        Self(self.0.saturating_add(other.0))
+    }
+
     /// Subtracts `other`, saturating at zero.
     pub const fn less(self, other: Self) -> Self {
         Self(self.0.saturating_sub(other.0))

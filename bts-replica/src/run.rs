@@ -5,11 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_logs::Peers;
 use bts_core::replica::{Options, Unreplayable};
+use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_link::Listener;
 use tokio::sync::watch;
@@ -208,6 +209,13 @@ pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options 
         key: settings.identity.signing_key().clone(),
         incarnation,
         run: rand::random(),
+        started_at: Span::from_millis(
+            SystemTime::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_secs()
+                * 1000,
+        ),
         ballot_timeout: settings.ballot_timeout,
         reservation: settings.reservation,
         limits: settings.limits.clone(),

@@ -14,10 +14,10 @@ use super::lease::{HeldTask, Signals};
 use super::push::Priority;
 use super::queue::Queue;
 use super::task_tuple::{Holder, State, TaskTuple};
-use super::value::{from_field, to_field};
 use super::{Order, Tasks};
 use crate::error::Error;
 use crate::tuple::Field;
+use crate::value::{from_field, to_field};
 
 const TOO_LARGE: &str = "the task and its result are larger than a tuple (64 KiB)";
 /// How long a worker waits before it gives back a task that it cannot read.

@@ -65,7 +65,6 @@ mod queue;
 mod results;
 mod signals;
 mod task_tuple;
-mod value;
 mod work;
 
 use std::marker::PhantomData;

@@ -8,9 +8,9 @@ use super::Tasks;
 use super::error::TaskError;
 use super::queue::Queue;
 use super::task_tuple::{State, TaskTuple};
-use super::value::to_field;
 use crate::error::Error;
 use crate::space::Space;
+use crate::value::to_field;
 
 /// Number of tasks that `push_all` writes at the same time.
 const CONCURRENT: usize = 64;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_core::Stream;
+use futures_util::Stream;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -18,10 +18,10 @@ use super::error::TaskError;
 use super::lease::{HeldTask, Watcher};
 use super::queue::Queue;
 use super::task_tuple::{State, TaskTuple};
-use super::value::from_field;
 use super::work::until_done;
 use super::{Order, Tasks};
 use crate::error::Error;
+use crate::value::from_field;
 
 /// Number of results that a reader claims at the same time.
 const AHEAD: usize = 8;

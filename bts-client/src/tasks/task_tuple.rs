@@ -12,8 +12,8 @@ use bts_core::codec;
 use bts_core::limits::TUPLE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
-use super::value::shortened;
 use crate::tuple::{Field, to_tuple};
+use crate::value::shortened;
 
 /// Bytes that a pushed task must leave free in its tuple, for the notes of its workers.
 const NOTES_BYTES: usize = 8 * 1024;

@@ -21,8 +21,8 @@ use super::lease::{Signals, Watcher};
 use super::queue::Queue;
 use super::signals::Listening;
 use super::task_tuple::State;
-use super::value::to_field;
 use crate::tuple::Field;
+use crate::value::to_field;
 
 /// How long a worker that stops may take to return its tasks. After this time, they return when their leases expire.
 const RETURNING_MAX: Duration = Duration::from_secs(3);

@@ -34,7 +34,7 @@ use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
-pub use op::{Op, Outcome, Replace, With};
+pub use op::{KeyVersion, Op, Outcome, Replace, WatchEvent, With};
 
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;
@@ -53,6 +53,8 @@ pub enum Input {
     Invoke(Handle, Op),
     /// The application cancels an operation. The operation still ends with an outcome.
     Cancel(Handle),
+    /// The application has consumed this many further events of a watch.
+    Consumed(Handle, usize),
     /// The connection to a replica is up.
     Connected(ReplicaId),
     /// The connection to a replica is down.
@@ -70,7 +72,9 @@ pub struct Outputs {
     pub send: Vec<(ReplicaId, Arc<ClientRequest>)>,
     /// The results of operations that have ended.
     pub done: Vec<(Handle, Outcome)>,
-    /// The access lists of the tuples that these operations took, if they have any. A caller that cannot deliver a tuple needs
+    /// The events of watches. A watch pauses until [`Input::Consumed`] confirms most of them.
+    pub watched: Vec<(Handle, WatchEvent)>,
+    /// The access lists of the tuples that ended operations took, if they have any. A caller that cannot deliver a tuple needs
     /// them to write it again.
     pub won_access: Vec<(Handle, Access)>,
     /// Faults of replicas, to be logged.
@@ -140,6 +144,7 @@ impl Client {
         match input {
             Input::Invoke(handle, op) => self.on_invoke(now, handle, op, out),
             Input::Cancel(handle) => self.on_cancel(now, handle, out),
+            Input::Consumed(handle, events) => self.on_consumed(now, handle, events, out),
             Input::Connected(replica) => self.on_connected(replica, out),
             Input::Disconnected(replica) => self.shared.rtt.on_disconnected(replica),
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
@@ -241,6 +246,18 @@ impl Client {
         out.done.extend(outcome.map(|outcome| (handle, outcome)));
     }
 
+    fn on_consumed(&mut self, now: Time, handle: Handle, events: usize, out: &mut Outputs) {
+        let Some(key) = self.handles.get(&handle).copied() else {
+            return;
+        };
+        self.step(now, key, out, |operation, _| {
+            if let Operation::Watch(watch) = operation {
+                watch.on_consumed(events);
+            }
+            None
+        });
+    }
+
     fn on_connected(&mut self, replica: ReplicaId, out: &mut Outputs) {
         self.shared.rtt.on_connected(replica);
         let messages = self.shared.requests.on_connected(replica);
@@ -332,6 +349,10 @@ impl Client {
         let outcome = act(&mut live.operation, &mut step)
             .or_else(|| live.operation.advance(&mut step, &mut wake));
         live.wake = wake.time();
+        if let (Operation::Watch(watch), Some(handle)) = (&mut live.operation, live.handle) {
+            out.watched
+                .extend(watch.take_events().into_iter().map(|event| (handle, event)));
+        }
         match outcome {
             None => self.set_timer(key),
             Some(outcome) => self.end(key, outcome, out),

@@ -2,11 +2,12 @@
 
 use std::fmt;
 
-use crate::content::NewTuple;
-use crate::ids::{EntryId, ReplicaId, SpaceName};
-use crate::message::{FoundEntry, Refused, Report};
+use crate::content::{Access, NewTuple};
+use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
+use crate::key;
+use crate::message::{FoundEntry, Refused, Report, TupleChange};
 use crate::template::Template;
-use crate::tuple::Tuple;
+use crate::tuple::{Field, Tuple};
 
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
 pub type Replace = Box<dyn FnMut(&Tuple) -> Option<NewTuple> + Send>;
@@ -59,6 +60,23 @@ pub enum Op {
         /// Whether the client's own session ends too.
         own: bool,
     },
+    /// Reads the present version of a key.
+    Get { id: EntryId },
+    /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is gone.
+    CompareAndSwap {
+        id: EntryId,
+        hash: ContentHash,
+        replacement: Option<NewTuple>,
+    },
+    /// Produces [`WatchEvent`]s for matching tuples until it is cancelled.
+    Watch {
+        space: SpaceName,
+        template: Template,
+        /// Whether the watch also reports the tuples that are present when it starts.
+        with_existing: bool,
+        /// Whether the watch also reports taken tuples.
+        with_taken: bool,
+    },
 }
 
 impl fmt::Debug for Op {
@@ -72,6 +90,9 @@ impl fmt::Debug for Op {
                 write!(f, "take({space}, wait {wait}, with {with:?})")
             }
             Self::List { space, .. } => write!(f, "list({space})"),
+            Self::Get { id } => write!(f, "get({id})"),
+            Self::CompareAndSwap { id, .. } => write!(f, "compare_and_swap({id})"),
+            Self::Watch { space, .. } => write!(f, "watch({space})"),
             Self::Inspect => f.write_str("inspect"),
             Self::End { own } => write!(f, "end(own {own})"),
         }
@@ -93,6 +114,10 @@ pub enum Outcome {
     None,
     /// The entries that match.
     Listed(Vec<FoundEntry>),
+    /// The version that a key had at some instant during the operation.
+    Current(KeyVersion),
+    /// A compare-and-swap has won. Its replacement has this hash.
+    Replaced(ContentHash),
     /// The reports of the replicas that have answered.
     Inspected(Vec<(ReplicaId, Report)>),
     /// The sessions have ended, and `q` replicas know that of each.
@@ -106,4 +131,45 @@ pub enum Outcome {
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
     /// client finishes an `in` or `inp` in the background, and writes the tuple again if it has won.
     Unknown,
+}
+
+/// One version of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyVersion {
+    pub id: EntryId,
+    pub hash: ContentHash,
+    /// The content, or `None` for version 0.
+    pub content: Option<NewTuple>,
+}
+
+impl KeyVersion {
+    /// Returns version 0 of a key.
+    pub fn unwritten(id: &EntryId) -> Self {
+        Self {
+            id: id.at(0),
+            hash: key::UNWRITTEN,
+            content: None,
+        }
+    }
+
+    /// Returns the value, unless the key is unwritten, was deleted, or has expired.
+    pub fn value(&self) -> Option<&Field> {
+        key::parse(&self.content.as_ref()?.tuple)?.1
+    }
+
+    /// Returns whether nobody can ever replace this version.
+    pub fn is_permanent(&self) -> bool {
+        let access = self.content.as_ref().and_then(|it| it.access.as_ref());
+        access.is_some_and(Access::is_permanent)
+    }
+}
+
+/// An event of a watch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum WatchEvent {
+    /// The first event. The watch reports the changes of all operations that begin from now on.
+    Started,
+    Changed(TupleChange),
+    /// The watch may have left out changes that happened before now.
+    Missed,
 }

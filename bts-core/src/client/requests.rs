@@ -290,12 +290,13 @@ fn repeat_after(every: Span, now: Time) -> Backoff {
 
 fn is_waiter(body: &ClientBody) -> bool {
     matches!(body, ClientBody::Read(read) if read.mode.waits())
+        || matches!(body, ClientBody::Watch(_))
 }
 
 /// Returns whether a reply answers the request. Temporary refusals do not, and a push may arrive before the answer.
 fn is_final(body: &ReplyBody) -> bool {
     match body {
-        ReplyBody::Push(_) => false,
+        ReplyBody::Push(_) | ReplyBody::Changed => false,
         ReplyBody::Refused(refused) => !refused.is_temporary(),
         _ => true,
     }

@@ -16,7 +16,7 @@ use crate::codec;
 use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::forgery::{Forgery, IllFormed};
-use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
+use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
 use crate::stragglers::StragglerDetector;
@@ -288,10 +288,33 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    pub(super) fn sign_take(&mut self, payload: &TakePayload) -> Result<(), IllFormed> {
-        payload.well_formed(&self.shared.me.key)?;
-        self.sign(Kind::Take, codec::encode(payload));
-        Ok(())
+    /// Adds a new Take to the messages to be signed. Other operations of this client leave the entry alone until [`Step::end_take`].
+    pub(super) fn begin_take(
+        &mut self,
+        id: EntryId,
+        content: ContentHash,
+        replacement: Option<NewTuple>,
+    ) -> Result<TakePayload, IllFormed> {
+        let (me, number) = (self.shared.me, self.shared.takes.draw());
+        let take = TakePayload {
+            client: me.key,
+            session: me.session,
+            number,
+            id,
+            content,
+            replacement,
+        };
+        take.well_formed(&me.key)
+            .inspect_err(|_| self.shared.takes.settle(number))?;
+        self.sign(Kind::Take, codec::encode(&take));
+        self.shared.taken_entries.engage(&take.id, self.key);
+        Ok(take)
+    }
+
+    /// Notes that the outcome of a Take is known, or that the Take will never be sent.
+    pub(super) fn end_take(&mut self, take: &TakePayload) {
+        self.shared.takes.settle(take.number);
+        self.shared.taken_entries.disengage(&take.id);
     }
 
     pub(super) fn sign_end(&mut self, session: Session) {

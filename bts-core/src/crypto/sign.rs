@@ -13,7 +13,7 @@ use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 4;
+pub const PROTOCOL_VERSION: u16 = 5;
 
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,6 +94,24 @@ pub struct SignedBytes {
     /// The claimed signer.
     pub signer: PublicKey,
     pub seal: Seal,
+}
+
+impl SignedBytes {
+    /// The signer of messages without a signature. This key has small order, so none of its signatures is valid.
+    pub const NOBODY: PublicKey = PublicKey([0; 32]);
+
+    /// Returns a message without a signature. Only expiry Takes have none.
+    pub fn unsigned(payload: Vec<u8>) -> Self {
+        let seal = Seal {
+            signature: [0; 64],
+            path: Vec::new(),
+        };
+        Self {
+            payload,
+            signer: Self::NOBODY,
+            seal,
+        }
+    }
 }
 
 impl fmt::Debug for SignedBytes {

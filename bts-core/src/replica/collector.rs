@@ -174,7 +174,8 @@ impl Collector {
         }
         let winner = take.taker();
         let settled = self.settled_by(&winner).max(ctx.store.settled(&winner));
-        let has_ended = ctx.store.has_ended(&winner);
+        // No client waits for the outcome of an expiry.
+        let has_ended = take.is_expiry() || ctx.store.has_ended(&winner);
         let is_settled = take.number < settled || has_ended;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= ctx.size.promise_quorum();

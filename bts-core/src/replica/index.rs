@@ -257,7 +257,11 @@ mod tests {
                 count => Some((0..count).map(|_| self.key()).collect()),
             };
             let (read, take) = (list(), list());
-            (self.below(2) == 0).then_some(Access { read, take })
+            (self.below(2) == 0).then_some(Access {
+                read,
+                take,
+                expiry: None,
+            })
         }
     }
 

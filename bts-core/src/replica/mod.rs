@@ -10,8 +10,10 @@ mod id_map;
 mod index;
 mod indexing;
 mod instances;
+mod lifetimes;
 mod on_decide;
 mod on_end_session;
+mod on_expired;
 mod on_fetch;
 mod on_out;
 mod on_read;
@@ -186,6 +188,10 @@ impl Replica {
             Deferred::Peer(from, message) => self.on_peer(from, message),
             Deferred::Client(from, message) => self.on_client(from, message),
             Deferred::List(from, request, page) => self.on_list(from, request, page),
+            Deferred::Get(from, request, version) => self.reply_current(from, request, &version),
+            Deferred::Watch(from, request, space, arrived) => {
+                Readers::begin_watch(&mut self.ctx, from, request, space, arrived);
+            }
         }
     }
 
@@ -252,6 +258,8 @@ impl Replica {
             }
             ClientBody::EndSession(end) => self.on_end_session(from, request, end),
             ClientBody::Sessions => self.on_sessions(from, request),
+            ClientBody::Get { id } => self.on_get(from, request, &id),
+            ClientBody::Watch(watch) => self.readers.on_watch(&mut self.ctx, from, request, watch),
         }
     }
 
@@ -288,6 +296,7 @@ impl Replica {
             PeerMessage::NotHeld(key) => self.anti_entropy.on_not_held(from, key),
             PeerMessage::Forgotten { id, until } => self.on_forgotten(from, &id, until),
             PeerMessage::EndSession(end) => self.on_session_ended(from, end),
+            PeerMessage::Expired(id, hash) => self.on_expired(from, &id, hash),
         }
     }
 
@@ -327,6 +336,7 @@ impl Replica {
                         .on_maybe_removed_timer(&mut self.ctx, peer);
                 }
                 Timer::Fetch(key) => self.ctx.on_fetch_timer(&key, self.has_fetched(&key)),
+                Timer::Expiry(author) => self.on_expiry_timer(author),
                 Timer::Forget => self.collector.on_timer(&mut self.ctx),
                 Timer::Instance(id) if self.ctx.store.is_removed(id.id()) => {
                     self.end_instance(id.id());

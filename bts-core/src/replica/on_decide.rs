@@ -10,6 +10,7 @@ use super::timers::Timer;
 use super::{Principal, Replica};
 use crate::content::{DecidedTake, Decision};
 use crate::ids::{EntryId, ReplicaId};
+use crate::key;
 use crate::message::{FetchKey, PeerMessage};
 use crate::time::Span;
 
@@ -79,6 +80,7 @@ impl Replica {
         if !self.are_forgotten(&current, id) {
             return Applied::Lacks(current);
         }
+        self.readers.announce_removal(&self.ctx, &current);
         self.ctx.log(Change::Decided(Arc::clone(decided)));
         self.ctx.count("decided");
         self.applied(decided);
@@ -92,7 +94,13 @@ impl Replica {
         self.end_instance(id);
         if let Some(replacement) = decided.replacement() {
             self.readers.announce(&mut self.ctx, &replacement);
+            self.start_lifetime(&replacement);
             self.ctx.deferred.wake(&replacement.id);
+        }
+        if let Some(next) = key::neighbor_in_log(id, 1) {
+            // The next index of the log exists from now on.
+            self.ctx.deferred.wake(&next);
+            self.instances.advance(&mut self.ctx, &next);
         }
         Applied::Done
     }
@@ -100,6 +108,7 @@ impl Replica {
     /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
     pub(super) fn end_instance(&mut self, id: &EntryId) {
         self.readers.end_offers(id);
+        self.ctx.lifetimes.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
         self.ctx.deferred.wake(id);

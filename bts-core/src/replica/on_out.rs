@@ -200,6 +200,7 @@ impl Replica {
         }
         self.ctx.log(Change::Entry(content.clone(), copied_for));
         self.readers.announce(&mut self.ctx, &content);
+        self.start_lifetime(&content);
         self.ctx.deferred.wake(&content.id);
         self.instances.advance(&mut self.ctx, &content.id);
     }

@@ -3,8 +3,8 @@
 
 use super::Replica;
 use super::deferred::{Deferred, Page};
-use crate::ids::{ClientRef, RequestId};
-use crate::message::{ClientBody, ReadRequest};
+use crate::ids::{ClientRef, EntryId, RequestId};
+use crate::message::{ClientBody, ReadRequest, Refused, ReplyBody};
 
 impl Replica {
     /// Handles a read, or keeps it until the index for its template is complete.
@@ -20,6 +20,39 @@ impl Replica {
             self.readers
                 .on_read(&mut self.ctx, from, request, &viewer, read);
         }
+    }
+
+    /// Handles the read of a key.
+    pub(super) fn on_get(&mut self, from: ClientRef, request: RequestId, id: &EntryId) {
+        let (policy, space) = (self.ctx.options.configuration.policy(), id.space());
+        if !space.holds_keys() || !policy.may_read(&from.key, space, None) {
+            let why = format!("no right to read keys in space {}", space.base());
+            return self.ctx.refuse(from, request, Refused::Forbidden(why));
+        }
+        self.reply_current(from, request, &self.ctx.store.current(id));
+    }
+
+    /// Sends the present version of a key. Waits while the version at the request's arrival is contested, because a client may
+    /// already know that it has replaced this version. Does not wait for later writes, so writers cannot starve a reader.
+    pub(super) fn reply_current(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        at_arrival: &EntryId,
+    ) {
+        let ctx = &mut self.ctx;
+        if ctx.store.is_contested(at_arrival) {
+            let again = Deferred::Get(from, request, at_arrival.clone());
+            return ctx.defer(at_arrival, again, "get deferred");
+        }
+        let id = ctx.store.current(at_arrival);
+        let content = ctx.store.contents(&id).next();
+        let content = content.and_then(|content| ctx.disclose_content(&from, &content));
+        ctx.reply(
+            from,
+            request,
+            ReplyBody::Current(content.map(|content| (id.version(), content))),
+        );
     }
 
     /// Handles a request for a page of a listing, or keeps it until the index for its template is complete.

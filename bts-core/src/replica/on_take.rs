@@ -99,18 +99,16 @@ impl Replica {
             return None;
         }
         if !self.ctx.holds(&take) {
-            let current = self.ctx.store.current(&take.id);
-            if current.version() < take.id.version() {
-                // The swap that wrote this version is not applied here yet.
+            if let Some(earlier) = self.ctx.store.undecided_before(&take.id) {
                 let checked = TakeRequest {
                     take: take.signed().clone(),
                     content: brought,
                 };
                 let again = Deferred::again(from, request, ClientBody::Take(checked));
-                self.ctx.deferred.keep(&current, again);
-                self.ctx.mark_urgent(&current);
+                self.ctx.deferred.keep(&earlier, again);
+                self.ctx.mark_urgent(&earlier);
                 self.ctx
-                    .want_later(FetchKey::Decision(current), by, EXPECT_WITHIN);
+                    .want_later(FetchKey::Decision(earlier), by, EXPECT_WITHIN);
                 return None;
             }
             let (id, hash) = (take.id.clone(), take.content);

@@ -22,6 +22,8 @@ pub struct Options {
     pub incarnation: Incarnation,
     /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one (B3).
     pub run: u64,
+    /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
+    pub started_at: Span,
     /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). It should be about ten round trips.
     pub ballot_timeout: Span,
     /// How long an entry stays reserved for the client to which the replica offered it.
@@ -60,6 +62,8 @@ pub struct Limits {
     pub promised_bytes_per_replica: usize,
     /// Maximum number of decisions in a message of the stream to a peer.
     pub applied_batch: usize,
+    /// Number of removed contents that the journal keeps.
+    pub journal_removals: usize,
 }
 
 impl Default for Limits {
@@ -77,6 +81,7 @@ impl Default for Limits {
             reply_bytes: limits::REPLY_BYTES_MAX,
             promised_bytes_per_replica: limits::PROMISED_BYTES_PER_REPLICA_MAX,
             applied_batch: limits::APPLIED_BATCH_MAX,
+            journal_removals: limits::JOURNAL_REMOVALS_MAX,
         }
     }
 }

@@ -128,6 +128,7 @@ impl Replica {
         replica.ctx.store.drop_leftovers();
         replica.ctx.store.unsettle_idle();
         replica.ctx.count("restart");
+        replica.restart_lifetimes();
         replica.instances.reopen(&mut replica.ctx);
         replica.run_until_idle();
         replica
@@ -142,6 +143,9 @@ impl Replica {
         let last = self.ctx.effects.last();
         if !self.ctx.effects.replay(lsn) {
             return Err(BadRecord::OutOfOrder(last));
+        }
+        if lsn.0 > last.0 + 1 {
+            self.ctx.store.journal.on_missing_record(Lsn(lsn.0 - 1));
         }
         let step = step?;
         let admitted = match &step {
@@ -161,6 +165,10 @@ impl Replica {
     fn redo(&mut self, lsn: Lsn, change: Change) {
         let logged = LoggedChange::from_log(lsn, change);
         self.ctx.store.apply(&logged);
+        self.ctx
+            .store
+            .journal
+            .trim(self.ctx.options.limits.journal_removals);
         if let Change::Decided(decided) = logged.change() {
             self.applied(decided);
         }

@@ -2,10 +2,10 @@
 //! decisions. [`Store::apply`] makes the changes that are logged. The store also knows which records are obsolete.
 
 mod admits;
-mod arrivals;
 mod ended;
 mod find;
 mod forget;
+mod journal;
 mod packed;
 mod present;
 mod present_content;
@@ -29,12 +29,13 @@ use crate::ids::{
     Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash,
     TakeNumber,
 };
+use crate::key;
 use crate::limits::DECISION_BYTES;
 use crate::verified::Verified;
 
 pub(super) use admits::Admitted;
-use arrivals::Arrivals;
 use ended::Ends;
+use journal::Journal;
 use present::Present;
 pub(super) use present_content::{PackedWritten, PresentContent};
 pub(super) use removed::Kept;
@@ -58,7 +59,7 @@ pub(super) struct AcceptorState {
 #[derive(Debug, Default)]
 pub(super) struct Store {
     present: Present,
-    arrivals: Arrivals,
+    pub(super) journal: Journal,
     /// Instances in which the replica has voted or promised something.
     acceptors: IdMap<Box<AcceptorState>>,
     /// The instances in which the replica has voted for a swap.
@@ -81,7 +82,7 @@ impl Store {
     pub(super) fn apply(&mut self, logged: &LoggedChange) {
         let lsn = logged.lsn();
         match logged.change() {
-            Change::Entry(content, copied_for) => self.insert(content, Some(lsn), *copied_for),
+            Change::Entry(content, copied_for) => self.insert(content, lsn, *copied_for),
             Change::FirstVote(take) => self.first_vote(lsn, take),
             Change::Entered(promise, takes) => {
                 let payload = &promise.promise;
@@ -120,14 +121,13 @@ impl Store {
     /// Inserts an entry of the log that [`Store::admits_entry`] has accepted.
     pub(super) fn load(&mut self, lsn: Lsn, entry: PackedWritten, copied_for: Option<PublicKey>) {
         if let Some(held) = self.present.load(entry, lsn) {
-            let charge = held.charge();
-            self.quotas
-                .add(held.charged_key(), &held.hash(), charge, copied_for);
+            self.on_present(held, copied_for);
         }
     }
 
     pub(super) fn end_replay(&mut self) {
         self.present.end_loading();
+        self.journal.end_replay();
     }
 
     /// Returns the records that have become obsolete since the last call.
@@ -166,7 +166,41 @@ impl Store {
 
     /// Returns whether the entry is present with this content.
     pub(super) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
-        self.present.find(id, hash).is_some()
+        self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
+    }
+
+    /// Returns whether this is version 0 of a key, and this version is present although nobody wrote it.
+    fn is_unwritten_key(&self, id: &EntryId, hash: &ContentHash) -> bool {
+        key::is_unwritten(id)
+            && *hash == key::UNWRITTEN
+            && !self.is_removed(id)
+            && self.undecided_before(id).is_none()
+    }
+
+    /// Returns an instance that must end before this version becomes present: that of an earlier version, or that of the
+    /// previous index of a log.
+    pub(super) fn undecided_before(&self, id: &EntryId) -> Option<EntryId> {
+        let current = self.current(id);
+        if current.version() < id.version() {
+            return Some(current);
+        }
+        key::neighbor_in_log(id, -1).filter(|previous| !self.is_removed(previous))
+    }
+
+    /// Returns the present contents that expire.
+    pub(super) fn expiring(&self) -> Vec<(EntryId, ContentHash)> {
+        let expiring = self.present.all().filter(|held| held.expires);
+        expiring.map(|held| (held.id(), held.hash())).collect()
+    }
+
+    /// Returns the entry of a space that became contested last, among those that did up to the record `until`.
+    pub(super) fn last_contested(&self, space: &SpaceName, until: Lsn) -> Option<&EntryId> {
+        let ids = self.instances().filter(|id| id.space() == space);
+        let since = ids.filter_map(|id| Some((*self.acceptor_state(id)?.logged.first()?, id)));
+        since
+            .filter(|(lsn, _)| *lsn <= until)
+            .max()
+            .map(|(_, id)| id)
     }
 
     /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
@@ -181,7 +215,8 @@ impl Store {
 
     /// Returns the access lists of a content, if the entry is present with it.
     pub(super) fn access(&self, id: &EntryId, hash: &ContentHash) -> Option<Option<Access>> {
-        self.present.find(id, hash).map(|held| held.body().1)
+        let access = self.present.find(id, hash).map(|held| held.body().1);
+        access.or_else(|| self.is_unwritten_key(id, hash).then_some(None))
     }
 
     /// Returns what the replica has promised and voted in the instance of an entry.
@@ -284,22 +319,20 @@ impl Store {
     }
 
     /// Makes a content present. A replacement has no record of its own, because the record of its decision contains it.
-    fn insert(
-        &mut self,
-        content: &HeldContent,
-        logged: Option<Lsn>,
-        copied_for: Option<PublicKey>,
-    ) {
+    fn insert(&mut self, content: &HeldContent, lsn: Lsn, copied_for: Option<PublicKey>) {
         assert!(
-            logged.is_none() || !self.is_removed(&content.id),
+            content.id.version() > 0 || !self.is_removed(&content.id),
             "a removed entry is never inserted: {content:?}"
         );
-        if let Some(held) = self.present.insert(content, logged) {
-            let charge = held.charge();
-            self.quotas
-                .add(held.charged_key(), &held.hash(), charge, copied_for);
-            self.arrivals.push(held);
+        if let Some(held) = self.present.insert(content, lsn) {
+            self.on_present(held, copied_for);
         }
+    }
+
+    fn on_present(&mut self, held: Arc<PresentContent>, copied_for: Option<PublicKey>) {
+        self.quotas
+            .add(held.charged_key(), &held.hash(), held.charge(), copied_for);
+        self.journal.on_written(held);
     }
 
     fn first_vote(&mut self, lsn: Lsn, take: &Verified<TakePayload>) {
@@ -317,18 +350,23 @@ impl Store {
             self.removed.kept(id).is_none(),
             "an entry is decided once: {id}"
         );
-        self.remove_present(id);
+        if !self.present.has(id) && !key::is_unwritten(id) {
+            self.journal.on_irregular_removal(lsn);
+        }
+        self.remove_present(lsn, id);
         self.keep(decided, lsn);
         let replacement = decided.replacement();
         replacement
             .iter()
-            .for_each(|replacement| self.insert(replacement, None, None));
+            .for_each(|replacement| self.insert(replacement, lsn, None));
     }
 
     fn keep(&mut self, decided: &Arc<DecidedTake>, lsn: Lsn) {
         let taker = decided.take().taker();
         self.removed.keep(decided, lsn);
-        self.ends.on_kept(taker);
+        if !decided.take().is_expiry() {
+            self.ends.on_kept(taker);
+        }
         self.quotas.charge(Quota::Own(taker.key), DECISION_BYTES);
     }
 
@@ -338,20 +376,21 @@ impl Store {
     }
 
     /// Removes the present version of an entry, and the votes and promises about this version and about `id`.
-    fn remove_present(&mut self, id: &EntryId) {
+    fn remove_present(&mut self, lsn: Lsn, id: &EntryId) {
         let present = self.current(id);
         for version in [id, &present] {
             self.drop_acceptor(version);
         }
-        let gone = self.present.remove(&present);
-        for held in &gone {
+        for held in self.present.remove(&present) {
             let charge = held.charge();
             self.quotas.remove(held.charged_key(), &held.hash(), charge);
             if held.is_replacement() {
                 self.quotas.replacement_removed(held.charged_key(), charge);
+            } else {
+                self.obsolete.push(held.written_at);
             }
+            self.journal.on_removed(lsn, held);
         }
-        self.discard(gone.iter().filter_map(|held| held.logged).collect());
     }
 
     /// Drops the votes and promises in an instance that is over.
@@ -374,6 +413,12 @@ impl Store {
 }
 
 impl AcceptorState {
+    /// Returns the Takes in the votes and in the latest promise.
+    pub(super) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
+        let promised = self.promise.iter().flat_map(|(_, takes)| takes);
+        self.first.iter().chain(&self.locked).chain(promised)
+    }
+
     /// Returns a Take for which the replica voted, or that it locked.
     pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         self.first

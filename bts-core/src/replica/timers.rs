@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::id_map::HashedId;
-use crate::ids::ReplicaId;
+use crate::ids::{PublicKey, ReplicaId};
 use crate::message::FetchKey;
 use crate::time::Time;
 
@@ -13,6 +13,8 @@ pub(super) enum Timer {
     AntiEntropy,
     /// Asks a peer how entries were removed that it did not list.
     MaybeRemoved(ReplicaId),
+    /// Announces the expired contents of this author.
+    Expiry(PublicKey),
     Fetch(FetchKey),
     Forget,
     /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
@@ -36,6 +38,7 @@ impl Timer {
         match self {
             Self::AntiEntropy => "anti-entropy in the background",
             Self::MaybeRemoved(_) => "asking whether entries were removed",
+            Self::Expiry(_) => "expiry",
             Self::Fetch(_) => "repetition of a fetch",
             Self::Forget => "decisions to forget",
             Self::Instance(_) => "ballot timeout",

@@ -356,6 +356,7 @@ fn list_g1_secret_replacement_is_not_waited_for() {
     let secret = Access {
         read: Some(Vec::new()),
         take: None,
+        expiry: None,
     };
     let replacement = NewTuple {
         tuple: tuple(2),

@@ -55,6 +55,7 @@ fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
     let for_others = Access {
         read: None,
         take: Some(Vec::new()),
+        expiry: None,
     };
     let replacement = NewTuple {
         tuple: tuple(2),

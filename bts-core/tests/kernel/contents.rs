@@ -135,10 +135,12 @@ fn entry_ill_formed_is_refused() {
         |keys| Access {
             read: Some(keys),
             take: None,
+            expiry: None,
         },
         |keys| Access {
             read: None,
             take: Some(keys),
+            expiry: None,
         },
     ] {
         let with = |count| EntryPayload {
@@ -210,7 +212,11 @@ fn take_ill_formed_is_refused() {
     );
     let access = |count| {
         let read = Some(vec![client.public(); count]);
-        Some(Access { read, take: None })
+        Some(Access {
+            read,
+            take: None,
+            expiry: None,
+        })
     };
     let most = swap(1, access(ACCESS_KEYS_MAX));
     assert_eq!(take_refusal(&cluster, &client, &most), None);

@@ -45,6 +45,7 @@ impl Samples {
         entry.access = Some(Access {
             read: None,
             take: Some(vec![client.public()]),
+            expiry: None,
         });
         let entry = cluster
             .verifier

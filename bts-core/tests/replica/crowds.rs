@@ -35,6 +35,7 @@ fn only(read: Option<PublicKey>, take: Option<PublicKey>) -> Option<Access> {
     Some(Access {
         read: read.map(|key| vec![key]),
         take: take.map(|key| vec![key]),
+        expiry: None,
     })
 }
 

@@ -58,6 +58,7 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
         access: Some(Access {
             read: Some(keys),
             take: None,
+            expiry: None,
         }),
     };
     let entry = client

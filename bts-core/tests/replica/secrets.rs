@@ -106,6 +106,7 @@ fn only(readers: &[&Client]) -> Option<Access> {
     Some(Access {
         read: Some(readers.iter().map(|reader| reader.at.key).collect()),
         take: None,
+        expiry: None,
     })
 }
 
@@ -235,7 +236,11 @@ fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
 fn secrets_replacement_is_sent_to_its_readers() {
     let for_alice_to_take = |alice: &Client| {
         let take = Some(vec![alice.at.key]);
-        Some(Access { read: None, take })
+        Some(Access {
+            read: None,
+            take,
+            expiry: None,
+        })
     };
     let nobody_to_read = |_: &Client| only(&[]);
     let are_given_it = |mut scene: Scene| {

@@ -125,6 +125,7 @@ impl World {
             reservation: RESERVATION,
             limits: plan.limits.clone(),
             roots: VerifiedRoots::default(),
+            started_at: Span::default(),
         };
         let options: Vec<_> = (0..plan.n).map(options).collect();
         let is_real = |options: &&Options| plan.real.contains(&options.id.0);

@@ -10,6 +10,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
 use bts_core::peer_logs::{Known, Peers};
 use bts_core::replica::{Options, Record, Room};
+use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_link::LocalIdentity;
 use bts_link::cluster::{Cluster, Member};
@@ -400,6 +401,7 @@ fn driver_knowing(
         reservation: shared.settings.reservation,
         limits: shared.settings.limits.clone(),
         roots: VerifiedRoots::default(),
+        started_at: Span::default(),
     };
     let (told, mut starts) = (trace.clone(), 0);
     let clock = Arc::new(AtomicU64::new(0));

@@ -379,7 +379,7 @@ impl ClientMachine for MaliciousClient {
                 self.connected.remove(&replica);
             }
             Input::Reply(_, reply) => self.adversaries.learn(&Message::Reply(reply)),
-            Input::Tick | Input::Invoke(..) | Input::Cancel(_) => {}
+            Input::Tick | Input::Invoke(..) | Input::Cancel(_) | Input::Consumed(..) => {}
         }
         if self.budget == 0 || now < self.next {
             return;

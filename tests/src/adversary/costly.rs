@@ -119,7 +119,11 @@ impl ClientMachine for Costly {
         match input {
             Input::Connected(replica) => _ = self.connected.insert(replica),
             Input::Disconnected(replica) => _ = self.connected.remove(&replica),
-            Input::Reply(..) | Input::Tick | Input::Invoke(..) | Input::Cancel(_) => {}
+            Input::Reply(..)
+            | Input::Tick
+            | Input::Invoke(..)
+            | Input::Cancel(_)
+            | Input::Consumed(..) => {}
         }
         if self.left == 0 || now < self.next || self.connected.is_empty() {
             return;

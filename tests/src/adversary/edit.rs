@@ -150,7 +150,8 @@ fn garble_peer(hand: &mut Hand, mut message: PeerMessage) -> PeerMessage {
         | PeerMessage::FetchReply(_)
         | PeerMessage::NotHeld(_)
         | PeerMessage::Forgotten { .. }
-        | PeerMessage::Resume { .. } => {}
+        | PeerMessage::Resume { .. }
+        | PeerMessage::Expired(..) => {}
     }
     message
 }

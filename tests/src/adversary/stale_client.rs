@@ -109,7 +109,11 @@ impl ClientMachine for StaleClient {
         match input {
             Input::Connected(replica) => _ = self.connected.insert(replica),
             Input::Disconnected(replica) => _ = self.connected.remove(&replica),
-            Input::Reply(..) | Input::Tick | Input::Invoke(..) | Input::Cancel(_) => {}
+            Input::Reply(..)
+            | Input::Tick
+            | Input::Invoke(..)
+            | Input::Cancel(_)
+            | Input::Consumed(..) => {}
         }
         if now < self.next {
             return;

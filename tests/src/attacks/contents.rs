@@ -19,6 +19,7 @@ pub(super) async fn contents(attacker: &Attacker) {
     let access = Some(Access {
         read: None,
         take: Some(vec![attacker.key()]),
+        expiry: None,
     });
     loop {
         let id = hand.new_id(&space_name(correct_client::SPACE));

@@ -375,5 +375,6 @@ fn only(reader: PublicKey) -> Access {
     Access {
         read: Some(vec![reader]),
         take: None,
+        expiry: None,
     }
 }

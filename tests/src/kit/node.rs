@@ -90,6 +90,8 @@ fn kind_of_request(body: &ClientBody) -> &'static str {
         ClientBody::EndSession(_) => "end session",
         ClientBody::Sessions => "sessions",
         ClientBody::Inspect => "inspect",
+        ClientBody::Get { .. } => "get",
+        ClientBody::Watch(_) => "watch",
     }
 }
 
@@ -108,6 +110,9 @@ fn kind_of_reply(body: &ReplyBody) -> &'static str {
         ReplyBody::Page { .. } => "page",
         ReplyBody::Sessions { .. } => "sessions told",
         ReplyBody::Report(_) => "report",
+        ReplyBody::Current(_) => "current",
+        ReplyBody::Journal(_) => "journal",
+        ReplyBody::Changed => "changed",
     }
 }
 
@@ -127,5 +132,6 @@ fn kind_of_peer(message: &PeerMessage) -> &'static str {
         PeerMessage::RangeDigest(_) => "range digest",
         PeerMessage::RangeContents(_) => "range contents",
         PeerMessage::EndSession(_) => "end session",
+        PeerMessage::Expired(..) => "expired",
     }
 }

@@ -60,6 +60,8 @@ fn of_request<'a>(body: &'a ClientBody, see: See<'_, 'a>) {
         | ClientBody::Dropped { .. }
         | ClientBody::Cancel { .. }
         | ClientBody::Inspect
+        | ClientBody::Get { .. }
+        | ClientBody::Watch(_)
         | ClientBody::List { .. }
         | ClientBody::Sessions => {}
     }
@@ -72,11 +74,16 @@ pub fn of_reply<'a>(body: &'a ReplyBody, see: See<'_, 'a>) {
             candidates.iter().for_each(|c| of_candidate(c, see));
         }
         ReplyBody::Push(candidate) => of_candidate(candidate, see),
-        ReplyBody::FetchReply { content, .. } => of_content(&content.0, see),
+        ReplyBody::FetchReply { content, .. } | ReplyBody::Current(Some((_, content))) => {
+            of_content(&content.0, see)
+        }
         ReplyBody::Ack
         | ReplyBody::EmptySince { .. }
         | ReplyBody::Voted
         | ReplyBody::Won
+        | ReplyBody::Current(None)
+        | ReplyBody::Journal(_)
+        | ReplyBody::Changed
         | ReplyBody::Removed { .. }
         | ReplyBody::NotHeld { .. }
         | ReplyBody::Refused(_)
@@ -102,6 +109,7 @@ fn of_peer<'a>(message: &'a PeerMessage, see: See<'_, 'a>) {
         | PeerMessage::NotHeld(_)
         | PeerMessage::Forgotten { .. }
         | PeerMessage::Resume { .. }
+        | PeerMessage::Expired(..)
         | PeerMessage::RangeDigest(_)
         | PeerMessage::RangeContents(_) => {}
     }

@@ -93,6 +93,7 @@ impl Cluster {
             limits: Limits::default(),
             run: 1,
             roots: self.roots.clone(),
+            started_at: Span::default(),
         }
     }
 

@@ -77,9 +77,12 @@ impl Invocation {
             Outcome::None => Answer::None,
             Outcome::Listed(all) => Answer::Listed(all.clone()),
             Outcome::Unknown | Outcome::Refused(_) => Answer::Open(Vec::new()),
-            Outcome::Inspected(_) | Outcome::Ended | Outcome::Malformed(_) | Outcome::Cancelled => {
-                Answer::Nothing
-            }
+            Outcome::Current(_)
+            | Outcome::Replaced(_)
+            | Outcome::Inspected(_)
+            | Outcome::Ended
+            | Outcome::Malformed(_)
+            | Outcome::Cancelled => Answer::Nothing,
         }
     }
 }
@@ -136,7 +139,11 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
             ref space,
             ref template,
         } => (space.clone(), Call::List(template.clone()), false, op),
-        Op::Inspect | Op::End { .. } => (
+        Op::Get { .. }
+        | Op::CompareAndSwap { .. }
+        | Op::Watch { .. }
+        | Op::Inspect
+        | Op::End { .. } => (
             SpaceName::new("-").expect("a good name"),
             Call::Ghost,
             false,

@@ -39,6 +39,7 @@ impl Lists {
         Some(Access {
             read: list(),
             take: list(),
+            expiry: None,
         })
     }
 
@@ -47,6 +48,7 @@ impl Lists {
         Access {
             read: Some(self.final_clients.clone()),
             take: None,
+            expiry: None,
         }
     }
 

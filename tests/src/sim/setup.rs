@@ -120,6 +120,7 @@ impl Setup {
             reservation: self.reservation,
             limits: self.limits.clone(),
             roots: self.roots.clone(),
+            started_at: Span::default(),
         }
     }
 

@@ -101,6 +101,7 @@ fn peer(message: &PeerMessage) -> String {
         PeerMessage::FetchReply(what) => given(what),
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),
         PeerMessage::Forgotten { id, until } => format!("forgotten {id} until {until}"),
+        PeerMessage::Expired(id, hash) => format!("expired {id} {hash}"),
         PeerMessage::Resume { next } => format!("resume from {next}"),
         PeerMessage::RangeDigest(question) => {
             let from = question.from.as_ref().map(ToString::to_string);

@@ -27,6 +27,7 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
         access: Some(Access {
             read: Some(vec![public(&c.world.setup.client_key(alice))]),
             take: None,
+            expiry: None,
         }),
     };
     Op::Take {

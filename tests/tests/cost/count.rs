@@ -133,6 +133,7 @@ impl Counted {
                 reservation: Span::from_millis(50),
                 limits: Limits::default(),
                 roots: VerifiedRoots::default(),
+                started_at: Span::default(),
             })
         };
         let client = |number: usize| {

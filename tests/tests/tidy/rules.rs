@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use crate::demand_none;
 use crate::tree::{self, Source};
 
-const DOCUMENT: &str = "docs/protocol.md";
+const DOCUMENTS: [&str; 2] = ["docs/protocol.md", "docs/protocol-extensions.md"];
 
 #[test]
 fn rules_have_code_and_tests() {
@@ -30,7 +30,7 @@ fn rules_named_are_defined() {
         .union(&tests)
         .filter(|rule| rule.starts_with("R-") && !defined.contains(*rule));
     let findings: Vec<String> = unknown
-        .map(|rule| format!("{rule}: not defined in {DOCUMENT}"))
+        .map(|rule| format!("{rule}: not defined in {DOCUMENTS:?}"))
         .collect();
     demand_none("numbers in code mean a rule of the document", &findings);
 }
@@ -90,11 +90,10 @@ fn is_named(rule: &str, named: &BTreeSet<String>) -> bool {
 }
 
 fn defined_in_repository() -> BTreeSet<String> {
-    if tree::root().join(DOCUMENT).exists() {
-        defined(&tree::read(DOCUMENT).text)
-    } else {
-        BTreeSet::new()
-    }
+    DOCUMENTS
+        .iter()
+        .flat_map(|path| defined(&tree::read(path).text))
+        .collect()
 }
 
 /// Returns the rules that code names, and those that tests name.

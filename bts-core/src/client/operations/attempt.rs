@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::client::candidates::ChosenEntry;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
@@ -26,8 +25,7 @@ const AGAIN_AFTER_QUORUM: Span = Span::from_millis(10);
 const AWAY: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 #[derive(Debug)]
-pub(super) struct Attempt {
-    pub(super) choice: ChosenEntry,
+pub(in crate::client) struct Attempt {
     content: Option<UnverifiedContent>,
     take: Verified<TakePayload>,
     began: Time,
@@ -60,7 +58,6 @@ impl Attempt {
     /// Sends the Take to all replicas, and the content to those that are not known to hold it.
     pub(super) fn begin(
         step: &mut Step<'_>,
-        choice: ChosenEntry,
         mut content: Option<UnverifiedContent>,
         take: Verified<TakePayload>,
         holders: &[ReplicaId],
@@ -81,7 +78,6 @@ impl Attempt {
         };
         Self {
             request: step.ask_each(step.everyone().map(body)),
-            choice,
             content,
             take,
             began: step.now,

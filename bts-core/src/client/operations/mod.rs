@@ -2,13 +2,17 @@
 
 mod absent;
 mod attempt;
+mod compare_and_swap;
 mod end;
+mod get;
 mod inspect;
 mod list;
 mod out;
 mod read;
 mod take;
 mod take_prefetch;
+mod watch;
+mod watch_tally;
 
 use crate::client::op::{Op, Outcome};
 use crate::client::step::Step;
@@ -17,13 +21,16 @@ use crate::content::Access;
 use crate::crypto::sign::SignedBytes;
 use crate::forgery::IllFormed;
 use crate::ids::ReplicaId;
-use crate::message::Reply;
+use crate::message::{Reply, WatchRequest};
+use compare_and_swap::CompareAndSwap;
 use end::EndSessions;
+use get::Get;
 use inspect::Inspect;
 use list::List;
 use out::Out;
 use read::Read;
 use take::Take;
+use watch::Watch;
 
 #[derive(Debug)]
 pub(super) enum Operation {
@@ -33,6 +40,9 @@ pub(super) enum Operation {
     List(Box<List>),
     Inspect(Inspect),
     End(EndSessions),
+    Get(Get),
+    CompareAndSwap(Box<CompareAndSwap>),
+    Watch(Box<Watch>),
 }
 
 /// The fate of a cancelled operation.
@@ -43,11 +53,22 @@ pub(super) enum Cancelled {
     Detached(Outcome),
 }
 
+impl Cancelled {
+    fn of_take(was_sent: bool) -> Self {
+        match was_sent {
+            true => Self::Detached(Outcome::Unknown),
+            false => Self::Ended(Outcome::Cancelled),
+        }
+    }
+}
+
 impl Operation {
     /// Begins an operation. Fails before anything is sent if a tuple or template is ill-formed.
     pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Self, IllFormed> {
-        if let Op::Read { template, .. } | Op::Take { template, .. } | Op::List { template, .. } =
-            &op
+        if let Op::Read { template, .. }
+        | Op::Take { template, .. }
+        | Op::List { template, .. }
+        | Op::Watch { template, .. } = &op
         {
             template.check()?;
         }
@@ -69,6 +90,26 @@ impl Operation {
             }
             Op::Inspect => Self::Inspect(Inspect::begin(step)),
             Op::End { own } => Self::End(EndSessions::begin(step, own)),
+            Op::Get { id } => Self::Get(Get::begin(step, id)),
+            Op::CompareAndSwap {
+                id,
+                hash,
+                replacement,
+            } => Self::CompareAndSwap(Box::new(CompareAndSwap::Waiting(id, hash, replacement))),
+            Op::Watch {
+                space,
+                template,
+                with_existing,
+                with_taken,
+            } => {
+                let first = WatchRequest {
+                    space,
+                    template,
+                    with_taken,
+                    cursor: None,
+                };
+                Self::Watch(Box::new(Watch::begin(step, first, with_existing)))
+            }
         })
     }
 
@@ -78,7 +119,8 @@ impl Operation {
             Self::Out(out) => out.on_signed(step, signed),
             Self::Take(take) => take.on_signed(step, signed),
             Self::End(end) => end.on_signed(step, signed),
-            Self::Read(_) | Self::List(_) | Self::Inspect(_) => {}
+            Self::CompareAndSwap(swap) => swap.on_signed(step, signed),
+            Self::Read(_) | Self::List(_) | Self::Inspect(_) | Self::Get(_) | Self::Watch(_) => {}
         }
     }
 
@@ -98,17 +140,25 @@ impl Operation {
             Self::List(list) => list.on_reply(step, from, reply),
             Self::Inspect(inspect) => inspect.on_reply(step, from, reply.body),
             Self::End(end) => end.on_reply(step, from, reply),
+            Self::Get(get) => get.on_reply(step, from, reply.body),
+            Self::CompareAndSwap(swap) => swap.on_reply(step, from, reply.body),
+            Self::Watch(watch) => watch.on_reply(step, from, reply.body),
         }
     }
 
     /// Does everything that is due after an input or a timeout.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         match self {
-            Self::Out(_) | Self::Inspect(_) => None,
+            Self::Out(_) | Self::Inspect(_) | Self::Get(_) => None,
             Self::Read(read) => read.advance(step, wake),
             Self::Take(take) => take.advance(step, wake),
             Self::List(list) => list.advance(step, wake),
             Self::End(end) => end.advance(step),
+            Self::CompareAndSwap(swap) => swap.advance(step, wake),
+            Self::Watch(watch) => {
+                watch.advance(step, wake);
+                None
+            }
         }
     }
 
@@ -119,11 +169,13 @@ impl Operation {
                 read.cancel(step);
                 Cancelled::Ended(Outcome::Cancelled)
             }
-            Self::Take(take) => match take.cancel(step) {
-                true => Cancelled::Detached(Outcome::Unknown),
-                false => Cancelled::Ended(Outcome::Cancelled),
-            },
-            Self::List(_) => Cancelled::Ended(Outcome::Cancelled),
+            Self::Take(take) => Cancelled::of_take(take.cancel(step)),
+            Self::CompareAndSwap(swap) => Cancelled::of_take(swap.cancel(step)),
+            Self::Watch(watch) => {
+                watch.close(step);
+                Cancelled::Ended(Outcome::Cancelled)
+            }
+            Self::List(_) | Self::Get(_) => Cancelled::Ended(Outcome::Cancelled),
             Self::Inspect(inspect) => Cancelled::Ended(inspect.collected()),
             Self::End(_) => Cancelled::Ended(Outcome::Unknown),
         }

@@ -37,7 +37,7 @@ enum Stage {
     /// The Take of an entry waits to be signed.
     Signing(Box<(ChosenEntry, TakePayload)>),
     /// The Take was sent to the replicas.
-    Engaged(Box<Attempt>),
+    Engaged(Box<Attempt>, Box<ChosenEntry>),
     /// The function declined the tuple. The operation checks that the tuple was present.
     Declining(Box<Reading>),
 }
@@ -83,14 +83,14 @@ impl Take {
             return None;
         }
         match &mut self.stage {
-            Stage::Engaged(attempt) if attempt.owns(reply.request) => {
+            Stage::Engaged(attempt, _) if attempt.owns(reply.request) => {
                 let end = attempt.on_reply(step, from, reply.body)?;
                 return self.on_end(step, end);
             }
             Stage::Declining(reading) if reading.owns(reply.request) => {
                 reading.on_reply(step, from, reply);
             }
-            Stage::Choosing | Stage::Signing(_) | Stage::Engaged(_) | Stage::Declining(_) => {
+            Stage::Choosing | Stage::Signing(_) | Stage::Engaged(..) | Stage::Declining(_) => {
                 self.reading.on_reply(step, from, reply);
             }
         }
@@ -100,7 +100,7 @@ impl Take {
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         loop {
             match &mut self.stage {
-                Stage::Engaged(attempt) => {
+                Stage::Engaged(attempt, _) => {
                     attempt.advance(step, wake);
                     return None;
                 }
@@ -139,15 +139,14 @@ impl Take {
         match &mut self.stage {
             Stage::Choosing => false,
             Stage::Signing(signing) => {
-                step.shared.takes.settle(signing.1.number);
-                step.shared.taken_entries.disengage(&signing.1.id);
+                step.end_take(&signing.1);
                 false
             }
             Stage::Declining(reading) => {
                 reading.close(step);
                 false
             }
-            Stage::Engaged(_) => true,
+            Stage::Engaged(..) => true,
         }
     }
 
@@ -198,21 +197,10 @@ impl Take {
         choice: ChosenEntry,
         replacement: Option<NewTuple>,
     ) -> Option<Outcome> {
-        let number = step.shared.takes.draw();
-        let me = step.shared.me;
-        let payload = TakePayload {
-            client: me.key,
-            session: me.session,
-            number,
-            id: choice.id.clone(),
-            content: choice.hash,
-            replacement,
+        let payload = match step.begin_take(choice.id.clone(), choice.hash, replacement) {
+            Ok(payload) => payload,
+            Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
         };
-        if let Err(malformed) = step.sign_take(&payload) {
-            step.shared.takes.settle(number);
-            return Some(Outcome::Malformed(malformed.to_string()));
-        }
-        step.shared.taken_entries.engage(&choice.id, step.key);
         self.stage = Stage::Signing(Box::new((choice, payload)));
         None
     }
@@ -224,14 +212,13 @@ impl Take {
         };
         let (choice, payload) = *signing;
         let Some(view) = self.reading.candidates.view(&choice.id) else {
-            step.shared.taken_entries.disengage(&payload.id);
-            return step.shared.takes.settle(payload.number);
+            return step.end_take(&payload);
         };
         let take = step.shared.verifier.own(Kind::Take, payload, signed);
         let holders: Vec<_> = view.holders(choice.hash).collect();
         let content = view.contents.get(&choice.hash).cloned();
-        let attempt = Attempt::begin(step, choice, content, take, &holders);
-        self.stage = Stage::Engaged(Box::new(attempt));
+        let attempt = Attempt::begin(step, content, take, &holders);
+        self.stage = Stage::Engaged(Box::new(attempt), Box::new(choice));
         self.prefetch.on_sent(step);
     }
 
@@ -245,19 +232,21 @@ impl Take {
     }
 
     fn on_end(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
-        let Stage::Engaged(mut attempt) = std::mem::replace(&mut self.stage, Stage::Choosing)
+        let Stage::Engaged(mut attempt, choice) =
+            std::mem::replace(&mut self.stage, Stage::Choosing)
         else {
             return None;
         };
         attempt.close(step);
-        step.shared.takes.settle(attempt.take().number);
-        step.shared.taken_entries.disengage(&attempt.take().id);
-        let id = &attempt.choice.id;
+        step.end_take(attempt.take());
+        let id = &choice.id;
         if !matches!(end, AttemptOutcome::Won { .. }) {
             self.prefetch.on_failed(step, id);
         }
         match end {
-            AttemptOutcome::Won { at_once } => return self.on_won(step, &attempt, at_once),
+            AttemptOutcome::Won { at_once } => {
+                return self.on_won(step, &attempt, &choice, at_once);
+            }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
             AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_abandoned => {
                 return self.finish(step, Outcome::Refused(Refused::SessionEnded));
@@ -273,8 +262,13 @@ impl Take {
         None
     }
 
-    fn on_won(&mut self, step: &mut Step<'_>, attempt: &Attempt, at_once: bool) -> Option<Outcome> {
-        let choice = &attempt.choice;
+    fn on_won(
+        &mut self,
+        step: &mut Step<'_>,
+        attempt: &Attempt,
+        choice: &ChosenEntry,
+        at_once: bool,
+    ) -> Option<Outcome> {
         step.shared.taken_entries.on_taken(&choice.id);
         if !self.is_abandoned {
             let rest = self.reading.rest();

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredMessages};
+use super::lifetimes::Lifetimes;
 use super::outputs::Effects;
 use super::record::Change;
 use super::store::Store;
@@ -38,6 +39,7 @@ pub(super) struct Context {
     pub(super) store: Store,
     pub(super) effects: Effects,
     pub(super) fetches: Fetches,
+    pub(super) lifetimes: Lifetimes,
     /// Messages that wait until something happens to an entry.
     pub(super) deferred: DeferredMessages,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
@@ -71,6 +73,7 @@ impl Context {
             store: Store::default(),
             effects: Effects::default(),
             fetches: Fetches::default(),
+            lifetimes: Lifetimes::default(),
             deferred: DeferredMessages::default(),
             urgent: Vec::new(),
             connected: BTreeSet::new(),
@@ -87,6 +90,9 @@ impl Context {
     pub(super) fn log(&mut self, change: Change) {
         let logged = self.effects.log(change);
         self.store.apply(&logged);
+        self.store
+            .journal
+            .trim(self.options.limits.journal_removals);
         self.effects.discard(self.store.take_obsolete());
     }
 
@@ -262,9 +268,14 @@ impl Context {
         )
     }
 
-    /// Returns whether this replica holds the content that the Take names (A2).
+    /// Returns whether this replica holds the content that the Take names (A2). An expiry names a content only once the
+    /// replicas agree that the content has expired. Until then, messages about it wait like those about a missing content.
     pub(super) fn holds(&self, take: &TakePayload) -> bool {
-        self.store.holds(&take.id, &take.content)
+        self.store.holds(&take.id, &take.content) && !self.is_premature(take)
+    }
+
+    fn is_premature(&self, take: &TakePayload) -> bool {
+        take.is_expiry() && !self.lifetimes.is_agreed(take)
     }
 
     /// Returns whether this replica holds the content, and the policy allows the Take (A4, C6).
@@ -272,5 +283,6 @@ impl Context {
         let policy = self.options.configuration.policy();
         let access = self.store.access(&take.id, &take.content);
         access.is_some_and(|access| policy.allows(take, access.as_ref()))
+            && !self.is_premature(take)
     }
 }

@@ -166,9 +166,7 @@ impl Instances {
             };
             let promised = state.acceptor.promised();
             let promise = state.promise.clone();
-            let named = promise.iter().flat_map(|(_, takes)| takes.clone());
-            let takes = state.first.clone().into_iter().chain(state.locked.clone());
-            let takes: Vec<_> = takes.chain(named).collect();
+            let takes: Vec<_> = state.takes().cloned().collect();
             self.open(ctx, &id, None, 0);
             for take in takes {
                 if ctx.allows(&take) {

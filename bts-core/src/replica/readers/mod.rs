@@ -5,13 +5,14 @@ mod offers;
 mod pushes;
 mod reads;
 mod waiters;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::id_map::IdMap;
 use super::usage::Usage;
 use crate::codec;
-use crate::ids::{AbsenceCheckId, ClientRef, EntryId, PublicKey, Session, SpaceName};
+use crate::ids::{AbsenceCheckId, ClientRef, EntryId, Lsn, PublicKey, Session, SpaceName};
 use crate::limits::{
     ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, SESSIONS_PER_CLIENT_MAX,
     WAITER_OVERHEAD_BYTES,
@@ -30,14 +31,11 @@ struct AbsenceCheck {
     template: Template,
     /// Whether the client looks for entries to take.
     is_take: bool,
-    /// The instant, as [`super::store::Store::instant`] names it.
-    since: u64,
+    /// The last record that was logged at that instant, or `None` after a match has arrived.
+    since: Option<Lsn>,
 }
 
 impl AbsenceCheck {
-    /// The value of `since` after a match has arrived.
-    const BROKEN: u64 = u64::MAX;
-
     fn bytes(&self) -> usize {
         codec::encoded_len(&self.template) + WAITER_OVERHEAD_BYTES
     }
@@ -228,7 +226,7 @@ impl Readers {
     }
 
     /// Notes up to which instant an absence check was checked, so that earlier arrivals are not checked again.
-    fn advance_check(&mut self, client: &ClientRef, id: AbsenceCheckId, since: u64) {
+    fn advance_check(&mut self, client: &ClientRef, id: AbsenceCheckId, since: Option<Lsn>) {
         if let Some(check) = self.check_mut(client, id) {
             check.since = since;
         }

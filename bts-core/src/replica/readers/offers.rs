@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::Readers;
 use super::pushes::Named;
-use super::waiters::Turn;
+use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
 use crate::hash::{Domain, Hasher};
@@ -41,21 +41,25 @@ impl Readers {
     /// signs many contents for one id does not cause much work. If the entry is being offered, the next offers include this
     /// content.
     pub(in crate::replica) fn announce(&mut self, ctx: &mut Context, content: &HeldContent) {
-        self.tell_rd_waiters(ctx, content);
+        self.tell_all(ctx, WaiterKind::Rd, content);
+        self.tell_all(ctx, WaiterKind::Watch, content);
         match self.offers.get_mut(&content.id) {
             Some(offers) => offers.has_new_content = true,
             None => self.offer_next(ctx, &content.id, std::slice::from_ref(content)),
         }
     }
 
-    /// Tells every blocked `rd` that matches.
-    fn tell_rd_waiters(&mut self, ctx: &mut Context, content: &HeldContent) {
-        let (space, configuration) = (content.id.space(), Arc::clone(&ctx.options.configuration));
+    /// Tells every waiter of this kind that matches.
+    pub(super) fn tell_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
+        let (space, configuration) = (content.id.space(), &ctx.options.configuration);
+        if self.waiters.keys(space, kind).next().is_none() {
+            return;
+        }
         let access = content.access.as_ref();
         let sees = |key: &PublicKey| configuration.policy().may_read(key, space, access);
         let mut tuple = Projections::of(&content.tuple);
         let named = Arc::new((content.id.clone(), content.hash));
-        for waiter in self.waiters.rd_waiters(space, &mut tuple, sees) {
+        for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
             self.spend_credit(&waiter);
             self.pushes.add(waiter, Arc::clone(&named));
         }
@@ -100,7 +104,11 @@ impl Readers {
         if std::mem::take(&mut offers.has_new_content) {
             offers.made.clear();
         }
-        let keys: Vec<_> = self.waiters.taking_keys(id.space()).copied().collect();
+        let keys: Vec<_> = self
+            .waiters
+            .keys(id.space(), WaiterKind::In)
+            .copied()
+            .collect();
         if keys.is_empty() {
             return;
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use super::Readers;
-use super::waiters::WaiterKey;
+use super::waiters::{WaiterKey, WaiterKind};
 use crate::codec;
 use crate::ids::{ContentHash, EntryId, PublicKey};
 use crate::limits::REPLY_BYTES_MAX;
@@ -83,11 +83,19 @@ impl Readers {
 
     /// Tells a blocked operation of a content, unless one of them is gone. Returns the bytes sent.
     fn push(&mut self, ctx: &mut Context, to: WaiterKey, named: &Named) -> usize {
+        if self
+            .waiters
+            .get(&to)
+            .is_some_and(|it| it.kind == WaiterKind::Watch)
+        {
+            ctx.reply(to.0, to.1, ReplyBody::Changed);
+            return 0;
+        }
         let (id, hash) = &**named;
         let Some(waiter) = self.waiters.get(&to).filter(|_| ctx.store.holds(id, hash)) else {
             return 0;
         };
-        let (is_take, full) = (waiter.mode.is_take(), waiter.full);
+        let (is_take, full) = (waiter.kind == WaiterKind::In, waiter.full);
         let named = [(id.clone(), *hash)].into_iter();
         let Some(candidate) = self.describe(ctx, &to.0, named, full).pop() else {
             return 0;

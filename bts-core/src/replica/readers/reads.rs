@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use super::waiters::Waiter;
+use super::waiters::{Waiter, WaiterKind};
 use super::{AbsenceCheck, Readers};
 use crate::codec;
 use crate::content::{Access, NewTuple};
@@ -74,7 +74,7 @@ impl Readers {
             let waiter = Waiter {
                 space,
                 template,
-                mode,
+                kind: WaiterKind::of(mode),
                 full,
                 credit: PUSHES_PER_WAITER_MAX,
             };
@@ -97,7 +97,7 @@ impl Readers {
             space: read.space,
             template: read.template,
             is_take: read.mode.is_take(),
-            since: ctx.store.instant(),
+            since: Some(ctx.effects.last()),
         };
         let limit = ctx.options.limits.waiting_bytes_per_client;
         // Without an absence check, the client has to ask again.
@@ -119,11 +119,11 @@ impl Readers {
         let since = match known {
             None => Since::UnknownCheck,
             Some(known) if !self.was_empty_since(ctx, &from, &known) => {
-                self.advance_check(&from, check, AbsenceCheck::BROKEN);
+                self.advance_check(&from, check, None);
                 Since::MaybeMatched
             }
             Some(_) => {
-                let instant = ctx.store.instant();
+                let instant = Some(ctx.effects.last());
                 self.advance_check(&from, check, instant);
                 Since::Nothing
             }
@@ -142,7 +142,9 @@ impl Readers {
         let sees = |access: Option<&Access>| policy.may(&client.key, space, access, check.is_take);
         let store = &ctx.store;
         let sought = (space, template, check.is_take);
-        store.was_empty_since(check.since, space, template, sees)
+        check
+            .since
+            .is_some_and(|since| store.was_empty_since(since, space, template, sees))
             && undecided_swap(ctx, client, sought, ctx.effects.last()).is_none()
     }
 
@@ -255,34 +257,34 @@ impl Readers {
         read: &ReadRequest,
     ) -> Result<Viewer, Refused> {
         let viewer = self.admit(ctx, from, &read.space, &read.template, read.mode.is_take())?;
-        match self.refuses_waiter(ctx, from, request, read) {
-            Some(refused) => Err(refused),
-            None => Ok(viewer),
+        if !read.mode.waits() {
+            return Ok(viewer);
         }
+        let kind = WaiterKind::of(read.mode);
+        self.refuses_waiter(ctx, (*from, request), &read.space, &read.template, kind)
+            .map_or(Ok(viewer), Err)
     }
 
     /// Returns a refusal if a limit does not allow to register this blocked operation.
-    fn refuses_waiter(
+    pub(super) fn refuses_waiter(
         &self,
         ctx: &Context,
-        from: &ClientRef,
-        request: RequestId,
-        read: &ReadRequest,
+        (from, request): (ClientRef, RequestId),
+        space: &SpaceName,
+        template: &Template,
+        kind: WaiterKind,
     ) -> Option<Refused> {
-        let (is_take, waiters) = (read.mode.is_take(), &self.waiters);
-        if !read.mode.waits() {
-            return None;
-        }
+        let waiters = &self.waiters;
         let limit = ctx.options.limits.waiting_bytes_per_client;
-        let before = waiters.get(&(*from, request)).map_or(0, Waiter::bytes);
-        let after = Waiter::bytes_with(&read.template);
+        let before = waiters.get(&(from, request)).map_or(0, Waiter::bytes);
+        let after = Waiter::bytes_with(template);
         let others = self.memory_of(&from.key) - before;
         if after > before && others + after > limit {
             let why =
                 format!("the blocked operations of each client key may use at most {limit} bytes");
             return Some(Refused::Limit(why));
         }
-        let has_room = waiters.has_room_for_shape(&from.key, &read.space, &read.template, is_take);
+        let has_room = waiters.has_room_for_shape(&from.key, space, template, kind);
         (!has_room).then(|| {
             let why = "the blocked operations of each client key may use at most";
             Refused::Limit(format!(

@@ -20,12 +20,25 @@ pub(super) type WaiterKey = (ClientRef, RequestId);
 /// The position of a waiter in the round-robin order of its client key.
 pub(super) type Turn = (u64, WaiterKey);
 
-/// A blocked `rd` or `in`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum WaiterKind {
+    Rd,
+    In,
+    Watch,
+}
+
+impl WaiterKind {
+    pub(super) fn of(mode: ReadMode) -> Self {
+        if mode.is_take() { Self::In } else { Self::Rd }
+    }
+}
+
+/// A blocked `rd` or `in`, or a watch that has read the whole journal.
 #[derive(Clone, Debug)]
 pub(super) struct Waiter {
     pub(super) space: SpaceName,
     pub(super) template: Template,
-    pub(super) mode: ReadMode,
+    pub(super) kind: WaiterKind,
     /// Whether this replica sends it whole contents; the others send hashes.
     pub(super) full: bool,
     /// How many entries it may still be told of.
@@ -38,8 +51,8 @@ type ByKey = BTreeMap<PublicKey, TemplateIndex<Turn>>;
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
     all: BTreeMap<WaiterKey, Waiter>,
-    /// For each space, those that read and those that take.
-    of_space: BTreeMap<SpaceName, [ByKey; 2]>,
+    /// For each space, the waiters of each kind.
+    of_space: BTreeMap<SpaceName, [ByKey; 3]>,
 }
 
 impl Waiter {
@@ -69,10 +82,10 @@ impl Waiters {
         key: &PublicKey,
         space: &SpaceName,
         template: &Template,
-        is_take: bool,
+        kind: WaiterKind,
     ) -> bool {
         let of_space = self.of_space.get(space);
-        let index = of_space.and_then(|kinds| kinds[usize::from(is_take)].get(key));
+        let index = of_space.and_then(|kinds| kinds[kind as usize].get(key));
         index.is_none_or(|index| {
             index.has_shape(template) || index.shapes() < WAITING_SHAPES_PER_CLIENT_MAX
         })
@@ -82,7 +95,7 @@ impl Waiters {
     pub(super) fn insert(&mut self, key: WaiterKey, waiter: Waiter) {
         self.remove(&key);
         let of_space = self.of_space.entry(waiter.space.clone()).or_default();
-        let of_kind = &mut of_space[usize::from(waiter.mode.is_take())];
+        let of_kind = &mut of_space[waiter.kind as usize];
         let index = of_kind.entry(key.0.key).or_default();
         index.insert(&waiter.template, turn_of(key));
         self.all.insert(key, waiter);
@@ -114,27 +127,32 @@ impl Waiters {
         }
     }
 
-    /// Returns the blocked `rd`s that match, of those client keys that may see the entry.
-    pub(super) fn rd_waiters(
+    /// Returns the waiters of this kind that match, of those client keys that may see the entry.
+    pub(super) fn matching(
         &self,
         space: &SpaceName,
+        kind: WaiterKind,
         tuple: &mut Projections<'_>,
         sees: impl Fn(&PublicKey) -> bool,
     ) -> Vec<WaiterKey> {
         let of_space = self.of_space.get(space).into_iter();
-        let rd_waiters = of_space.flat_map(|[rd_waiters, _]| rd_waiters);
+        let of_kind = of_space.flat_map(|kinds| &kinds[kind as usize]);
         let mut found = Vec::new();
-        for (_, index) in rd_waiters.filter(|(key, _)| sees(key)) {
+        for (_, index) in of_kind.filter(|(key, _)| sees(key)) {
             let groups = index.matching(tuple);
             found.extend(groups.into_iter().flatten().map(|(_, waiter)| *waiter));
         }
         found
     }
 
-    /// Returns the client keys with blocked `in`s in a space.
-    pub(super) fn taking_keys(&self, space: &SpaceName) -> impl Iterator<Item = &PublicKey> {
+    /// Returns the client keys with waiters of this kind in a space.
+    pub(super) fn keys(
+        &self,
+        space: &SpaceName,
+        kind: WaiterKind,
+    ) -> impl Iterator<Item = &PublicKey> {
         let of_space = self.of_space.get(space).into_iter();
-        of_space.flat_map(|[_, takers]| takers.keys())
+        of_space.flat_map(move |kinds| kinds[kind as usize].keys())
     }
 
     /// Returns the blocked `in` of a key whose turn comes after `last`. The turns begin at `start` and go round
@@ -147,7 +165,7 @@ impl Waiters {
         start: u64,
         last: Option<Turn>,
     ) -> Option<Turn> {
-        let [_, takers] = self.of_space.get(space)?;
+        let takers = &self.of_space.get(space)?[WaiterKind::In as usize];
         let groups = takers.get(key)?.matching(tuple);
         let next = groups
             .into_iter()
@@ -159,7 +177,7 @@ impl Waiters {
         let Some(of_space) = self.of_space.get_mut(&waiter.space) else {
             return;
         };
-        let of_kind = &mut of_space[usize::from(waiter.mode.is_take())];
+        let of_kind = &mut of_space[waiter.kind as usize];
         if let Some(index) = of_kind.get_mut(&key.0.key) {
             index.remove(&waiter.template, &turn_of(*key));
             if index.is_empty() {

@@ -5,7 +5,9 @@ use std::ops::ControlFlow;
 use super::{PresentContent, Store};
 use crate::content::Access;
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, PublicKey, SpaceName};
+use crate::ids::{ContentHash, EntryId, Lsn, PublicKey, SpaceName};
+use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
+use crate::message::Cursor;
 use crate::replica::index::{Positioned, Shape, Viewer};
 use crate::template::Template;
 
@@ -79,15 +81,11 @@ impl Store {
         }
     }
 
-    /// Returns the present instant, for [`Store::was_empty_since`].
-    pub(in crate::replica) fn instant(&self) -> u64 {
-        self.arrivals.count()
-    }
-
-    /// Returns whether nothing has arrived since an earlier instant that matches and that the client may see.
+    /// Returns whether nothing has arrived after this record that matches and that the client may see. Also returns
+    /// false if there were too many changes to tell.
     pub(in crate::replica) fn was_empty_since(
         &self,
-        instant: u64,
+        since: Lsn,
         space: &SpaceName,
         template: &Template,
         sees: impl Fn(Option<&Access>) -> bool,
@@ -96,9 +94,14 @@ impl Store {
             let (tuple, access) = held.body();
             template.matches(&tuple) && sees(access.as_ref())
         };
-        let arrived = self.arrivals.since(instant);
-        arrived
-            .is_some_and(|mut arrived| !arrived.any(|held| held.space() == space && matches(held)))
+        let (cursor, mut bytes) = (Cursor::at(since), 0);
+        let mut changes = self.journal.after(space, cursor.after).enumerate();
+        self.journal.gap(space, cursor).is_none()
+            && changes.all(|(count, item)| {
+                bytes += item.held.bytes();
+                let is_within_limits = count < JOURNAL_REMOVALS_MAX && bytes <= JOURNAL_BYTES_MAX;
+                is_within_limits && (item.is_removal() || !matches(item.held))
+            })
     }
 
     /// Returns one page of the contents that match and that the viewer may see, in hash order, after the position where the last

@@ -119,7 +119,7 @@ impl Store {
             // The log of another replica may name the same entries repeatedly.
             for (first, last) in self.removed.forget_range(session, *first, *last) {
                 is_news = true;
-                self.purge(session, first, last);
+                self.purge(lsn, session, first, last);
             }
         }
         let quota = Quota::Own(session.writer);
@@ -138,12 +138,16 @@ impl Store {
 
     /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions are
     /// forgotten when their winners know of them.
-    fn purge(&mut self, session: &WriterSession, first: u64, last: u64) {
+    fn purge(&mut self, lsn: Lsn, session: &WriterSession, first: u64, last: u64) {
         let present = self.present.within(session, Seq(first)..=Seq(last));
         let kept = self.removed.kept_in(session, first..=last);
         let known: BTreeSet<_> = present.map(|id| id.at(0)).chain(kept).collect();
+        let ended = known.iter().filter(|id| self.end_of(id).is_some()).count();
+        if ended as u64 <= last - first {
+            self.journal.on_irregular_removal(lsn);
+        }
         for id in known {
-            self.remove_present(&id);
+            self.remove_present(lsn, &id);
             if let Some(end) = self.end_of(&id).map(|kept| kept.decided.id().clone()) {
                 self.drop_decision(&end);
             }

@@ -260,6 +260,7 @@ mod tests {
         let access = Access {
             read: keys,
             take: Some(Vec::new()),
+            expiry: None,
         };
         for access in [None, Some(access)] {
             let value = entry(signer.public(), access);

@@ -84,7 +84,7 @@ impl Present {
     pub(super) fn insert(
         &mut self,
         content: &HeldContent,
-        logged: Option<Lsn>,
+        written_at: Lsn,
     ) -> Option<Arc<PresentContent>> {
         let id = &content.id;
         if self.find(id, &content.hash).is_some() {
@@ -111,7 +111,11 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
-            logged,
+            expires: content
+                .access
+                .as_ref()
+                .is_some_and(|it| it.expiry.is_some()),
+            written_at,
             packed,
         });
         self.place(Arc::clone(&held));
@@ -128,13 +132,14 @@ impl Present {
     pub(super) fn load(
         &mut self,
         written: PackedWritten,
-        logged: Lsn,
+        written_at: Lsn,
     ) -> Option<Arc<PresentContent>> {
         assert!(self.is_loading, "nobody made an index of its tuple");
         let PackedWritten {
             mut entry,
             id_hash_head,
             charge,
+            expires,
         } = written;
         let place = (&**entry.session(), entry.seq());
         if self.get(entry.id_parts(), place, entry.hash()).is_some() {
@@ -153,7 +158,8 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
-            logged: Some(logged),
+            expires,
+            written_at,
             packed: Packed::Entry(entry),
         });
         self.place(Arc::clone(&held));
@@ -351,6 +357,13 @@ impl Present {
             }
             Some((id, contents))
         })
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &Arc<PresentContent>> {
+        ordered(
+            self.sessions.values().flat_map(Written::all),
+            self.others.iter(),
+        )
     }
 
     /// Returns the present entries of a session with these counters.

@@ -24,8 +24,9 @@ pub(in crate::replica) struct PresentContent {
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
     pub(super) charge: u32,
-    /// The log record of the content. `None` for a replacement, which is part of the record of its decision.
-    pub(super) logged: Option<Lsn>,
+    pub(super) expires: bool,
+    /// The log record that wrote the content. For a replacement, this is the record of its decision.
+    pub(super) written_at: Lsn,
     pub(super) packed: Packed,
 }
 
@@ -42,6 +43,7 @@ pub(in crate::replica) struct PackedWritten {
     pub(super) entry: PackedEntry,
     pub(super) id_hash_head: u64,
     pub(super) charge: u32,
+    pub(super) expires: bool,
 }
 
 impl PackedWritten {
@@ -55,6 +57,7 @@ impl PackedWritten {
             id_hash_head: id_hash(&encoded).head(),
             entry: PackedEntry::pack(entry, session, &encoded),
             charge: charge_of(&entry.tuple, entry.access.as_ref()),
+            expires: entry.access.as_ref().is_some_and(|it| it.expiry.is_some()),
         }
     }
 
@@ -128,7 +131,7 @@ impl PresentContent {
     }
 
     /// Returns how many bytes it takes in memory, apart from a fixed overhead.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::replica) fn bytes(&self) -> usize {
         match &self.packed {
             Packed::Entry(entry) => entry.bytes(),
             Packed::Replacement(_, swap) => codec::encoded_len(&swap.take().replacement),

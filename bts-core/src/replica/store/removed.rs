@@ -5,27 +5,9 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use crate::content::DecidedTake;
-use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, TakeNumber};
+use crate::ids::{ClientRef, EntryId, Lsn, ReplicaSet, TakeNumber};
 use crate::replica::id_map::IdMap;
 use crate::replica::ranges::{RemovedRanges, WriterSession};
-
-/// A set of replicas; a cluster has at most 40.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::replica) struct ReplicaSet(u64);
-
-impl ReplicaSet {
-    pub(in crate::replica) fn insert(&mut self, replica: ReplicaId) {
-        self.0 |= 1_u64.checked_shl(u32::from(replica.0)).unwrap_or(0);
-    }
-
-    pub(in crate::replica) fn contains(self, replica: ReplicaId) -> bool {
-        self.0.checked_shr(u32::from(replica.0)).unwrap_or(0) & 1 == 1
-    }
-
-    pub(in crate::replica) fn len(self) -> usize {
-        self.0.count_ones() as usize
-    }
-}
 
 /// A decision that is kept, and what peers have said about it.
 #[derive(Debug)]

@@ -1,0 +1,42 @@
+//! The access lists and the time to live that a handle gives to everything that it writes.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bts_core::content::{self, NewTuple};
+use bts_core::expiry::Expiry;
+use bts_core::ids::PublicKey;
+use bts_core::tuple::Tuple;
+
+/// The clients that may read and take a tuple. `None` excludes nobody. Clients also need the rights for the space.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The clients that may read the tuple. A [`Key`](crate::keys::Key) cannot have this list.
+    pub read: Option<Vec<PublicKey>>,
+    /// The clients that may take or swap the tuple, or change the key.
+    pub take: Option<Vec<PublicKey>>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct WriteOptions {
+    pub(crate) access: Access,
+    pub(crate) ttl: Option<Duration>,
+}
+
+impl WriteOptions {
+    /// Returns the content for a tuple that is written now.
+    pub(crate) fn apply(&self, tuple: Tuple) -> NewTuple {
+        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        let expiry = self.ttl.map(|ttl| Expiry {
+            ttl_ms: millis(ttl),
+            written_at_ms: millis(
+                SystemTime::now()
+                    .duration_since(UNIX_EPOCH)
+                    .unwrap_or_default(),
+            ),
+        });
+        let Access { read, take } = self.access.clone();
+        let access = content::Access { read, take, expiry };
+        let access = (access != content::Access::default()).then_some(access);
+        NewTuple { tuple, access }
+    }
+}

@@ -1,0 +1,51 @@
+//! Leader election. The leader holds a key, whose value tells others how to reach the leader.
+
+use std::future::ready;
+
+use bts_core::tuple::Field;
+use futures_util::{StreamExt, TryStreamExt};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::group::KeyGroup;
+use super::key::Key;
+use crate::error::Error;
+use crate::lease::Lease;
+use crate::space::Space;
+use crate::stream::ResultStream;
+
+/// An election with at most one leader at a time, returned by [`Space::election`].
+#[derive(Clone, Debug)]
+pub struct Election(Key);
+
+impl Space {
+    /// Returns the election with this name.
+    pub fn election(&self, name: &str) -> Election {
+        Election(Key(KeyGroup::new(self, "election", name)))
+    }
+}
+
+impl Election {
+    /// Waits until this process is the leader, and publishes a value, such as its address. Release the lease to resign.
+    pub async fn campaign(&self, value: impl Serialize) -> Result<Lease, Error> {
+        self.0.hold(value).await
+    }
+
+    /// Returns the value of the leader, if there is a leader.
+    pub async fn leader<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
+        Ok(self.0.get().await?.value)
+    }
+
+    /// Returns a stream of the present result of [`leader`](Self::leader), and of its changes. A slow reader may miss leaders,
+    /// but always gets the latest one.
+    pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
+        let (Key(keys), mut last) = (self.0.clone(), None);
+        let values = self.0.watch::<Field>().await?.map_ok(|change| change.value);
+        // Each renewal is a new version with the same value.
+        let changes = values
+            .try_filter(move |value| ready(last.replace(value.clone()).as_ref() != Some(value)));
+        Ok(ResultStream::new(changes.map(move |value| {
+            value?.map(|it| keys.decode(&it)).transpose()
+        })))
+    }
+}

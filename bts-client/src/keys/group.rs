@@ -1,0 +1,225 @@
+//! The keys behind one handle. They share a name and differ in an index, so one watch covers all of them.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bts_core::client::{KeyVersion, Op, Outcome, WatchEvent};
+use bts_core::content::NewTuple;
+use bts_core::ids::{EntryId, PublicKey};
+use bts_core::key;
+use bts_core::tuple::{Field, Tuple};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::call::Ended;
+use crate::error::Error;
+use crate::lease::Lease;
+use crate::space::Space;
+use crate::value::{from_field, to_field};
+use crate::watch::{Watch, WatchOptions};
+
+/// The pause after a lost attempt is at most this many times as long as the attempt.
+const BACKOFF_FACTOR_MAX: u32 = 8;
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub(super) struct KeyGroup {
+    pub(super) space: Space,
+    /// The kind of tool and the user's name, such as `lock/deploy`.
+    name: Arc<str>,
+}
+
+impl KeyGroup {
+    pub(super) fn new(space: &Space, kind: &str, name: &str) -> Self {
+        Self {
+            space: space.clone(),
+            name: format!("{kind}/{name}").into(),
+        }
+    }
+
+    pub(super) fn id(&self, index: u64) -> EntryId {
+        key::id(&self.space.name, &self.name, index)
+    }
+
+    pub(super) fn log_id(&self, index: u64) -> EntryId {
+        key::log_id(&self.space.name, &self.name, index)
+    }
+
+    pub(super) fn tuple(&self, value: Option<Field>) -> Tuple {
+        key::tuple(&self.name, value)
+    }
+
+    pub(super) async fn get(&self, id: EntryId) -> Result<KeyVersion, Error> {
+        match self.space.run(Op::Get { id }).await {
+            Ended::Outcome(Outcome::Current(current)) => Ok(current),
+            ended => Err(self.space.error(ended)),
+        }
+    }
+
+    /// Replaces a version. Returns false if another client was faster.
+    pub(super) async fn replace(&self, current: &KeyVersion, new: NewTuple) -> Result<bool, Error> {
+        self.check_writable(current)?;
+        let replaced = self
+            .space
+            .compare_and_swap(&current.id, current.hash, Some(new));
+        Ok(replaced.await?.is_some())
+    }
+
+    /// Gives a value to the first of these keys that has none, as a lease. Returns `None` if all have values.
+    pub(super) async fn try_hold(
+        &self,
+        indexes: Range<u64>,
+        value: &Field,
+    ) -> Result<Option<Lease>, Error> {
+        for index in indexes {
+            let mut retry = self.retry();
+            while let current = self.get(self.id(index)).await?
+                && current.value().is_none()
+            {
+                self.check_writable(&current)?;
+                let tuple = self.tuple(Some(value.clone()));
+                match Lease::acquire(&self.space, current.id, current.hash, tuple).await? {
+                    Some(lease) => return Ok(Some(lease)),
+                    None => retry.pause().await?,
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Waits until one of these keys has no value, and holds it.
+    pub(super) async fn hold(
+        &self,
+        indexes: Range<u64>,
+        value: &Field,
+        changes: &mut Changes,
+    ) -> Result<Lease, Error> {
+        loop {
+            if let Some(lease) = self.try_hold(indexes.clone(), value).await? {
+                return Ok(lease);
+            }
+            changes
+                .wait(|index, has_value| !has_value && indexes.contains(&index))
+                .await?;
+        }
+    }
+
+    pub(super) async fn watch(&self) -> Result<Watch, Error> {
+        let (space, template) = (self.space.name.keys(), key::template(&self.name));
+        Watch::start(&self.space, space, template, WatchOptions::default()).await
+    }
+
+    pub(super) fn changes(&self) -> Changes {
+        Changes {
+            keys: self.clone(),
+            watch: None,
+        }
+    }
+
+    pub(super) fn retry(&self) -> Retry<'_> {
+        let now = Instant::now();
+        Retry {
+            keys: self,
+            began: now,
+            attempt_began: now,
+            factor: 1,
+        }
+    }
+
+    pub(super) fn encode(&self, value: &impl Serialize) -> Result<Field, Error> {
+        to_field(value).map_err(|reason| self.bad_value(reason))
+    }
+
+    pub(super) fn decode<T: DeserializeOwned>(&self, value: &Field) -> Result<T, Error> {
+        from_field(value).map_err(|reason| self.bad_value(reason))
+    }
+
+    pub(super) fn bad_value(&self, reason: String) -> Error {
+        Error::BadValue {
+            name: self.describe(),
+            reason,
+        }
+    }
+
+    /// Fails if the replicas would refuse to replace this version. Their error could not name the key.
+    fn check_writable(&self, current: &KeyVersion) -> Result<(), Error> {
+        let me = PublicKey(self.space.shared.config.identity().key);
+        let access = current.content.as_ref().and_then(|it| it.access.as_ref());
+        match access.and_then(|access| access.take.as_ref()) {
+            _ if current.is_permanent() => Err(Error::Permanent {
+                name: self.describe(),
+            }),
+            Some(writers) if !writers.contains(&me) => Err(Error::HeldByOther {
+                name: self.describe(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the name for error texts, such as `lock "deploy"`.
+    fn describe(&self) -> String {
+        let (kind, name) = self.name.split_once('/').unwrap_or_default();
+        format!("{kind} {name:?}")
+    }
+}
+
+/// Wakes an operation that waits for a change of some keys. The watch starts only if the operation has to wait.
+#[derive(Debug)]
+pub(super) struct Changes {
+    keys: KeyGroup,
+    watch: Option<Watch>,
+}
+
+impl Changes {
+    /// Returns when the caller should read the keys again. `matters` gets the index of a key that changed, and whether the key
+    /// has a value.
+    pub(super) async fn wait(&mut self, matters: impl Fn(u64, bool) -> bool) -> Result<(), Error> {
+        let Some(watch) = &mut self.watch else {
+            // The keys may have changed before the watch started.
+            self.watch = Some(self.keys.watch().await?);
+            return Ok(());
+        };
+        let mut has_changed = false;
+        while !has_changed || watch.has_event() {
+            has_changed |= match watch.next().await? {
+                WatchEvent::Changed(change) => {
+                    let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
+                    matters(change.id.seq().0, has_value)
+                }
+                WatchEvent::Missed | WatchEvent::Started => true,
+            };
+        }
+        Ok(())
+    }
+}
+
+/// Random, growing pauses between attempts to write a key. Without them, competing clients would split the votes each time.
+pub(super) struct Retry<'a> {
+    keys: &'a KeyGroup,
+    began: Instant,
+    attempt_began: Instant,
+    factor: u32,
+}
+
+impl Retry<'_> {
+    /// Pauses after a lost attempt. Fails if the time for the operation is over.
+    pub(super) async fn pause(&mut self) -> Result<(), Error> {
+        let space = &self.keys.space;
+        if let Some(after) = space
+            .timeout
+            .duration()
+            .filter(|it| self.began.elapsed() >= *it)
+        {
+            return Err(Error::Contended {
+                name: self.keys.describe(),
+                after,
+            });
+        }
+        self.factor = (self.factor * 2).min(BACKOFF_FACTOR_MAX);
+        let longest = (self.attempt_began.elapsed() * self.factor).min(BACKOFF_MAX);
+        space.shared.sleep(longest.mul_f64(rand::random())).await;
+        self.attempt_began = Instant::now();
+        Ok(())
+    }
+}

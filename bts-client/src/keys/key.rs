@@ -1,0 +1,223 @@
+//! Keys: named values with versions.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::time::Duration;
+
+use bts_core::client::{KeyVersion, WatchEvent};
+use bts_core::content::{Access, NewTuple};
+use bts_core::key;
+use bts_core::tuple::Field;
+use futures_util::stream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::group::KeyGroup;
+use crate::error::Error;
+use crate::lease::Lease;
+use crate::space::Space;
+use crate::stream::ResultStream;
+use crate::watch::Watch;
+
+/// How long a watch waits for a version after a later one has arrived.
+const REORDER_WAIT: Duration = Duration::from_secs(2);
+
+/// A named value, returned by [`Space::key`]. All operations are linearizable.
+#[derive(Clone, Debug)]
+pub struct Key(pub(super) KeyGroup);
+
+/// The state of a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Versioned<T> {
+    /// The value, unless the key was never set, was deleted, or has expired.
+    pub value: Option<T>,
+    /// The number of changes so far, including deletions. A version never returns.
+    pub version: u64,
+}
+
+/// An item of [`Key::watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyChange<T> {
+    /// The new value, or `None` if the key has none.
+    pub value: Option<T>,
+    /// The new version.
+    pub version: u64,
+    /// The number of versions that the watch left out just before this one, because it fell behind.
+    pub missed: u64,
+}
+
+impl Space {
+    /// Returns the key with this name. Keys are separate from tuples: no template matches them.
+    pub fn key(&self, name: &str) -> Key {
+        Key(KeyGroup::new(self, "key", name))
+    }
+}
+
+impl Key {
+    /// Returns the value and the version.
+    pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
+        let current = self.current().await?;
+        let value = current.value().map(|it| self.0.decode(it)).transpose()?;
+        Ok(Versioned {
+            value,
+            version: current.id.version(),
+        })
+    }
+
+    /// Sets the value, and returns the new version. The value expires if the space has a [TTL](Space::with_ttl).
+    pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
+        let value = self.0.encode(&value)?;
+        self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
+            .await
+    }
+
+    /// Sets the value only if the key has this version. Returns whether it did; the key then has the next version.
+    pub async fn compare_and_set(
+        &self,
+        version: u64,
+        value: impl Serialize,
+    ) -> Result<bool, Error> {
+        let value = self.0.encode(&value)?;
+        let current = self.current().await?;
+        Ok(
+            current.id.version() == version
+                && self.0.replace(&current, self.content(value)).await?,
+        )
+    }
+
+    /// Sets the value unless the key has one, and makes the key permanent. Returns the permanent value, which is the same for
+    /// all clients. Nobody can change or delete it, and it does not expire.
+    pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
+        let own = self.0.encode(&value)?;
+        let first = self.update(|current| {
+            let first = current.value().unwrap_or(&own).clone();
+            let is_done = current.is_permanent() && current.value().is_some();
+            let (tuple, access) = (self.0.tuple(Some(first.clone())), Some(Access::PERMANENT));
+            Ok(((!is_done).then_some(NewTuple { tuple, access }), first))
+        });
+        self.0.decode(&first.await?)
+    }
+
+    /// Deletes the value. Returns whether there was one. The replicas keep the name and the version.
+    pub async fn delete(&self) -> Result<bool, Error> {
+        self.update(|current| {
+            let has_value = current.value().is_some();
+            Ok((has_value.then(|| self.0.tuple(None).into()), has_value))
+        })
+        .await
+    }
+
+    /// Waits until the key has no value. Then sets a value that stays as long as the returned [`Lease`].
+    pub async fn hold(&self, value: impl Serialize) -> Result<Lease, Error> {
+        let value = self.0.encode(&value)?;
+        self.0.hold(0..1, &value, &mut self.0.changes()).await
+    }
+
+    /// Returns a stream of the present version and all later ones, in order.
+    pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
+        let watch = self.0.watch().await?;
+        let current = self.current().await?;
+        let next = current.id.version();
+        let arrived = BTreeMap::from([(next, current.value().cloned())]);
+        let versions = Versions {
+            key: self.clone(),
+            watch,
+            next,
+            arrived,
+        };
+        Ok(ResultStream::new(stream::unfold(
+            versions,
+            |mut versions| async {
+                let change = versions.next().await.and_then(|change| {
+                    let value = change
+                        .value
+                        .map(|it| versions.key.0.decode(&it))
+                        .transpose()?;
+                    Ok(KeyChange {
+                        value,
+                        version: change.version,
+                        missed: change.missed,
+                    })
+                });
+                Some((change, versions))
+            },
+        )))
+    }
+
+    /// Changes the key atomically. `change` returns the new content, if any, and the result. It runs once for each attempt.
+    pub(super) async fn update<R>(
+        &self,
+        change: impl Fn(&KeyVersion) -> Result<(Option<NewTuple>, R), Error>,
+    ) -> Result<R, Error> {
+        let mut retry = self.0.retry();
+        loop {
+            let current = self.current().await?;
+            let (new, result) = change(&current)?;
+            let Some(new) = new else {
+                return Ok(result);
+            };
+            if self.0.replace(&current, new).await? {
+                return Ok(result);
+            }
+            retry.pause().await?;
+        }
+    }
+
+    pub(super) fn content(&self, value: Field) -> NewTuple {
+        self.0.space.options.apply(self.0.tuple(Some(value)))
+    }
+
+    async fn current(&self) -> Result<KeyVersion, Error> {
+        self.0.get(self.0.id(0)).await
+    }
+}
+
+/// Puts the versions of a key in order. A faulty replica can make a watch confirm them in another order.
+struct Versions {
+    key: Key,
+    watch: Watch,
+    next: u64,
+    arrived: BTreeMap<u64, Option<Field>>,
+}
+
+impl Versions {
+    async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
+        let space = self.key.0.space.clone();
+        // The time begins when `select!` first polls it.
+        let mut overdue = pin!(space.shared.sleep(REORDER_WAIT));
+        while !self.arrived.contains_key(&self.next) {
+            tokio::select! {
+                event = self.watch.next() => self.on_event(event?).await?,
+                () = &mut overdue, if !self.arrived.is_empty() => break,
+            }
+        }
+        let (version, value) = self
+            .arrived
+            .pop_first()
+            .expect("the loop ends after a version has arrived");
+        let missed = version - std::mem::replace(&mut self.next, version + 1);
+        Ok(KeyChange {
+            value,
+            version,
+            missed,
+        })
+    }
+
+    async fn on_event(&mut self, event: WatchEvent) -> Result<(), Error> {
+        let (id, value) = match event {
+            WatchEvent::Changed(change) => (
+                change.id,
+                key::parse(&change.tuple).and_then(|(_, it)| it.cloned()),
+            ),
+            WatchEvent::Missed | WatchEvent::Started => {
+                let current = self.key.current().await?;
+                (current.id.clone(), current.value().cloned())
+            }
+        };
+        // A malicious client can write other keys with the same name.
+        if id.at(0) == self.key.0.id(0) && id.version() >= self.next {
+            self.arrived.insert(id.version(), value);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! Logs: one permanent key for each index. Replicas accept an index only after the previous one, so a binary search finds the end.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bts_core::client::KeyVersion;
+use bts_core::content::{Access, NewTuple};
+use bts_core::tuple::Field;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::group::{Changes, KeyGroup};
+use crate::error::Error;
+use crate::space::Space;
+use crate::stream::ResultStream;
+
+/// Number of values that a reader requests at the same time.
+const READ_AHEAD: usize = 32;
+
+/// A list of values that only grows, returned by [`Space::log`]. Its indexes start at 0 and have no gaps. Nobody can change or
+/// remove a value, and all readers see the same order.
+#[derive(Clone, Debug)]
+pub struct Log {
+    keys: KeyGroup,
+    /// The log has at least this length.
+    known_len: Arc<AtomicU64>,
+}
+
+impl Space {
+    /// Returns the log with this name. Keep the handle: it remembers where the log ends.
+    pub fn log(&self, name: &str) -> Log {
+        Log::new(KeyGroup::new(self, "log", name))
+    }
+}
+
+impl Log {
+    pub(super) fn new(keys: KeyGroup) -> Self {
+        Self {
+            keys,
+            known_len: Arc::default(),
+        }
+    }
+
+    /// Appends a value, and returns its index. Any number of clients may append at the same time.
+    pub async fn append(&self, value: impl Serialize) -> Result<u64, Error> {
+        let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));
+        let new = NewTuple {
+            tuple,
+            access: Some(Access::PERMANENT),
+        };
+        let mut retry = self.keys.retry();
+        loop {
+            let index = self.next_index().await?;
+            let unwritten = KeyVersion::unwritten(&self.keys.log_id(index));
+            let has_won = self.keys.replace(&unwritten, new.clone()).await?;
+            self.known_len.fetch_max(index + 1, Ordering::Relaxed);
+            if has_won {
+                return Ok(index);
+            }
+            retry.pause().await?;
+        }
+    }
+
+    /// Returns the index of the next value, which is the length of the log.
+    pub async fn next_index(&self) -> Result<u64, Error> {
+        let mut len = self.known_len.load(Ordering::Relaxed);
+        // The search doubles its step until it passes the end, and then halves the step. It ends with a read of the returned
+        // index, so that an append seldom tries an index that others have written during the search.
+        let (mut step, mut has_passed_end) = (1_u64, false);
+        loop {
+            if self.value(len + step - 1).await?.is_some() {
+                len += step;
+                step = if has_passed_end {
+                    step.div_ceil(2)
+                } else {
+                    step * 2
+                };
+            } else if step > 1 {
+                (step, has_passed_end) = (step / 2, true);
+            } else {
+                self.known_len.fetch_max(len, Ordering::Relaxed);
+                return Ok(len);
+            }
+        }
+    }
+
+    /// Returns a stream of the values from this index to the present end of the log, each with its index.
+    pub fn read_from<T: DeserializeOwned>(&self, index: u64) -> ResultStream<(u64, T)> {
+        let log = self.clone();
+        self.read(stream::once(
+            async move { Ok((index, log.next_index().await?)) },
+        ))
+    }
+
+    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. It never leaves out a value.
+    pub fn follow<T: DeserializeOwned>(&self, index: u64) -> ResultStream<(u64, T)> {
+        let state = (self.clone(), self.keys.changes(), index);
+        self.read(stream::try_unfold(
+            state,
+            |(log, mut changes, first)| async move {
+                let end = log.wait_for(first, &mut changes).await?;
+                Ok(Some(((first, end), (log, changes, end))))
+            },
+        ))
+    }
+
+    /// Waits until the log has a value at this index. Returns the length of the log.
+    pub(super) async fn wait_for(&self, index: u64, changes: &mut Changes) -> Result<u64, Error> {
+        loop {
+            match self.next_index().await? {
+                len if len > index => return Ok(len),
+                _ => changes.wait(|written, _| written >= index).await?,
+            }
+        }
+    }
+
+    /// Returns the values in these ranges of written indexes.
+    fn read<T: DeserializeOwned>(
+        &self,
+        ranges: impl Stream<Item = Result<(u64, u64), Error>> + Send + 'static,
+    ) -> ResultStream<(u64, T)> {
+        let (log, keys) = (self.clone(), self.keys.clone());
+        let indexes = ranges
+            .map_ok(|(first, end)| stream::iter(first..end).map(Ok))
+            .try_flatten();
+        let values = indexes.map(move |index: Result<u64, Error>| {
+            let log = log.clone();
+            async move {
+                let index = index?;
+                Ok::<_, Error>((index, log.value(index).await?))
+            }
+        });
+        ResultStream::new(values.buffered(READ_AHEAD).map(move |item| {
+            let (index, value) = item?;
+            let missing = || {
+                keys.bad_value(format!(
+                    "index {index} is missing, so too many replicas are faulty"
+                ))
+            };
+            Ok((index, keys.decode(&value.ok_or_else(missing)?)?))
+        }))
+    }
+
+    async fn value(&self, index: u64) -> Result<Option<Field>, Error> {
+        Ok(self
+            .keys
+            .get(self.keys.log_id(index))
+            .await?
+            .value()
+            .cloned())
+    }
+}

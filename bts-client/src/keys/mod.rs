@@ -1,0 +1,22 @@
+//! Keys, and the tools that are built on them: counters, logs, locks, barriers and elections.
+//!
+//! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and [`mutex`](crate::Space::mutex), return the handles.
+//! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert and take in the space.
+//! Values are text, numbers, bytes, or anything that serde can write as JSON.
+//!
+//! `docs/guide/` in the repository has examples, and says what holds against malicious replicas and clients.
+
+mod barrier;
+mod counter;
+mod election;
+mod group;
+mod key;
+mod locks;
+mod log;
+
+pub use barrier::Barrier;
+pub use counter::Counter;
+pub use election::Election;
+pub use key::{Key, KeyChange, Versioned};
+pub use locks::{Mutex, RwLock, Semaphore};
+pub use log::Log;

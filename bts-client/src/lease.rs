@@ -1,0 +1,255 @@
+//! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for an
+//! equal one. The replicas start the TTL when they store a version, so the version lives for the TTL after the client sent it.
+
+use std::time::Duration;
+
+use bts_core::client::{Op, Outcome};
+use bts_core::codec;
+use bts_core::content::{EntryPayload, NewTuple};
+use bts_core::crypto::sign::Kind;
+use bts_core::ids::{ContentHash, EntryId, PublicKey};
+use bts_core::key;
+use bts_core::tuple::Tuple;
+use serde::Serialize;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
+
+use crate::call::Ended;
+use crate::clock::uptime;
+use crate::error::Error;
+use crate::space::Space;
+use crate::tuple::to_tuple;
+
+const TTL_DEFAULT: Duration = Duration::from_secs(15);
+const TTL_MIN: Duration = Duration::from_secs(1);
+const TTL_MAX: Duration = Duration::from_secs(600);
+/// Number of renewals within one TTL.
+const RENEWALS: u32 = 4;
+/// The part of the TTL on which the holder relies. The rest covers clocks that run at different speeds.
+const RELIABLE_PART: f64 = 0.9;
+/// Timers stand still while the computer is suspended, so the renewal also looks at the clock at this interval.
+const CLOCK_CHECK: Duration = Duration::from_millis(500);
+
+/// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another certificate
+/// can remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
+///
+/// The TTL is 15 seconds. [`Space::with_ttl`] can choose one between 1 second and 10 minutes; other values are rounded to this
+/// range. Dropping a lease releases it in the background. Call [`release`](Self::release) if the program is about to end.
+#[derive(Debug)]
+#[must_use = "dropping a lease releases it"]
+pub struct Lease {
+    token: u64,
+    /// The uptime until which the lease is certainly held. The channel closes when the lease is lost.
+    held_until: watch::Receiver<Duration>,
+    release: oneshot::Sender<()>,
+    renewing: JoinHandle<Result<(), Error>>,
+}
+
+impl Lease {
+    /// Returns the fencing token. It is greater than that of all earlier holders of this mutex, write lock, election or key.
+    /// Tokens of read locks, permits and tuples have no order.
+    ///
+    /// A process can be suspended just after it has checked its lease. So send the token to the resource that the lock protects,
+    /// and let the resource refuse tokens below the highest that it has seen.
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// Returns whether the lease is certainly still held.
+    pub fn is_held(&self) -> bool {
+        self.held_until.has_changed().is_ok() && uptime() < *self.held_until.borrow()
+    }
+
+    /// Waits until the client can no longer renew the lease in time. Unless the process is suspended, this happens before
+    /// another client can get the lease.
+    pub async fn lost(&self) {
+        let mut held_until = self.held_until.clone();
+        while held_until.changed().await.is_ok() {}
+    }
+
+    /// Releases the lease. Success proves that the lease was held all the time. Otherwise the error is [`Error::LeaseLost`].
+    pub async fn release(self) -> Result<(), Error> {
+        drop(self.release);
+        self.renewing.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
+    pub(crate) async fn acquire(
+        space: &Space,
+        id: EntryId,
+        hash: ContentHash,
+        tuple: Tuple,
+    ) -> Result<Option<Self>, Error> {
+        let (holder, ttl) = for_leases(space);
+        // If the caller leaves, the task drops the lease that it may still win.
+        let acquiring = space.shared.spawn(async move {
+            let mut held = Held {
+                space: holder,
+                ttl,
+                id,
+                hash,
+                tuple,
+                sent_at: uptime(),
+            };
+            let has_won = held.renew(&held.space.clone()).await?;
+            match has_won {
+                true => held.into_lease().await,
+                false => Ok(None),
+            }
+        });
+        acquiring?.await.unwrap_or(Err(Error::Closed))
+    }
+}
+
+impl Space {
+    /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
+    /// Watches see each renewal as a swap.
+    pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
+        let ((space, ttl), sent_at) = (for_leases(self), uptime());
+        let new = space.options.apply(to_tuple(&tuple)?);
+        let id = space.write(new.clone()).await?;
+        let entry = EntryPayload {
+            id,
+            tuple: new.tuple,
+            access: new.access,
+        };
+        let context = space
+            .shared
+            .config
+            .cluster
+            .configuration()
+            .signing_context();
+        let hash =
+            ContentHash(context.leaf(Kind::Entry, entry.id.writer(), &codec::encode(&entry)));
+        let held = Held {
+            space,
+            ttl,
+            id: entry.id,
+            hash,
+            tuple: entry.tuple,
+            sent_at,
+        };
+        held.into_lease().await?.ok_or(Error::LeaseLost)
+    }
+
+    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if the version is gone.
+    pub(crate) async fn compare_and_swap(
+        &self,
+        id: &EntryId,
+        hash: ContentHash,
+        replacement: Option<NewTuple>,
+    ) -> Result<Option<ContentHash>, Error> {
+        let id = id.clone();
+        match self
+            .run(Op::CompareAndSwap {
+                id,
+                hash,
+                replacement,
+            })
+            .await
+        {
+            Ended::Outcome(Outcome::Replaced(hash)) => Ok(Some(hash)),
+            Ended::Outcome(Outcome::None) => Ok(None),
+            ended => Err(self.error(ended)),
+        }
+    }
+}
+
+/// Returns a handle that writes entries which expire and which only this client may take, and their TTL.
+fn for_leases(space: &Space) -> (Space, Duration) {
+    let ttl = space
+        .options
+        .ttl
+        .unwrap_or(TTL_DEFAULT)
+        .clamp(TTL_MIN, TTL_MAX);
+    let mut space = space.with_ttl(ttl);
+    space.options.access.take = Some(vec![PublicKey(space.shared.config.identity().key)]);
+    (space, ttl)
+}
+
+/// The latest version of an entry that this client holds.
+struct Held {
+    space: Space,
+    ttl: Duration,
+    id: EntryId,
+    hash: ContentHash,
+    tuple: Tuple,
+    /// The uptime at which the client began to write this version.
+    sent_at: Duration,
+}
+
+impl Held {
+    /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
+    async fn into_lease(mut self) -> Result<Option<Lease>, Error> {
+        let token = self.id.version();
+        if self.until_renewal().is_zero() && !self.renew(&self.space.clone()).await? {
+            return Ok(None);
+        }
+        let (sender, held_until) = watch::channel(self.held_until());
+        let (release, released) = oneshot::channel();
+        let renewing = self
+            .space
+            .clone()
+            .shared
+            .spawn(self.keep(sender, released))?;
+        Ok(Some(Lease {
+            token,
+            held_until,
+            release,
+            renewing,
+        }))
+    }
+
+    /// Renews the entry until it is released or lost.
+    async fn keep(
+        mut self,
+        held_until: watch::Sender<Duration>,
+        mut released: oneshot::Receiver<()>,
+    ) -> Result<(), Error> {
+        while tokio::time::timeout(self.until_renewal().min(CLOCK_CHECK), &mut released)
+            .await
+            .is_err()
+        {
+            if !self.until_renewal().is_zero() {
+                continue;
+            }
+            let left = self
+                .held_until()
+                .checked_sub(uptime())
+                .ok_or(Error::LeaseLost)?;
+            let renewed = self.renew(&self.space.with_deadline(left)).await;
+            let renewed =
+                renewed.inspect_err(|error| tracing::warn!(%error, "cannot renew a lease"));
+            if !renewed.unwrap_or(false) {
+                return Err(Error::LeaseLost);
+            }
+            held_until.send_replace(self.held_until());
+        }
+        let key = key::parse(&self.tuple).filter(|_| self.id.space().holds_keys());
+        let deleted = key.map(|(name, _)| key::tuple(name, None).into());
+        let space = self.space.with_deadline(self.ttl);
+        let released = space.compare_and_swap(&self.id, self.hash, deleted).await?;
+        released.map(drop).ok_or(Error::LeaseLost)
+    }
+
+    /// Writes the next version, with the deadline of `space`. Returns false if the present version is gone.
+    async fn renew(&mut self, space: &Space) -> Result<bool, Error> {
+        let (sent_at, next) = (uptime(), space.options.apply(self.tuple.clone()));
+        let Some(hash) = space
+            .compare_and_swap(&self.id, self.hash, Some(next))
+            .await?
+        else {
+            return Ok(false);
+        };
+        (self.id, self.hash, self.sent_at) = (self.id.next(), hash, sent_at);
+        Ok(true)
+    }
+
+    fn until_renewal(&self) -> Duration {
+        (self.sent_at + self.ttl / RENEWALS).saturating_sub(uptime())
+    }
+
+    fn held_until(&self) -> Duration {
+        self.sent_at + self.ttl.mul_f64(RELIABLE_PART)
+    }
+}

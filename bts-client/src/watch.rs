@@ -1,0 +1,132 @@
+//! Watches: streams of the tuples that clients write and take.
+
+use bts_core::client::{Op, WatchEvent};
+use bts_core::ids::SpaceName;
+use bts_core::template::Template;
+use futures_util::stream;
+use tokio::sync::mpsc;
+
+use crate::call::Call;
+use crate::error::Error;
+use crate::space::{Space, read};
+use crate::stream::ResultStream;
+use crate::template::Query;
+
+/// The caller confirms events to the driver in batches of this size. A watch pauses only at a higher number of unconfirmed ones.
+const CONFIRMED_AT_ONCE: usize = 64;
+
+/// An event of [`Space::watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event<T> {
+    /// A client wrote this tuple, by `out` or by a swap.
+    Written(T),
+    /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
+    Taken(T),
+    /// The watch may have left out events, because it fell too far behind. The watch continues.
+    Missed,
+}
+
+/// The events that a watch reports besides new tuples.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WatchOptions {
+    /// First report the tuples that already exist, as [`Event::Written`].
+    pub existing: bool,
+    /// Also report [`Event::Taken`].
+    pub taken: bool,
+}
+
+impl Space {
+    /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
+    ///
+    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
+    /// out, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
+    /// stream fails under the same conditions as [`rd`](Self::rd).
+    pub async fn watch<Q: Query + 'static>(
+        &self,
+        query: Q,
+    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
+        self.watch_with(query, WatchOptions::default()).await
+    }
+
+    /// Returns a stream like [`watch`](Self::watch) that also reports existing or taken tuples.
+    pub async fn watch_with<Q: Query + 'static>(
+        &self,
+        query: Q,
+        options: WatchOptions,
+    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
+        let watch = Watch::start(self, self.name.clone(), query.template(), options).await?;
+        Ok(ResultStream::new(stream::unfold(
+            watch,
+            |mut watch| async {
+                let event = watch.next().await.and_then(|event| match event {
+                    WatchEvent::Changed(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
+                    WatchEvent::Changed(it) => read::<Q>(it.tuple).map(Event::Written),
+                    WatchEvent::Missed | WatchEvent::Started => Ok(Event::Missed),
+                });
+                Some((event, watch))
+            },
+        )))
+    }
+}
+
+/// The caller's side of a watch that has started.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    space: Space,
+    call: Call,
+    events: mpsc::UnboundedReceiver<WatchEvent>,
+    unconfirmed: usize,
+}
+
+impl Watch {
+    /// Starts a watch of the space `name`, with the client and the deadline of `space`.
+    pub(crate) async fn start(
+        space: &Space,
+        name: SpaceName,
+        template: Template,
+        options: WatchOptions,
+    ) -> Result<Self, Error> {
+        let op = Op::Watch {
+            space: name,
+            template,
+            with_existing: options.existing,
+            with_taken: options.taken,
+        };
+        let (sender, events) = mpsc::unbounded_channel();
+        let call = space
+            .shared
+            .call_with_events(op, space.timeout, Some(sender));
+        let mut watch = Self {
+            space: space.clone(),
+            call,
+            events,
+            unconfirmed: 0,
+        };
+        let first = watch.next().await?;
+        debug_assert_eq!(
+            first,
+            WatchEvent::Started,
+            "a watch starts before it reports changes"
+        );
+        Ok(watch)
+    }
+
+    /// Waits for the next event. Cancel-safe. The caller must not call it again after an error.
+    pub(crate) async fn next(&mut self) -> Result<WatchEvent, Error> {
+        let event = tokio::select! {
+            biased;
+            Some(event) = self.events.recv() => event,
+            ended = self.call.wait() => return Err(self.space.error(ended)),
+        };
+        self.unconfirmed += 1;
+        if self.unconfirmed == CONFIRMED_AT_ONCE {
+            self.call.confirm(std::mem::take(&mut self.unconfirmed));
+        }
+        Ok(event)
+    }
+
+    /// Returns whether [`Watch::next`] would return an event at once.
+    pub(crate) fn has_event(&self) -> bool {
+        !self.events.is_empty()
+    }
+}

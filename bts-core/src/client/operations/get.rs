@@ -1,0 +1,86 @@
+//! Reads a key. The client returns the highest version among `q` replies. It needs no write-back, because the decision
+//! proves that the version was written. So the read takes one round trip, even while others write the key.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::client::contents::UnverifiedContent;
+use crate::client::op::{KeyVersion, Outcome};
+use crate::client::replies::Refusals;
+use crate::client::step::Step;
+use crate::content::NewTuple;
+use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::message::{ClientBody, Disclosed, ReplyBody};
+
+#[derive(Debug)]
+pub(in crate::client) struct Get {
+    id: EntryId,
+    answered: BTreeSet<ReplicaId>,
+    /// The versions above 0 that replicas have reported.
+    written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
+    refusals: Refusals,
+}
+
+impl Get {
+    pub(super) fn begin(step: &mut Step<'_>, id: EntryId) -> Self {
+        step.ask_all(ClientBody::Get { id: id.clone() });
+        Self {
+            id,
+            answered: BTreeSet::new(),
+            written: BTreeMap::new(),
+            refusals: Refusals::default(),
+        }
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        body: ReplyBody,
+    ) -> Option<Outcome> {
+        let current = match body {
+            ReplyBody::Current(current) if self.answered.insert(from) => current,
+            ReplyBody::Refused(refused) => {
+                return self
+                    .refusals
+                    .count(from, refused, step.size())
+                    .map(Outcome::Refused);
+            }
+            _ => return None,
+        };
+        if let Some((version, Disclosed(content))) = current {
+            let (context, id) = (
+                step.shared.options.configuration.signing_context(),
+                self.id.at(version),
+            );
+            match UnverifiedContent::new(context, &id, from, content) {
+                Some(content) => drop(self.written.insert((version, from), content)),
+                None => step.accuse(
+                    from,
+                    format_args!("sent a content that is not that of {id}"),
+                ),
+            }
+        }
+        let is_done = self.answered.len() >= step.size().ack_quorum();
+        is_done.then(|| Outcome::Current(self.highest(step)))
+    }
+
+    /// Returns the highest version that has a valid decision. If `f+1` replicas report it, a correct one has verified the decision.
+    fn highest(&mut self, step: &mut Step<'_>) -> KeyVersion {
+        while let Some(((version, from), (hash, mut content))) = self.written.pop_last() {
+            let id = self.id.at(version);
+            let others = self.written.values().filter(|(other, _)| *other == hash);
+            let is_valid = others.count() + 1 >= step.size().weak_quorum() || {
+                let verified = content.verified(&step.shared.verifier, &id);
+                verified.is_some_and(|verified| step.checked(from, verified).is_some())
+            };
+            if is_valid {
+                let content = Some(NewTuple {
+                    tuple: content.tuple,
+                    access: content.access,
+                });
+                return KeyVersion { id, hash, content };
+            }
+        }
+        KeyVersion::unwritten(&self.id)
+    }
+}

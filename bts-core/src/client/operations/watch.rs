@@ -1,0 +1,196 @@
+//! A watch. The client reads the journal of each replica at that replica's own pace. It stops asking while the caller
+//! does not consume the events. [`WatchTally`] decides which changes the caller gets.
+
+use std::collections::BTreeMap;
+
+use super::watch_tally::WatchTally;
+use crate::client::op::{Outcome, WatchEvent};
+use crate::client::replies::Refusals;
+use crate::client::step::Step;
+use crate::client::timer::Wake;
+use crate::ids::{ReplicaId, RequestId};
+use crate::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use crate::time::{Span, Time};
+
+/// How long the start of a watch waits for the other replicas after `q` have answered. Later ones have a gap.
+const START_WAIT: Span = Span::from_millis(100);
+/// Minimum time between two requests to a replica. It lets changes form batches, and limits the work that a faulty replica causes.
+const PAUSE_MIN: Span = Span::from_millis(2);
+/// Maximum time between two requests to a replica, because the notice of a change may be lost.
+const PAUSE_MAX: Span = Span::from_millis(2_000);
+/// The client requests no pages while the caller has not consumed this many events.
+const UNCONSUMED_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(in crate::client) struct Watch {
+    /// The first request. The later ones have the same id, and differ in the cursor.
+    first: WatchRequest,
+    request: RequestId,
+    with_existing: bool,
+    /// The replicas that have answered the first request.
+    journals: BTreeMap<ReplicaId, Progress>,
+    /// When the watch starts at the latest. `None` until `q` replicas have answered.
+    starts_at: Option<Time>,
+    has_started: bool,
+    tally: WatchTally,
+    unconsumed: usize,
+    refusals: Refusals,
+}
+
+/// How far the client has read the journal of one replica.
+#[derive(Debug)]
+struct Progress {
+    cursor: Cursor,
+    asked_at: Time,
+    is_answered: bool,
+    /// Whether the replica has said since `asked_at` that there is more to read.
+    has_more: bool,
+    /// The client has read all changes that the replica made before this time.
+    read_until: Time,
+}
+
+impl Watch {
+    pub(super) fn begin(step: &mut Step<'_>, first: WatchRequest, with_existing: bool) -> Self {
+        Self {
+            request: step.ask_all(ClientBody::Watch(first.clone())),
+            first,
+            with_existing,
+            journals: BTreeMap::new(),
+            starts_at: None,
+            has_started: false,
+            tally: WatchTally::new(step.size()),
+            unconsumed: 0,
+            refusals: Refusals::default(),
+        }
+    }
+
+    pub(super) fn on_reply(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        body: ReplyBody,
+    ) -> Option<Outcome> {
+        match body {
+            ReplyBody::Journal(page) if page.from.is_none() => self.on_start(step, from, page.next),
+            ReplyBody::Journal(page) => self.on_page(step, from, *page),
+            ReplyBody::Changed => self.journals.get_mut(&from)?.has_more = true,
+            ReplyBody::Refused(refused) => {
+                let refused = self.refusals.count(from, refused, step.size())?;
+                self.close(step);
+                return Some(Outcome::Refused(refused));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+        let Some(starts_at) = self.starts_at else {
+            return;
+        };
+        if !self.has_started {
+            if step.now < starts_at && self.journals.len() < step.size().replicas() {
+                return wake.at(starts_at);
+            }
+            self.has_started = true;
+            self.tally.events.push(WatchEvent::Started);
+        }
+        self.tally.advance(self.read_by_quorum(step));
+        if self.unconsumed + self.tally.events.len() < UNCONSUMED_MAX {
+            self.request_pages(step, wake);
+        }
+    }
+
+    /// Returns the new events for the caller.
+    pub(in crate::client) fn take_events(&mut self) -> Vec<WatchEvent> {
+        self.unconsumed += self.tally.events.len();
+        std::mem::take(&mut self.tally.events)
+    }
+
+    pub(in crate::client) fn on_consumed(&mut self, events: usize) {
+        self.unconsumed = self.unconsumed.saturating_sub(events);
+    }
+
+    /// Ends the watch at the replicas.
+    pub(super) fn close(&self, step: &mut Step<'_>) {
+        let waiter = self.request;
+        step.tell(step.everyone(), ClientBody::Cancel { waiter });
+    }
+
+    fn on_start(&mut self, step: &Step<'_>, from: ReplicaId, cursor: Cursor) {
+        if self.journals.contains_key(&from) {
+            return;
+        }
+        let progress = Progress {
+            cursor: if self.with_existing {
+                cursor.with_existing()
+            } else {
+                cursor
+            },
+            asked_at: Time::ZERO,
+            is_answered: true,
+            has_more: true,
+            read_until: Time::ZERO,
+        };
+        self.journals.insert(from, progress);
+        if self.has_started {
+            self.tally.on_gap(from);
+        } else if self.journals.len() >= step.size().ack_quorum() {
+            self.starts_at.get_or_insert(step.now + START_WAIT);
+        }
+    }
+
+    fn on_page(&mut self, step: &Step<'_>, from: ReplicaId, page: JournalPage) {
+        let Some(progress) = self.journals.get_mut(&from) else {
+            return;
+        };
+        if progress.is_answered || page.from != Some(progress.cursor) {
+            // The request was repeated, for example on a new connection.
+            progress.has_more |= page.next != progress.cursor;
+            return;
+        }
+        progress.cursor = page.next;
+        progress.is_answered = true;
+        progress.has_more |= page.has_more;
+        if !page.has_more {
+            progress.read_until = progress.asked_at;
+        }
+        if page.has_gap {
+            self.tally.on_gap(from);
+        }
+        for change in page.changes {
+            self.tally.on_change(from, change, step.now);
+        }
+    }
+
+    fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+        for (replica, progress) in &mut self.journals {
+            let is_eager =
+                progress.is_answered && progress.has_more && !self.tally.is_far_ahead(*replica);
+            let due = progress.asked_at + if is_eager { PAUSE_MIN } else { PAUSE_MAX };
+            if step.now < due {
+                wake.at(due);
+                continue;
+            }
+            (progress.asked_at, progress.is_answered, progress.has_more) = (step.now, false, false);
+            let next = WatchRequest {
+                cursor: Some(progress.cursor),
+                ..self.first.clone()
+            };
+            if !step.ask_instead(self.request, *replica, ClientBody::Watch(next)) {
+                step.ask_again(self.request, *replica);
+            }
+            wake.at(step.now + PAUSE_MAX);
+        }
+    }
+
+    /// Returns the time up to which the client has read the journals of `q` replicas.
+    fn read_by_quorum(&self, step: &Step<'_>) -> Time {
+        let mut times: Vec<_> = self.journals.values().map(|it| it.read_until).collect();
+        times.sort_unstable();
+        times
+            .into_iter()
+            .nth_back(step.size().ack_quorum() - 1)
+            .unwrap_or_default()
+    }
+}

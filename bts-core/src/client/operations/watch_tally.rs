@@ -1,0 +1,194 @@
+//! Merges the journals of all replicas into the events of one watch. At least `f+1` correct replicas store each tuple,
+//! and each of them reports the tuple once, or reports a gap. So the client delivers a change that `f+1` replicas report. It
+//! warns the caller if gaps may be the reason why a change has fewer reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::client::op::WatchEvent;
+use crate::codec;
+use crate::hash::{Digest, Domain, Hasher};
+use crate::ids::{ReplicaId, ReplicaSet};
+use crate::limits::WATCH_CHANGES_MAX;
+use crate::message::TupleChange;
+use crate::quorum::ClusterSize;
+use crate::time::{Span, Time};
+
+/// How long the client expects further reports of a change after the first one.
+const REPORTS_WITHIN: Span = Span::from_millis(2_000);
+/// Maximum number of removals that wait until the writing of their tuple is delivered.
+const HELD_MAX: usize = 1024;
+
+/// Identifies a change: the hash of its id and tuple, and whether the tuple was taken.
+type ChangeId = (Digest, bool);
+
+#[derive(Debug)]
+pub(super) struct WatchTally {
+    size: ClusterSize,
+    /// The events that the caller has not received yet.
+    pub(super) events: Vec<WatchEvent>,
+    /// For each replica, the changes that it has reported and that were not delivered.
+    unconfirmed: BTreeMap<ReplicaId, Recent<()>>,
+    /// Delivered changes with the replicas that have reported them, until all have.
+    delivered: Recent<ReplicaSet>,
+    /// Confirmed removals of tuples whose writing is unconfirmed. A faulty replica could otherwise reverse the two events.
+    held: Recent<TupleChange>,
+    /// The replicas that have reported a gap since the last warning.
+    gaps: ReplicaSet,
+    /// The last warning covers all changes that were reported before this time.
+    warned_until: Time,
+    checked_until: Time,
+}
+
+impl WatchTally {
+    pub(super) fn new(size: ClusterSize) -> Self {
+        Self {
+            size,
+            events: Vec::new(),
+            unconfirmed: BTreeMap::new(),
+            delivered: Recent::new(),
+            held: Recent::new(),
+            gaps: ReplicaSet::default(),
+            warned_until: Time::ZERO,
+            checked_until: Time::ZERO,
+        }
+    }
+
+    /// Counts the report of a change.
+    pub(super) fn on_change(&mut self, from: ReplicaId, change: TupleChange, now: Time) {
+        let hasher =
+            Hasher::new(Domain::Watched).part(&codec::encode(&(&change.id, &change.tuple)));
+        let id = (hasher.finish(), change.is_taken);
+        if let Some(mut reporters) = self.delivered.remove(&id) {
+            reporters.insert(from);
+            return self.remember(id, reporters, now);
+        }
+        let own = self.unconfirmed.entry(from).or_insert_with(Recent::new);
+        own.insert(id, (), now);
+        let reporters = self.reporters(&id);
+        if reporters.len() >= self.size.weak_quorum() {
+            for reports in self.unconfirmed.values_mut() {
+                reports.remove(&id);
+            }
+            self.remember(id, reporters, now);
+            return self.deliver(id, change, now);
+        }
+        let own = self.unconfirmed.get_mut(&from);
+        if own
+            .and_then(|own| own.pop_over(WATCH_CHANGES_MAX))
+            .is_some()
+        {
+            self.on_gap(from);
+        }
+    }
+
+    /// Notes that the client will never get some reports of this replica.
+    pub(super) fn on_gap(&mut self, replica: ReplicaId) {
+        self.gaps.insert(replica);
+        if self.gaps.len() >= self.size.weak_quorum() {
+            self.warn();
+        }
+    }
+
+    /// Stops waiting for overdue reports. The client has read the journals of `q` replicas up to `read_until`.
+    pub(super) fn advance(&mut self, read_until: Time) {
+        let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
+        while let Some(change) = self.held.pop_if(is_overdue) {
+            self.events.push(WatchEvent::Changed(change));
+        }
+        if self.gaps.len() == 0 || !is_overdue(self.checked_until) {
+            return;
+        }
+        self.checked_until = read_until;
+        let reports = self.unconfirmed.values().flat_map(|it| &it.order);
+        let mut overdue = reports.filter(|(at, _)| *at >= self.warned_until && is_overdue(*at));
+        if overdue
+            .any(|(_, id)| self.reporters(id).union(self.gaps).len() >= self.size.weak_quorum())
+        {
+            self.warned_until = read_until;
+            self.warn();
+        }
+    }
+
+    /// Returns whether the client should let the other replicas catch up before it reads more from this one.
+    pub(super) fn is_far_ahead(&self, replica: ReplicaId) -> bool {
+        self.unconfirmed
+            .get(&replica)
+            .is_some_and(|it| it.order.len() > WATCH_CHANGES_MAX / 2)
+    }
+
+    fn deliver(&mut self, (hash, is_taken): ChangeId, change: TupleChange, now: Time) {
+        let due = match is_taken && self.reporters(&(hash, false)).len() > 0 {
+            true => {
+                self.held.insert((hash, true), change, now);
+                [self.held.pop_over(HELD_MAX), None]
+            }
+            false => [Some(change), self.held.remove(&(hash, true))],
+        };
+        self.events
+            .extend(due.into_iter().flatten().map(WatchEvent::Changed));
+    }
+
+    /// Remembers a delivered change while a correct replica may still report it.
+    fn remember(&mut self, id: ChangeId, reporters: ReplicaSet, now: Time) {
+        if reporters.len() < self.size.replicas() {
+            self.delivered.insert(id, reporters, now);
+            self.delivered.pop_over(WATCH_CHANGES_MAX);
+        }
+    }
+
+    fn reporters(&self, id: &ChangeId) -> ReplicaSet {
+        let all = self.unconfirmed.iter();
+        all.filter(|(_, it)| it.values.contains_key(id))
+            .map(|(replica, _)| *replica)
+            .collect()
+    }
+
+    fn warn(&mut self) {
+        self.gaps = ReplicaSet::default();
+        self.events.push(WatchEvent::Missed);
+    }
+}
+
+/// A map from changes to values, which knows when each value was inserted.
+#[derive(Debug)]
+struct Recent<V> {
+    values: BTreeMap<ChangeId, (Time, V)>,
+    order: BTreeSet<(Time, ChangeId)>,
+}
+
+impl<V> Recent<V> {
+    fn new() -> Self {
+        Self {
+            values: BTreeMap::new(),
+            order: BTreeSet::new(),
+        }
+    }
+
+    fn insert(&mut self, id: ChangeId, value: V, now: Time) {
+        self.remove(&id);
+        self.values.insert(id, (now, value));
+        self.order.insert((now, id));
+    }
+
+    fn remove(&mut self, id: &ChangeId) -> Option<V> {
+        let (at, value) = self.values.remove(id)?;
+        self.order.remove(&(at, *id));
+        Some(value)
+    }
+
+    /// Removes the oldest value if the time of its insertion fulfils the condition.
+    fn pop_if(&mut self, condition: impl Fn(Time) -> bool) -> Option<V> {
+        let (_, id) = self
+            .order
+            .first()
+            .copied()
+            .filter(|(at, _)| condition(*at))?;
+        self.remove(&id)
+    }
+
+    /// Removes the oldest value if there are more than `max`.
+    fn pop_over(&mut self, max: usize) -> Option<V> {
+        let is_over = self.order.len() > max;
+        self.pop_if(|_| is_over)
+    }
+}

@@ -1,0 +1,58 @@
+//! The time to live (TTL) of a content, and how long a replica waits before it considers the content expired.
+
+use serde::{Deserialize, Serialize};
+
+use crate::time::Span;
+
+/// The tolerated difference between the wall clocks of writers and replicas. TTLs up to this length do not depend on wall clocks.
+pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
+
+/// The time after which the replicas remove a content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expiry {
+    /// The time to live, in milliseconds.
+    pub ttl_ms: u64,
+    /// The writer's wall clock, in milliseconds since 1970.
+    pub written_at_ms: u64,
+}
+
+impl Expiry {
+    /// Returns how long a replica waits that stores the content now, or finds it in its log after a restart. `wall_clock` is
+    /// the time since 1970. It only keeps restarts from extending a long TTL again and again.
+    pub fn remaining(self, wall_clock: Span) -> Span {
+        let deadline = Span::from_millis(self.written_at_ms.saturating_add(self.ttl_ms));
+        let by_wall_clock = deadline.less(wall_clock).plus(CLOCK_SKEW_MAX);
+        Span::from_millis(self.ttl_ms).min(by_wall_clock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the remaining minutes of a content that was written in minute 1000.
+    fn remaining(ttl: u64, now: u64) -> u64 {
+        let expiry = Expiry {
+            ttl_ms: ttl * 60_000,
+            written_at_ms: 1000 * 60_000,
+        };
+        expiry
+            .remaining(Span::from_millis(now * 60_000))
+            .as_micros()
+            / 60_000_000
+    }
+
+    #[test]
+    fn r84_short_ttl_ignores_wall_clocks() {
+        assert_eq!([0, 1000, 9000].map(|now| remaining(10, now)), [10; 3]);
+    }
+
+    #[test]
+    fn r84_long_ttl_tolerates_skew_and_survives_restarts() {
+        assert_eq!([0, 1000, 1010].map(|now| remaining(60, now)), [60; 3]);
+        assert_eq!(
+            [1030, 1060, 9000].map(|now| remaining(60, now)),
+            [40, 10, 10]
+        );
+    }
+}

@@ -1,0 +1,71 @@
+//! The messages of a watch. The client reads each replica's journal of changes, one page after the other.
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::ids::{EntryId, Lsn, SpaceName};
+use crate::limits::PAGE_ENTRIES_MAX;
+use crate::template::Template;
+use crate::tuple::Tuple;
+
+/// A request for the next changes that match a template.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WatchRequest {
+    pub space: SpaceName,
+    pub template: Template,
+    /// Whether the client also wants to know which tuples were taken.
+    pub with_taken: bool,
+    /// Where the last page ended. With `None`, the replica replies with an empty page that ends at the present instant.
+    pub cursor: Option<Cursor>,
+}
+
+/// A place in the journal of one replica. It consists of numbers of log records, so it stays valid when the replica restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The last change that was read: the record that made the change, and the record that wrote its tuple.
+    pub after: (Lsn, Lsn),
+    /// The watch ignores tuples that this record or an earlier one removed.
+    pub since: Lsn,
+}
+
+impl Cursor {
+    /// Returns the place after all changes of this record.
+    pub fn at(lsn: Lsn) -> Self {
+        Self {
+            after: (lsn, lsn),
+            since: lsn,
+        }
+    }
+
+    /// Returns the place from which a watch also finds the tuples that were present when it began.
+    #[must_use]
+    pub fn with_existing(self) -> Self {
+        Self {
+            after: (Lsn(0), Lsn(0)),
+            ..self
+        }
+    }
+}
+
+/// One page of a replica's journal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JournalPage {
+    /// The cursor of the request.
+    pub from: Option<Cursor>,
+    #[serde(deserialize_with = "codec::at_most::<PAGE_ENTRIES_MAX, _, _>")]
+    pub changes: Vec<TupleChange>,
+    pub next: Cursor,
+    /// Whether the journal has dropped removed tuples that the client had not read yet.
+    pub has_gap: bool,
+    /// Whether the journal continues after `next`.
+    pub has_more: bool,
+}
+
+/// A tuple that was written or taken. It has no proof, because the client waits for `f+1` equal reports.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TupleChange {
+    pub id: EntryId,
+    pub tuple: Tuple,
+    /// Whether the tuple was taken, replaced or has expired. Otherwise it was written.
+    pub is_taken: bool,
+}

@@ -1,0 +1,91 @@
+//! The contents that expire, and the replicas that consider each of them expired. Nothing here is logged: a restart only
+//! delays an expiry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::content::TakePayload;
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::time::Time;
+
+#[derive(Debug, Default)]
+pub(super) struct Lifetimes {
+    /// An entry has several contents only if its writer is faulty.
+    of_entry: BTreeMap<EntryId, Vec<Lifetime>>,
+    /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
+    queues: BTreeMap<PublicKey, BTreeSet<(Time, EntryId, ContentHash)>>,
+}
+
+#[derive(Debug)]
+pub(super) struct Lifetime {
+    hash: ContentHash,
+    pub(super) author: PublicKey,
+    /// When the replica next tells its peers that the content has expired.
+    due: Time,
+    /// The replicas that have said so, possibly including this one.
+    pub(super) expired_at: BTreeSet<ReplicaId>,
+    /// Whether `q` replicas have said so. Then the replica may vote to remove the content.
+    pub(super) is_agreed: bool,
+}
+
+impl Lifetimes {
+    pub(super) fn insert(&mut self, id: &EntryId, hash: ContentHash, author: PublicKey, due: Time) {
+        let lifetime = Lifetime {
+            hash,
+            author,
+            due,
+            expired_at: BTreeSet::new(),
+            is_agreed: false,
+        };
+        let contents = self.of_entry.entry(id.clone()).or_default();
+        contents.reserve_exact(1);
+        contents.push(lifetime);
+        self.queues
+            .entry(author)
+            .or_default()
+            .insert((due, id.clone(), hash));
+    }
+
+    /// Forgets the contents of a version that is gone.
+    pub(super) fn remove(&mut self, id: &EntryId) {
+        for lifetime in self.of_entry.remove(id).unwrap_or_default() {
+            let queue = self.queues.entry(lifetime.author).or_default();
+            queue.remove(&(lifetime.due, id.clone(), lifetime.hash));
+            if queue.is_empty() {
+                self.queues.remove(&lifetime.author);
+            }
+        }
+    }
+
+    pub(super) fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut Lifetime> {
+        self.of_entry
+            .get_mut(id)?
+            .iter_mut()
+            .find(|it| it.hash == hash)
+    }
+
+    /// Returns whether the replicas agree that the content which an expiry Take names has expired.
+    pub(super) fn is_agreed(&self, take: &TakePayload) -> bool {
+        let mut contents = self.of_entry.get(&take.id).into_iter().flatten();
+        contents.any(|it| it.is_agreed && (it.hash, it.author) == (take.content, take.client))
+    }
+
+    /// Returns the content of this author that is due first.
+    pub(super) fn next_of(&self, author: &PublicKey) -> Option<(Time, EntryId, ContentHash)> {
+        self.queues.get(author)?.first().cloned()
+    }
+
+    /// Changes when a content is due. Returns its author.
+    pub(super) fn reschedule(
+        &mut self,
+        id: &EntryId,
+        hash: ContentHash,
+        due: Time,
+    ) -> Option<PublicKey> {
+        let lifetime = self.get_mut(id, hash)?;
+        let (author, before) = (lifetime.author, std::mem::replace(&mut lifetime.due, due));
+        let queue = self.queues.get_mut(&author)?;
+        queue.remove(&(before, id.clone(), hash));
+        queue.insert((due, id.clone(), hash));
+        Some(author)
+    }
+}

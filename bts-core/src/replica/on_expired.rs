@@ -1,0 +1,105 @@
+//! Expiry. Replicas first agree that a content has expired, as in Bracha's reliable broadcast. Then each of them
+//! votes for the same Take. If a replica voted by its own clock, the entry would be contested there until the other clocks follow.
+
+use super::Replica;
+use super::timers::Timer;
+use crate::content::HeldContent;
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::message::PeerMessage;
+use crate::time::{Span, Time};
+
+/// Time after which a replica repeats that a content has expired, if the content is still present.
+const REPEAT_AFTER: Span = Span::from_millis(1_000);
+/// Maximum number of one author's contents that a replica announces at once. The author's undecided Takes reduce the number, so
+/// that expiries slow down when the cluster is busy.
+const BATCH_MAX: usize = 128;
+/// Minimum time between two batches of one author.
+const BATCH_PAUSE: Span = Span::from_millis(20);
+
+impl Replica {
+    /// Starts the timer of a content that has become present, if the content expires.
+    pub(super) fn start_lifetime(&mut self, content: &HeldContent) {
+        let Some(expiry) = content.access.as_ref().and_then(|access| access.expiry) else {
+            return;
+        };
+        let ctx = &mut self.ctx;
+        let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
+        let (author, due) = (content.author(), ctx.now + expiry.remaining(wall_clock));
+        ctx.lifetimes.insert(&content.id, content.hash, author, due);
+        ctx.effects.arm(Timer::Expiry(author), due);
+    }
+
+    /// Starts all timers again after a restart. A logged expiry Take proves that the replicas had agreed on the expiry.
+    pub(super) fn restart_lifetimes(&mut self) {
+        for (id, hash) in self.ctx.store.expiring() {
+            if let Some(content) = self.ctx.store.content(&id, &hash) {
+                self.start_lifetime(&content);
+            }
+            let state = self.ctx.store.acceptor_state(&id);
+            let is_logged = state.is_some_and(|state| {
+                state
+                    .takes()
+                    .any(|take| take.is_expiry() && take.content == hash)
+            });
+            if is_logged && let Some(lifetime) = self.ctx.lifetimes.get_mut(&id, hash) {
+                lifetime.is_agreed = true;
+                self.announce_expired(&id, hash);
+            }
+        }
+    }
+
+    /// Announces the contents of an author that have expired by this replica's clock.
+    pub(super) fn on_expiry_timer(&mut self, author: PublicKey) {
+        let batch = BATCH_MAX.saturating_sub(self.ctx.store.open_votes_of(&author));
+        for _ in 0..batch.max(1) {
+            match self.ctx.lifetimes.next_of(&author) {
+                Some((due, id, hash)) if due <= self.ctx.now => self.announce_expired(&id, hash),
+                _ => break,
+            }
+        }
+        if let Some((due, ..)) = self.ctx.lifetimes.next_of(&author) {
+            let at = due.max(self.ctx.now + BATCH_PAUSE);
+            self.ctx.effects.arm(Timer::Expiry(author), at);
+        }
+    }
+
+    /// Counts a replica that considers a content expired. Joins `f+1` replicas, and votes when there are `q`.
+    pub(super) fn on_expired(&mut self, from: ReplicaId, id: &EntryId, hash: ContentHash) {
+        let (me, size) = (self.ctx.options.id, self.ctx.size);
+        let Some(lifetime) = self.ctx.lifetimes.get_mut(id, hash) else {
+            return;
+        };
+        lifetime.expired_at.insert(from);
+        let count = lifetime.expired_at.len();
+        if count >= size.weak_quorum() && !lifetime.expired_at.contains(&me) {
+            self.announce_expired(id, hash);
+        } else if count >= size.ack_quorum() && !lifetime.is_agreed {
+            lifetime.is_agreed = true;
+            self.vote_for_expiry(id, hash);
+        }
+    }
+
+    fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
+        let again = self.ctx.now + REPEAT_AFTER;
+        if let Some(author) = self.ctx.lifetimes.reschedule(id, hash, again) {
+            self.ctx.effects.arm(Timer::Expiry(author), again);
+        }
+        let message = PeerMessage::Expired(id.clone(), hash);
+        self.ctx.send_peers(&self.ctx.peers(), &message);
+        self.on_expired(self.ctx.options.id, id, hash);
+    }
+
+    fn vote_for_expiry(&mut self, id: &EntryId, hash: ContentHash) {
+        let (instances, ctx) = (&mut self.instances, &mut self.ctx);
+        let Some(content) = ctx.store.content(id, &hash) else {
+            return;
+        };
+        let take = ctx.verifier.expiry_take(&content);
+        ctx.count("expired");
+        instances.add_take(ctx, take.clone(), None);
+        instances.first_vote(ctx, &take);
+        instances.advance(ctx, id);
+        // Promises and proposals may have named the Take before this replica allowed it.
+        ctx.deferred.wake(id);
+    }
+}

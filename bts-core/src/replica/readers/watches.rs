@@ -1,0 +1,129 @@
+//! Watches. The replica answers each request with a page of its journal. After the last page, it registers the request
+//! like a blocked `rd`, and tells the client once when something matches. It buffers nothing for a slow client.
+
+use super::Readers;
+use super::waiters::{Waiter, WaiterKind};
+use crate::ids::{ClientRef, EntryId, Lsn, RequestId, SpaceName};
+use crate::limits::CONTENTS_PER_STATUS_MAX;
+use crate::message::{Cursor, JournalPage, ReplyBody, TupleChange, WatchRequest};
+use crate::replica::context::Context;
+use crate::replica::deferred::Deferred;
+
+impl Readers {
+    pub(in crate::replica) fn on_watch(
+        &mut self,
+        ctx: &mut Context,
+        from: ClientRef,
+        request: RequestId,
+        watch: WatchRequest,
+    ) {
+        let (space, template, kind) = (&watch.space, &watch.template, WaiterKind::Watch);
+        let forbidden = self.admit(ctx, &from, space, template, false).err();
+        let over_limit = || self.refuses_waiter(ctx, (from, request), space, template, kind);
+        if let Some(refused) = forbidden.or_else(over_limit) {
+            return ctx.refuse(from, request, refused);
+        }
+        let Some(cursor) = watch.cursor else {
+            return Self::begin_watch(ctx, from, request, watch.space, ctx.effects.last());
+        };
+        let page = read_journal(ctx, &from, &watch, cursor);
+        if !page.has_more {
+            let waiter = Waiter {
+                space: watch.space,
+                template: watch.template,
+                kind,
+                full: false,
+                credit: 1,
+            };
+            self.wait((from, request), waiter);
+        }
+        ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
+    }
+
+    /// Tells a client where its watch begins. Waits for the instances in which this replica voted before the request `arrived`,
+    /// because their clients may already know that they have won. The watch must not report these changes as new.
+    pub(in crate::replica) fn begin_watch(
+        ctx: &mut Context,
+        from: ClientRef,
+        request: RequestId,
+        space: SpaceName,
+        arrived: Lsn,
+    ) {
+        if let Some(id) = ctx.store.last_contested(&space, arrived).cloned() {
+            let again = Deferred::Watch(from, request, space, arrived);
+            return ctx.defer(&id, again, "watch deferred");
+        }
+        let page = JournalPage {
+            from: None,
+            changes: Vec::new(),
+            next: Cursor::at(ctx.effects.last()),
+            has_gap: false,
+            has_more: true,
+        };
+        ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
+    }
+
+    /// Tells the watches that match a version which is about to be removed.
+    pub(in crate::replica) fn announce_removal(&mut self, ctx: &Context, id: &EntryId) {
+        if self
+            .waiters
+            .keys(id.space(), WaiterKind::Watch)
+            .next()
+            .is_some()
+        {
+            for content in ctx.store.contents(id).take(CONTENTS_PER_STATUS_MAX) {
+                self.tell_all(ctx, WaiterKind::Watch, &content);
+            }
+        }
+    }
+}
+
+/// Returns the page that follows a cursor. Changes that do not match count for the limits too, so a page may be empty.
+fn read_journal(
+    ctx: &Context,
+    client: &ClientRef,
+    watch: &WatchRequest,
+    cursor: Cursor,
+) -> JournalPage {
+    let (policy, limits) = (ctx.options.configuration.policy(), &ctx.options.limits);
+    let gap = ctx.store.journal.gap(&watch.space, cursor);
+    let since = gap.unwrap_or(cursor.since);
+    let mut page = JournalPage {
+        from: Some(cursor),
+        changes: Vec::new(),
+        next: Cursor { since, ..cursor },
+        has_gap: gap.is_some(),
+        has_more: true,
+    };
+    let mut bytes = 0;
+    for (count, item) in ctx
+        .store
+        .journal
+        .after(&watch.space, cursor.after)
+        .enumerate()
+    {
+        if count >= limits.page_entries || bytes > limits.reply_bytes {
+            return page;
+        }
+        page.next.after = item.place();
+        let is_taken = item.is_removal();
+        if item.removed_at.is_some_and(|at| at <= since) || (is_taken && !watch.with_taken) {
+            continue;
+        }
+        bytes += item.held.bytes();
+        let (tuple, access) = item.held.body();
+        if watch.template.matches(&tuple)
+            && policy.may_read(&client.key, &watch.space, access.as_ref())
+        {
+            let id = item.held.id();
+            page.changes.push(TupleChange {
+                id,
+                tuple,
+                is_taken,
+            });
+        }
+    }
+    page.next = Cursor::at(ctx.effects.last());
+    page.has_more = false;
+    page
+}

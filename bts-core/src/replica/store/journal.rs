@@ -1,0 +1,170 @@
+//! The journal: the contents that were written and removed in each space, in the order of the log. It contains all present
+//! contents, and the latest removed ones. Watches and absence checks search it, so they cost the writers of entries nothing.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use super::present_content::PresentContent;
+use crate::ids::{Lsn, SpaceName};
+use crate::limits::JOURNAL_BYTES_MAX;
+use crate::message::Cursor;
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Journal {
+    spaces: BTreeMap<SpaceName, SpaceJournal>,
+    /// The removed contents of all spaces, the oldest first.
+    removals: VecDeque<Removal>,
+    removed_bytes: usize,
+    /// The horizon of the spaces that are not in `spaces`.
+    horizon: Lsn,
+    /// The horizon that all spaces have at least, because the replayed log lacked obsolete records.
+    replay_horizon: Lsn,
+    /// Whether a replay is running, and has found that records are missing.
+    is_replay_incomplete: bool,
+}
+
+#[derive(Debug, Default)]
+struct SpaceJournal {
+    present: BTreeMap<Lsn, Arc<PresentContent>>,
+    /// Each removed content occurs twice: where it was written, and where it was removed.
+    removed: BTreeMap<(Lsn, Lsn), Removal>,
+    /// The journal contains all contents that were removed after this record.
+    horizon: Lsn,
+}
+
+#[derive(Clone, Debug)]
+struct Removal {
+    at: Lsn,
+    held: Arc<PresentContent>,
+}
+
+/// The writing or the removal of a content.
+pub(in crate::replica) struct JournalItem<'a> {
+    /// The record that made this change.
+    pub(in crate::replica) at: Lsn,
+    pub(in crate::replica) held: &'a PresentContent,
+    /// The record that removed the content, unless the content is present.
+    pub(in crate::replica) removed_at: Option<Lsn>,
+}
+
+impl JournalItem<'_> {
+    pub(in crate::replica) fn place(&self) -> (Lsn, Lsn) {
+        (self.at, self.held.written_at)
+    }
+
+    pub(in crate::replica) fn is_removal(&self) -> bool {
+        self.removed_at == Some(self.at)
+    }
+}
+
+impl Journal {
+    /// Returns the changes of a space after this place, in order.
+    pub(in crate::replica) fn after(
+        &self,
+        space: &SpaceName,
+        place: (Lsn, Lsn),
+    ) -> impl Iterator<Item = JournalItem<'_>> {
+        let journal = self.spaces.get(space);
+        let (at, written_at) = place;
+        let first = if written_at < at {
+            Included(at)
+        } else {
+            Excluded(at)
+        };
+        let present = journal.map(|it| it.present.range((first, Unbounded)));
+        let present = present.into_iter().flatten().map(|(at, held)| JournalItem {
+            at: *at,
+            held,
+            removed_at: None,
+        });
+        let removed = journal.map(|it| it.removed.range((Excluded(place), Unbounded)));
+        let removed = removed
+            .into_iter()
+            .flatten()
+            .map(|((at, _), removal)| JournalItem {
+                at: *at,
+                held: &removal.held,
+                removed_at: Some(removal.at),
+            });
+        let (mut present, mut removed) = (present.peekable(), removed.peekable());
+        std::iter::from_fn(move || {
+            let next = present.peek().map(JournalItem::place);
+            let earlier = removed.next_if(|item| next.is_none_or(|next| item.place() < next));
+            earlier.or_else(|| present.next())
+        })
+    }
+
+    /// Returns the record after which the journal is complete, if the journal may lack changes that follow this cursor.
+    pub(in crate::replica) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
+        let horizon = self.spaces.get(space).map_or(self.horizon, |it| it.horizon);
+        let horizon = horizon.max(self.replay_horizon);
+        (horizon > cursor.since && (horizon, horizon) > cursor.after).then_some(horizon)
+    }
+
+    pub(super) fn on_written(&mut self, held: Arc<PresentContent>) {
+        self.of(held.space()).present.insert(held.written_at, held);
+    }
+
+    pub(super) fn on_removed(&mut self, at: Lsn, held: Arc<PresentContent>) {
+        self.removed_bytes += held.bytes();
+        let removal = Removal { at, held };
+        let journal = self.of(removal.held.space());
+        journal.present.remove(&removal.held.written_at);
+        journal
+            .removed
+            .extend(removal.places().map(|place| (place, removal.clone())));
+        self.removals.push_back(removal);
+    }
+
+    /// Drops the oldest removed contents until at most `removals_max` are left, and their bytes fit the limit.
+    pub(in crate::replica) fn trim(&mut self, removals_max: usize) {
+        while (self.removals.len() > removals_max || self.removed_bytes > JOURNAL_BYTES_MAX)
+            && let Some(oldest) = self.removals.pop_front()
+        {
+            self.removed_bytes -= oldest.held.bytes();
+            let journal = self.of(oldest.held.space());
+            journal.horizon = oldest.at;
+            for place in oldest.places() {
+                journal.removed.remove(&place);
+            }
+            if journal.present.is_empty() && journal.removed.is_empty() {
+                self.spaces.remove(oldest.held.space());
+                self.horizon = oldest.at;
+            }
+        }
+    }
+
+    /// Notes that a replay lacks this record, which was deleted as obsolete.
+    pub(in crate::replica) fn on_missing_record(&mut self, lsn: Lsn) {
+        self.is_replay_incomplete = true;
+        self.replay_horizon = lsn;
+    }
+
+    /// Notes that a record removes something else than the version that its decision names. If earlier records are missing, the
+    /// record may have had another effect before the restart.
+    pub(super) fn on_irregular_removal(&mut self, lsn: Lsn) {
+        if self.is_replay_incomplete {
+            self.replay_horizon = lsn;
+        }
+    }
+
+    pub(super) fn end_replay(&mut self) {
+        self.is_replay_incomplete = false;
+    }
+
+    fn of(&mut self, space: &SpaceName) -> &mut SpaceJournal {
+        let new = || SpaceJournal {
+            horizon: self.horizon,
+            ..SpaceJournal::default()
+        };
+        self.spaces.entry(space.clone()).or_insert_with(new)
+    }
+}
+
+impl Removal {
+    fn places(&self) -> [(Lsn, Lsn); 2] {
+        let written_at = self.held.written_at;
+        [(written_at, written_at), (self.at, written_at)]
+    }
+}
