@@ -12,7 +12,7 @@ use bts_core::message::{Hello, HelloRole, Refused, Report};
 use bts_core::time::Span;
 use bts_link::{LinkLimits, MemberDialer, Traffic};
 use tokio::runtime;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::call::{Call, Command, Commands, Ended, WatchEvents};
@@ -27,6 +27,8 @@ use crate::replicas::ConnectionTable;
 const RESEND: Span = Span::from_millis(250);
 /// With this many open requests or more, the client first sends an `rdp` to a quorum only (R-4.2e).
 const THRIFTY_FROM: usize = 4;
+/// How long a closing client waits for the release of dropped leases.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of entries in one answer of a replica.
 const CANDIDATES: u8 = 4;
 /// Number of random low bits in a session number, so that clients that start at the same time have different ones.
@@ -55,6 +57,8 @@ pub(crate) struct Shared {
     next_handle: AtomicU64,
     /// The runtime of the driver.
     runtime: runtime::Handle,
+    /// Becomes true when the client closes. Each lease has a receiver until it is released.
+    pub(crate) closing: watch::Sender<bool>,
 }
 
 /// The state of a replica, returned by [`Client::inspect`].
@@ -155,6 +159,7 @@ impl Client {
             commands,
             next_handle: AtomicU64::new(0),
             runtime: runtime::Handle::current(),
+            closing: watch::Sender::new(false),
         });
         Ok((Self { shared }, driving))
     }
@@ -207,10 +212,20 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::GivenUp`], and new
     /// ones fail.
     ///
-    /// Returns when the background work is done, after at most about 6 seconds. The client writes tuples again that cancelled
+    /// Returns when the background work is done, after at most about 8 seconds. The client releases dropped leases, and
+    /// writes tuples again that cancelled
     /// takes have won. It also lets the replicas delete what they store for this client, and for crashed processes with the same
     /// key.
     pub async fn close(&self) {
+        let closing = self.shared.closing.clone();
+        let releasing = self.shared.spawn(async move {
+            closing.send_replace(true);
+            tokio::time::timeout(RELEASE_TIMEOUT, closing.closed()).await
+        });
+        if let Ok(releasing) = releasing {
+            // Leases that are not released in time expire.
+            let _ = releasing.await;
+        }
         let (sender, mut closed) = oneshot::channel();
         self.shared.send(Command::Close(sender));
         // If the driver has ended, or if this is a forked process, there is nothing to close.

@@ -34,7 +34,7 @@ const CLOCK_CHECK: Duration = Duration::from_millis(500);
 /// can remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
 ///
 /// The TTL is 15 seconds. [`Space::with_ttl`] can choose one between 1 second and 10 minutes; other values are rounded to this
-/// range. Dropping a lease releases it in the background. Call [`release`](Self::release) if the program is about to end.
+/// range. Dropping a lease releases it in the background. [`Client::close`](crate::Client::close) waits for that.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {
@@ -82,6 +82,7 @@ impl Lease {
     ) -> Result<Option<Self>, Error> {
         let (holder, ttl) = for_leases(space);
         // If the caller leaves, the task drops the lease that it may still win.
+        let closing = space.shared.closing.subscribe();
         let acquiring = space.shared.spawn(async move {
             let mut held = Held {
                 space: holder,
@@ -90,6 +91,7 @@ impl Lease {
                 hash,
                 tuple,
                 sent_at: uptime(),
+                closing,
             };
             let has_won = held.renew(&held.space.clone()).await?;
             match has_won {
@@ -128,6 +130,7 @@ impl Space {
             hash,
             tuple: entry.tuple,
             sent_at,
+            closing: self.shared.closing.subscribe(),
         };
         held.into_lease().await?.ok_or(Error::LeaseLost)
     }
@@ -176,6 +179,8 @@ struct Held {
     tuple: Tuple,
     /// The uptime at which the client began to write this version.
     sent_at: Duration,
+    /// Tells that the client closes. The client then waits until this receiver is dropped.
+    closing: watch::Receiver<bool>,
 }
 
 impl Held {
@@ -206,10 +211,15 @@ impl Held {
         held_until: watch::Sender<Duration>,
         mut released: oneshot::Receiver<()>,
     ) -> Result<(), Error> {
-        while tokio::time::timeout(self.until_renewal().min(CLOCK_CHECK), &mut released)
-            .await
-            .is_err()
-        {
+        loop {
+            let pause = self.until_renewal().min(CLOCK_CHECK);
+            tokio::select! {
+                biased;
+                _ = &mut released => break,
+                // The program may still rely on the lease, so the client lets it expire.
+                _ = self.closing.wait_for(|is_closing| *is_closing) => return Err(Error::Closed),
+                () = tokio::time::sleep(pause) => {}
+            }
             if !self.until_renewal().is_zero() {
                 continue;
             }

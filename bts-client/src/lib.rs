@@ -26,7 +26,7 @@
 //! - [`admin`] replaces replicas of a cluster.
 //! - [`history`] reads and writes histories of operations, for programs that check them.
 //!
-//! `docs/guide.md` in the repository is a programming guide with more examples.
+//! `docs/guide/` in the repository is a programming guide with more examples.
 
 #![warn(missing_docs)]
 

@@ -11,7 +11,10 @@ use bts_client::{Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
 use crate::exit::{Exit, Failure};
+use crate::hold::{Lock, Program};
+use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::tasks;
+use crate::value::Ttl;
 
 /// How long `status` waits for replicas that do not answer. Attempts to connect fail after 5 seconds, with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
@@ -27,11 +30,12 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
 
 Exit codes:
   0  success; status: all replicas answer, and none is in trouble or faulty
-  1  nothing matches (rdp, inp, swapp); status: degraded, but with a quorum
+  1  nothing matches (rdp, inp, swapp); a key has no value, or another version;
+     status: degraded, but with a quorum
   2  mistake in the arguments, the settings or a file
   3  timeout; if a limit was reached, the message names it
-  4  refused: by the policy, by a closed queue, or because of the certificate,
-     the cluster file or too many connected sessions
+  4  refused: by the policy, by a closed queue, by a permanent or held key, or
+     because of the certificate, the cluster file or too many connected sessions
   5  no quorum: too few replicas answer
   6  another failure
   130  interrupted; a tuple that was being taken is written again"#;
@@ -72,6 +76,8 @@ pub(crate) enum Command {
     Out {
         #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
         tuples: Vec<Tuple>,
+        #[command(flatten)]
+        ttl: Ttl,
     },
     /// Wait for a matching tuple, and print it
     Rd {
@@ -108,6 +114,47 @@ pub(crate) enum Command {
     /// Add tasks to a queue, run a program for each of them, and read the results
     #[command(subcommand)]
     Tasks(tasks::Command),
+    /// Print matching tuples as clients write them
+    Watch {
+        #[arg(value_parser = template)]
+        template: Template,
+        /// First print the tuples that already exist
+        #[arg(long)]
+        existing: bool,
+        /// Also print tuples that are taken, are replaced, or expire
+        #[arg(long)]
+        taken: bool,
+    },
+    /// Read, write and watch named values
+    #[command(subcommand)]
+    Key(KeyCommand),
+    /// Count atomically
+    #[command(subcommand)]
+    Counter(CounterCommand),
+    /// Append to a list that nobody can change, and read it
+    #[command(subcommand)]
+    Log(LogCommand),
+    /// Wait for a lock, and hold it while a program runs
+    Lock(Lock),
+    /// Keep a tuple, or the value of a key, as long as a program runs
+    #[command(subcommand)]
+    Hold(Hold),
+    /// Wait until this process is the leader, publish a value, and run a program
+    Elect(HeldValue),
+    /// Print the value that the leader has published
+    Leader {
+        name: String,
+        /// Also print each change
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// Wait until a number of processes have arrived, and print the number of the round
+    Barrier {
+        name: String,
+        /// The number of processes
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        parties: u32,
+    },
     /// Show the state of each replica. Operators of the cluster see more than other clients
     Status,
     /// Measure the speed of a temporary cluster on this machine, or of a running one
@@ -118,6 +165,41 @@ pub(crate) enum Command {
     /// Change the cluster. You must be an operator of it
     #[command(subcommand)]
     Admin(Admin),
+    /// Print a script that completes commands in your shell
+    Completions { shell: clap_complete::Shell },
+    /// Write the manual pages into a directory, such as ~/.local/share/man/man1
+    Man { directory: PathBuf },
+}
+
+impl Command {
+    /// Returns whether the command handles Ctrl-C and SIGTERM itself.
+    pub(crate) fn handles_interruption(&self) -> bool {
+        match self {
+            Self::Tasks(command) => command.handles_interruption(),
+            other => matches!(other, Self::Lock(_) | Self::Hold(_) | Self::Elect(_)),
+        }
+    }
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Hold {
+    /// Write a tuple, and remove it when the program ends
+    Tuple {
+        #[arg(value_parser = tuple)]
+        tuple: Tuple,
+        #[command(flatten)]
+        program: Program,
+    },
+    /// Wait until a key has no value, set one, and delete it when the program ends
+    Key(HeldValue),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HeldValue {
+    #[command(flatten)]
+    pub(crate) new: NamedValue,
+    #[command(flatten)]
+    pub(crate) program: Program,
 }
 
 #[derive(Debug, Subcommand)]
@@ -156,6 +238,8 @@ pub(crate) struct Swap {
     /// The new tuple; $0, $1, ... are the fields of the old one
     #[arg(value_name = "TUPLE", value_parser = replacement)]
     pub(crate) replacement: SwapTuple,
+    #[command(flatten)]
+    pub(crate) ttl: Ttl,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]

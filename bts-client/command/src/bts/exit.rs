@@ -1,6 +1,7 @@
 //! The exit codes, and the errors that lead to them.
 
 use std::fmt::Display;
+use std::process::ExitCode;
 
 use bts_bench::BenchError;
 use bts_client::admin::ReplaceError;
@@ -8,16 +9,39 @@ use bts_client::{ConfigError, ConnectError, Error};
 
 /// An exit code. `bts --help` explains them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
 pub(crate) enum Exit {
-    Done = 0,
-    NotFound = 1,
-    Usage = 2,
-    Timeout = 3,
-    Refused = 4,
-    NoQuorum = 5,
-    Failed = 6,
-    Interrupted = 130,
+    Done,
+    NotFound,
+    Usage,
+    Timeout,
+    Refused,
+    NoQuorum,
+    Failed,
+    Interrupted,
+    /// The exit code of a program that `bts` has run.
+    Program(u8),
+}
+
+impl Exit {
+    pub(crate) fn found(is_found: bool) -> Self {
+        if is_found { Self::Done } else { Self::NotFound }
+    }
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(match exit {
+            Exit::Done => 0,
+            Exit::NotFound => 1,
+            Exit::Usage => 2,
+            Exit::Timeout => 3,
+            Exit::Refused => 4,
+            Exit::NoQuorum => 5,
+            Exit::Failed => 6,
+            Exit::Interrupted => 130,
+            Exit::Program(code) => code,
+        })
+    }
 }
 
 /// An error message, and the exit code for it.
@@ -94,9 +118,11 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match error {
             Error::NoQuorum { .. } => Exit::NoQuorum,
-            Error::Timeout { .. } => Exit::Timeout,
-            Error::Refused { .. } => Exit::Refused,
-            Error::Malformed(_) | Error::NotATuple(_) => Exit::Usage,
+            Error::Timeout { .. } | Error::Contended { .. } => Exit::Timeout,
+            Error::Refused { .. } | Error::Permanent { .. } | Error::HeldByOther { .. } => {
+                Exit::Refused
+            }
+            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Exit::Usage,
             _ => Exit::Failed,
         };
         Self::new(exit, error)

@@ -5,26 +5,32 @@ mod admin;
 mod args;
 mod dump;
 mod exit;
+mod hold;
+mod keys;
 mod load;
+mod manual;
 mod out;
 mod output;
+mod pipe;
 mod progress;
 mod status;
 mod swap;
 mod tasks;
+mod value;
+mod watch;
 
 use std::io::Write;
 use std::process::ExitCode;
 
 use bts_bench::BenchError;
-use bts_client::{Client, Config, Space};
+use bts_client::{Client, Config, Space, WatchOptions};
 use clap::Parser;
 use mimalloc::MiMalloc;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use args::{Args, Command};
+use args::{Args, Command, HeldValue, Hold};
 use exit::{Exit, Failure};
 use output::{Output, Stderr};
 use swap::replacement;
@@ -39,7 +45,7 @@ fn main() -> ExitCode {
         Err(error) if error.use_stderr() => {
             // Nothing can be done if stderr is closed.
             let _ = Stderr.write_all(error.to_string().as_bytes());
-            return ExitCode::from(Exit::Usage as u8);
+            return Exit::Usage.into();
         }
         Err(help) => help.exit(),
     };
@@ -49,13 +55,18 @@ fn main() -> ExitCode {
         output.message(&failure.message);
         failure.exit
     });
-    ExitCode::from(exit as u8)
+    exit.into()
 }
 
 fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
-    if matches!(args.command, Command::Busy) {
-        bts_bench::busy::run();
-        return Ok(Exit::Done);
+    match &args.command {
+        Command::Busy => {
+            bts_bench::busy::run();
+            return Ok(Exit::Done);
+        }
+        Command::Completions { shell } => return manual::completions(*shell),
+        Command::Man { directory } => return manual::pages(directory),
+        _ => {}
     }
     // The worker thread sends heartbeats while the main thread waits for a slow reader of its output.
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -85,11 +96,9 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             Command::Status => Client::start(config)?,
             _ => Client::connect(config).await?,
         };
-        let handles_interruption =
-            matches!(&args.command, Command::Tasks(command) if command.handles_interruption());
         let done = tokio::select! {
             done = execute(&args, &client, output) => done,
-            () = interrupted(), if !handles_interruption => {
+            () = interrupted(), if !args.command.handles_interruption() => {
                 Err(Failure::new(Exit::Interrupted, "interrupted"))
             }
         };
@@ -100,28 +109,64 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
-    let space = || -> Result<Space, Failure> {
-        let space = client.space(args.space());
-        space.map_err(|error| Failure::new(Exit::Usage, error))
-    };
+    let space = client.space(args.space());
+    let space = space.map_err(|error| Failure::new(Exit::Usage, error))?;
     match &args.command {
-        Command::Out { tuples } => out::run(&space()?, tuples).await,
-        Command::Rd { template } => output.found(Some(space()?.rd(template).await?)),
-        Command::Rdp { template } => output.found(space()?.rdp(template).await?),
-        Command::In { template } => output.found(Some(space()?.take(template).await?)),
-        Command::Inp { template } => output.found(space()?.inp(template).await?),
+        Command::Out { tuples, ttl } => out::run(&ttl.apply(&space), tuples).await,
+        Command::Rd { template } => output.found(Some(space.rd(template).await?)),
+        Command::Rdp { template } => output.found(space.rdp(template).await?),
+        Command::In { template } => output.found(Some(space.take(template).await?)),
+        Command::Inp { template } => output.found(space.inp(template).await?),
         Command::Swap(swap) => {
-            let old = space()?.swap(&swap.template, replacement(swap)?).await?;
+            let space = swap.ttl.apply(&space);
+            let old = space.swap(&swap.template, replacement(swap)?).await?;
             output.found(Some(old))
         }
         Command::Swapp(swap) => {
-            output.found(space()?.swapp(&swap.template, replacement(swap)?).await?)
+            let space = swap.ttl.apply(&space);
+            output.found(space.swapp(&swap.template, replacement(swap)?).await?)
         }
-        Command::Load { file } => load::run(&space()?, file, output).await,
-        Command::Dump { template } => dump::run(&space()?, template.as_ref(), output).await,
-        Command::Tasks(command) => tasks::run(&space()?, command, output).await,
+        Command::Load { file } => load::run(&space, file, output).await,
+        Command::Dump { template } => dump::run(&space, template.as_ref(), output).await,
+        Command::Tasks(command) => tasks::run(&space, command, output).await,
+        &Command::Watch {
+            ref template,
+            existing,
+            taken,
+        } => {
+            watch::run(
+                &space,
+                template.clone(),
+                WatchOptions { existing, taken },
+                output,
+            )
+            .await
+        }
+        Command::Key(command) => keys::key(&space, command, output).await,
+        Command::Counter(command) => keys::counter(&space, command, output).await,
+        Command::Log(command) => keys::log(&space, command, output).await,
+        Command::Lock(lock) => lock.run(&space).await,
+        Command::Hold(Hold::Tuple { tuple, program }) => {
+            program.run(&space, async |it| it.hold(tuple).await).await
+        }
+        Command::Hold(Hold::Key(HeldValue { new, program })) => {
+            let hold = async |it: Space| it.key(&new.name).hold(&new.value).await;
+            program.run(&space, hold).await
+        }
+        Command::Elect(HeldValue { new, program }) => {
+            let campaign = async |it: Space| it.election(&new.name).campaign(&new.value).await;
+            program.run(&space, campaign).await
+        }
+        Command::Leader { name, follow } => keys::leader(&space, name, *follow, output).await,
+        Command::Barrier { name, parties } => {
+            output.value(Some(space.barrier(name, *parties).wait().await?.into()))
+        }
         Command::Status => status::run(client, args.status_timeout(), output).await,
-        Command::Admin(_) | Command::Bench(_) | Command::Busy => {
+        Command::Admin(_)
+        | Command::Bench(_)
+        | Command::Completions { .. }
+        | Command::Man { .. }
+        | Command::Busy => {
             unreachable!("it needs no client, and was run without one")
         }
     }

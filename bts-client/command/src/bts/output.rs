@@ -3,10 +3,11 @@
 
 use std::io::{self, ErrorKind, Write};
 
-use bts_client::Tuple;
 use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
+use bts_client::{Field, ResultStream, Tuple};
 
 use crate::exit::{Exit, Failure};
+use crate::{pipe, value};
 
 pub(crate) struct Output {
     pub(crate) json: bool,
@@ -20,6 +21,41 @@ impl Output {
         };
         self.line(&self.show(&tuple))?;
         Ok(Exit::Done)
+    }
+
+    /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
+    pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
+        match &value {
+            None => {}
+            Some(Field::Text(text)) if !self.json => self.line(text)?,
+            Some(other) => self.line(&self.show_value(Some(other)))?,
+        }
+        Ok(Exit::found(value.is_some()))
+    }
+
+    /// Prints a line for each item, until the stream ends or the reader closes the pipe.
+    pub(crate) async fn stream<T>(
+        &self,
+        mut items: ResultStream<T>,
+        line: impl Fn(T) -> String,
+    ) -> Result<Exit, Failure> {
+        loop {
+            let item = tokio::select! {
+                biased;
+                item = items.next() => item.transpose()?,
+                () = pipe::closed() => None,
+            };
+            if !item.map_or(Ok(false), |item| self.try_line(&line(item)))? {
+                return Ok(Exit::Done);
+            }
+        }
+    }
+
+    pub(crate) fn show_value(&self, value: Option<&Field>) -> String {
+        match self.json {
+            true => value.map_or_else(|| "null".into(), value::json),
+            false => value.map_or_else(|| "none".into(), value::show),
+        }
     }
 
     pub(crate) fn show(&self, tuple: &Tuple) -> String {

@@ -6,9 +6,10 @@ use bts_client::Tuple;
 use bts_client::tasks::{TaskInfo, TaskState};
 use bts_client::text::show_tuple;
 
-use super::{Queue, json};
+use super::Queue;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::value::json;
 
 /// Maximum length of a task, a worker, a progress report or an error in the table, in characters.
 const WIDTH: usize = 60;

@@ -1,7 +1,6 @@
 //! `bts tasks`: a task farm from the shell.
 
 mod list;
-mod pipe;
 mod push;
 mod results;
 mod spinner;
@@ -11,12 +10,13 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use bts_client::tasks::{Order, Priority, TaskError, Tasks};
-use bts_client::text::show_tuple_as_json;
-use bts_client::{Field, Space, Tuple};
+
+use bts_client::{Field, Space};
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::value::seconds;
 
 /// A queue for programs. Tasks and results are text, or bytes if they are not UTF-8.
 type Queue = Tasks<Field, Field>;
@@ -180,17 +180,6 @@ fn print_count(output: &Output, name: &str, number: usize, text: &str) -> Result
         false => format!("{number} {text}"),
     })?;
     Ok(Exit::Done)
-}
-
-fn json(field: &Field) -> String {
-    let list = show_tuple_as_json(&Tuple(vec![field.clone()]));
-    list[1..list.len() - 1].to_owned()
-}
-
-fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|seconds| *seconds >= 0.1);
-    let lease = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    lease.ok_or_else(|| "expected seconds, at least 0.1".into())
 }
 
 impl From<Urgency> for Priority {

@@ -6,12 +6,13 @@ use bts_client::Field;
 use bts_client::tasks::Finished;
 use bts_client::text::{escape, escape_json};
 
-use super::pipe;
+use super::Queue;
 use super::spinner::spinner;
-use super::{Queue, json};
 use crate::exit::{Exit, Failure};
 use crate::interrupted;
 use crate::output::Output;
+use crate::pipe;
+use crate::value::json;
 
 pub(super) async fn run(
     queue: &Queue,

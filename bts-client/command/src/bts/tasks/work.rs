@@ -178,7 +178,7 @@ async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
     let bytes = match task {
         Field::Text(text) => format!("{text}\n").into_bytes(),
         Field::Bytes(bytes) => bytes,
-        other => format!("{}\n", super::json(&other)).into_bytes(),
+        other => format!("{}\n", crate::value::json(&other)).into_bytes(),
     };
     match input.write_all(&bytes).await {
         // The program need not read its task.

@@ -11,14 +11,14 @@ const LONG_PAUSE: Duration = Duration::from_millis(5);
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Waits until the reader has closed the pipe.
-pub(super) async fn closed() {
+pub(crate) async fn closed() {
     while !inspect().is_some_and(|pipe| pipe.is_closed) {
         sleep(IDLE_PAUSE).await;
     }
 }
 
 /// Waits until the reader has read all output. Returns false if the reader closes the pipe first.
-pub(super) async fn drain() -> bool {
+pub(crate) async fn drain() -> bool {
     let began = Instant::now();
     while let Some(pipe) = inspect().filter(|pipe| pipe.has_unread) {
         if pipe.is_closed {

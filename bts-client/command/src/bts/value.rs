@@ -1,0 +1,64 @@
+//! Single values and times on the command line.
+
+use std::time::Duration;
+
+use bts_client::text::{parse_tuple, show_tuple, show_tuple_as_json};
+use bts_client::{Field, Space, Tuple};
+
+/// The option that lets written tuples and values expire.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Ttl {
+    /// Let the replicas remove what you write after this time
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    ttl: Option<Duration>,
+}
+
+impl Ttl {
+    pub(crate) fn apply(&self, space: &Space) -> Space {
+        self.ttl
+            .map_or_else(|| space.clone(), |ttl| space.with_ttl(ttl))
+    }
+}
+
+/// Parses a value like a field of a tuple. Anything else is text, and so is a number that would lose its spelling, such as 1.10.
+pub(crate) fn parse(text: &str) -> Result<Field, String> {
+    let parsed = parse_tuple(&format!("({text})")).map_or_else(|_| Vec::new(), |tuple| tuple.0);
+    Ok(match parsed.as_slice() {
+        [field] if text.ends_with('"') || show(field) == text => field.clone(),
+        _ => text.into(),
+    })
+}
+
+/// Prints a value like a field of a tuple.
+pub(crate) fn show(field: &Field) -> String {
+    without_brackets(&show_tuple(&Tuple(vec![field.clone()])))
+}
+
+pub(crate) fn json(field: &Field) -> String {
+    without_brackets(&show_tuple_as_json(&Tuple(vec![field.clone()])))
+}
+
+pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().filter(|seconds| *seconds >= 0.1);
+    let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    time.ok_or_else(|| "expected seconds, at least 0.1".into())
+}
+
+fn without_brackets(list: &str) -> String {
+    list[1..list.len() - 1].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_is_a_field_or_else_text() {
+        assert_eq!(parse("17"), Ok(17.into()));
+        assert_eq!(parse(r#""17""#), Ok("17".into()));
+        assert_eq!(parse(r#"x"BEEF""#), Ok(vec![0xbe, 0xef].into()));
+        for text in ["alice", "0xbeef", "1.10", "007", "1, 2", "", "{\"a\": 1}"] {
+            assert_eq!(parse(text), Ok(text.into()));
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! `bts watch`: prints the tuples that clients write and take.
+
+use bts_client::{Event, Space, Template, WatchOptions};
+
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+pub(crate) async fn run(
+    space: &Space,
+    template: Template,
+    options: WatchOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let events = space.watch_with(template, options).await?;
+    let line = |event| {
+        let (kind, tuple) = match event {
+            Event::Written(tuple) => ("written", output.show(&tuple)),
+            Event::Taken(tuple) => ("taken", output.show(&tuple)),
+            Event::Missed if output.json => return r#"{"event":"missed"}"#.into(),
+            Event::Missed => {
+                return "missed: the watch fell behind, and may have left out events".into();
+            }
+        };
+        match output.json {
+            true => format!(r#"{{"event":"{kind}","tuple":{tuple}}}"#),
+            false => format!("{kind} {tuple}"),
+        }
+    };
+    output.stream(events, line).await
+}
