@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::{DirectoryError, Existing};
+use bts_client::{Client, Config, Space};
 use bts_core::replica::Unreplayable;
 use bts_replica::{RunError, Settings, Start, StateMachine};
 use tempfile::TempDir;
@@ -23,6 +24,13 @@ pub enum ClusterError {
     /// The operating system provided no folder or port.
     #[error("cannot create a temporary cluster: {0}")]
     System(#[from] io::Error),
+}
+
+/// Starts four replicas, one of which lies, and returns a space in this cluster.
+pub async fn playground() -> Result<(Cluster, Space), Box<dyn std::error::Error>> {
+    let cluster = Cluster::start_with_faulty(4, 1, &["alice"])?;
+    let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
+    Ok((cluster, client.space("demo")?))
 }
 
 /// Replicas that run until this is dropped.

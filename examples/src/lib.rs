@@ -8,7 +8,15 @@ mod faulty_replica;
 pub mod lab;
 pub mod picture;
 
-/// Compiles the examples of the guide.
+pub use cluster::playground;
+
+/// Tests the examples of the guide.
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guide.md")]
+#[doc = include_str!("../../docs/guide/tasks.md")]
+#[doc = include_str!("../../docs/guide/tuples.md")]
+#[doc = include_str!("../../docs/guide/keys.md")]
+#[doc = include_str!("../../docs/guide/watches.md")]
+#[doc = include_str!("../../docs/guide/expiry.md")]
+#[doc = include_str!("../../docs/guide/locks.md")]
+#[doc = include_str!("../../docs/guide/clients.md")]
 struct Guide;

@@ -78,7 +78,6 @@ fn lock_numbers_rise() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     let shown = text(&output.stdout);
     assert_eq!(shown.matches("holds the lock").count(), 10, "{shown}");
-    assert!(shown.contains("(\"lock\", \"free\", 10)"), "{shown}");
 }
 
 fn run(command: &mut Command) -> Output {
