@@ -4,6 +4,7 @@
 mod cluster;
 
 use std::io::Write;
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
@@ -51,6 +52,83 @@ fn shell_commands_return_tuples_and_exit_codes() {
     expect(&late, 3, "");
     assert!(stderr(&late).contains("bts: not done within 2.5s; 3 replicas are required"));
     expect(&bts(&["out", "(1)", "--space", ""]), 2, "");
+}
+
+#[test]
+fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
+    expect_script(&[
+        ("bts key get leader", 1, ""),
+        ("bts key set leader alice; bts key get leader", 0, "alice\n"),
+        ("bts key set leader bob --if-version 0", 1, ""),
+        ("bts key watch leader | head -n 1", 0, "1 \"alice\"\n"),
+        (
+            "bts key delete leader; bts key get leader --json",
+            1,
+            "{\"version\":2,\"value\":null}\n",
+        ),
+        (
+            "bts key once a 0xbeef; bts key once a 1; bts key set a 2",
+            4,
+            "0xbeef\n0xbeef\n",
+        ),
+        (
+            "bts counter add n; bts counter add n -3; bts counter add a",
+            2,
+            "1\n-2\n",
+        ),
+        (
+            "bts log append l '\"a\"'; bts log append l 7; bts log read l",
+            0,
+            "0\n1\n0 \"a\"\n1 7\n",
+        ),
+        ("bts log read l --from 1 --follow | head -n 1", 0, "1 7\n"),
+        (
+            "bts out '(1)'; bts watch --existing '(int)' | head -n 1",
+            0,
+            "written (1)\n",
+        ),
+        (
+            "bts key set k 1 --ttl 0.1; bts hold key k 2 -- bts key get k",
+            0,
+            "2\n",
+        ),
+        (
+            "bts hold tuple '(2)' -- bts rdp '(2)'; bts rdp '(2)'",
+            1,
+            "(2)\n",
+        ),
+        ("bts lock m -- sh -c 'echo $BTS_TOKEN; exit 9'", 9, "1\n"),
+        ("bts lock m --ttl 600 -- /no/program", 2, ""),
+        (
+            "bts lock m --shared --timeout 60 -- bts lock m --shared -- true",
+            0,
+            "",
+        ),
+        ("bts elect e me -- bts leader e; bts leader e", 1, "me\n"),
+        ("bts barrier b 2 & bts barrier b 2; wait", 0, "0\n0\n"),
+        (
+            "bts completions bash | grep -q barrier && bts man man && test -s man/bts-key-set.1",
+            0,
+            "",
+        ),
+    ]);
+}
+
+/// Runs each line in a shell, and checks its exit code and its output.
+fn expect_script(lines: &[(&str, i32, &str)]) {
+    let cluster = Cluster::start();
+    let program = Path::new(env!("CARGO_BIN_EXE_bts"));
+    for &(line, code, printed) in lines {
+        println!("{line}");
+        let mut shell = Command::new("sh");
+        shell
+            .args(["-c", &format!("PATH=$0:$PATH; {line}")])
+            .args(program.parent());
+        shell
+            .env("BTS_CONFIG", cluster.config_path("alice"))
+            .current_dir(cluster.file(""));
+        expect(&shell.output().expect("there is a shell"), code, printed);
+    }
 }
 
 /// A program that asks for a `u64` gets what the command wrote, and the command what the program wrote.
