@@ -99,6 +99,9 @@ impl Floors {
             Workload::Queue
             | Workload::Queues
             | Workload::Tasks
+            | Workload::Counter
+            | Workload::Log
+            | Workload::Mutex
             | Workload::Mixed
             | Workload::Connect => None,
         }
@@ -119,6 +122,9 @@ impl Floors {
             Workload::Queue
             | Workload::Queues
             | Workload::Tasks
+            | Workload::Counter
+            | Workload::Log
+            | Workload::Mutex
             | Workload::Mixed
             | Workload::Connect => {
                 return None;

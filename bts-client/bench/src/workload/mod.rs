@@ -4,6 +4,7 @@ mod exchange;
 mod farm;
 mod hand_off;
 mod hot;
+mod keys;
 mod plain;
 
 use bts_client::Template;
@@ -44,6 +45,12 @@ pub(crate) enum Workload {
     Mixed,
     /// Connect as a new client, and read one of the live tuples
     Connect,
+    /// Add to one counter
+    Counter,
+    /// Append to one log. The values stay in the cluster forever
+    Log,
+    /// Acquire and release one mutex
+    Mutex,
 }
 
 /// The parameters of a worker.
@@ -71,15 +78,24 @@ impl Workload {
             Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap => {
                 true
             }
-            Self::Hot | Self::Queue | Self::Queues | Self::Tasks | Self::Mixed | Self::Connect => {
-                false
-            }
+            Self::Hot
+            | Self::Queue
+            | Self::Queues
+            | Self::Tasks
+            | Self::Counter
+            | Self::Log
+            | Self::Mutex
+            | Self::Mixed
+            | Self::Connect => false,
         }
     }
 
     /// Returns whether workers compete, so that some may be served less than others.
     pub(super) fn do_workers_compete(self) -> bool {
-        matches!(self, Self::Hot | Self::Queue | Self::Tasks)
+        matches!(
+            self,
+            Self::Hot | Self::Queue | Self::Tasks | Self::Counter | Self::Log | Self::Mutex
+        )
     }
 
     /// Returns the load, with a second worker if the workload needs one.
@@ -123,7 +139,7 @@ impl Workload {
             Self::Inp | Self::HandOff | Self::Swap | Self::Queue | Self::Queues => {
                 Ok(worker.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
             }
-            Self::Out | Self::Tasks => Ok(()),
+            Self::Out | Self::Tasks | Self::Counter | Self::Log | Self::Mutex => Ok(()),
         }
     }
 
@@ -143,6 +159,9 @@ impl Workload {
             Self::Hot => hot::hot(worker).await.map(Some),
             Self::Queue | Self::Queues => exchange::exchange(worker, assignment).await,
             Self::Tasks => farm::tasks(worker).await.map(Some),
+            Self::Counter => keys::counter(worker).await.map(Some),
+            Self::Log => keys::log(worker).await.map(Some),
+            Self::Mutex => keys::mutex(worker).await.map(Some),
             Self::Mixed => plain::mixed(worker, assignment).await.map(Some),
             Self::Connect => plain::connect(worker, assignment).await.map(Some),
         }
