@@ -165,7 +165,7 @@ impl Call {
     }
 
     /// Confirms that the caller has consumed this many events of a watch.
-    pub(crate) fn confirm(&self, events: usize) {
+    pub(crate) fn acknowledge(&self, events: usize) {
         let _ = self.commands.send(Command::Consumed(self.handle, events));
     }
 

@@ -82,8 +82,8 @@ pub enum Error {
     #[error("{name} is permanent, so nobody can change it: use another name")]
     Permanent { name: String },
     /// Only other clients may change the present value of the key. The operation had no effect.
-    #[error("another client holds {name}: wait until the value is deleted or expires")]
-    HeldByOther { name: String },
+    #[error("only other clients may change {name}: wait until the value is deleted or expires")]
+    WriteProtected { name: String },
     /// Other clients won all attempts to write the key or log. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },

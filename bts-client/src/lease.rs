@@ -1,12 +1,12 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for an
-//! equal one. The replicas start the TTL when they store a version, so the version lives for the TTL after the client sent it.
+//! equal one. The replicas start the TTL when they store a version, so a version lives for at least one TTL after it is sent.
 
 use std::time::Duration;
 
-use bts_core::client::{Op, Outcome};
 use bts_core::codec;
-use bts_core::content::{EntryPayload, NewTuple};
+use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::Kind;
+use bts_core::expiry::CLOCK_SKEW_MAX;
 use bts_core::ids::{ContentHash, EntryId, PublicKey};
 use bts_core::key;
 use bts_core::tuple::Tuple;
@@ -14,15 +14,11 @@ use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::call::Ended;
 use crate::clock::uptime;
 use crate::error::Error;
 use crate::space::Space;
 use crate::tuple::to_tuple;
 
-const TTL_DEFAULT: Duration = Duration::from_secs(15);
-const TTL_MIN: Duration = Duration::from_secs(1);
-const TTL_MAX: Duration = Duration::from_secs(600);
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
 /// The part of the TTL on which the holder relies. The rest covers clocks that run at different speeds.
@@ -33,8 +29,8 @@ const CLOCK_CHECK: Duration = Duration::from_millis(500);
 /// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another certificate
 /// can remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
 ///
-/// The TTL is 15 seconds. [`Space::with_ttl`] can choose one between 1 second and 10 minutes; other values are rounded to this
-/// range. Dropping a lease releases it in the background. [`Client::close`](crate::Client::close) waits for that.
+/// [`Space::with_lease_ttl`] changes the TTL. Dropping a lease releases it in the background, and
+/// [`Client::close`](crate::Client::close) waits for that.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {
@@ -46,8 +42,15 @@ pub struct Lease {
 }
 
 impl Lease {
+    /// The TTL of leases, unless the program chooses another one.
+    pub const TTL_DEFAULT: Duration = Duration::from_secs(15);
+    /// The shortest TTL of a lease.
+    pub const TTL_MIN: Duration = Duration::from_secs(1);
+    /// The longest TTL of a lease. Longer ones would depend on wall clocks.
+    pub const TTL_MAX: Duration = Duration::from_micros(CLOCK_SKEW_MAX.as_micros());
+
     /// Returns the fencing token. It is greater than that of all earlier holders of this mutex, write lock, election or key.
-    /// Tokens of read locks, permits and tuples have no order.
+    /// Read locks, permits and tuples exclude no other holders, so their token is 0.
     ///
     /// A process can be suspended just after it has checked its lease. So send the token to the resource that the lock protects,
     /// and let the resource refuse tokens below the highest that it has seen.
@@ -67,10 +70,15 @@ impl Lease {
         while held_until.changed().await.is_ok() {}
     }
 
-    /// Releases the lease. Success proves that the lease was held all the time. Otherwise the error is [`Error::LeaseLost`].
+    /// Releases the lease. Success proves that the lease was held all the time. Returns [`Error::LeaseLost`] if the lease may
+    /// have expired. If the release itself fails, the lease expires after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         drop(self.release);
         self.renewing.await.unwrap_or(Err(Error::Closed))
+    }
+
+    pub(crate) fn without_token(self) -> Self {
+        Self { token: 0, ..self }
     }
 
     /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
@@ -104,6 +112,15 @@ impl Lease {
 }
 
 impl Space {
+    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`] and [`Lease::TTL_MAX`].
+    #[must_use]
+    pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
+        Self {
+            lease_ttl: Some(ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX)),
+            ..self.clone()
+        }
+    }
+
     /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
     /// Watches see each renewal as a swap.
     pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
@@ -134,37 +151,11 @@ impl Space {
         };
         held.into_lease().await?.ok_or(Error::LeaseLost)
     }
-
-    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if the version is gone.
-    pub(crate) async fn compare_and_swap(
-        &self,
-        id: &EntryId,
-        hash: ContentHash,
-        replacement: Option<NewTuple>,
-    ) -> Result<Option<ContentHash>, Error> {
-        let id = id.clone();
-        match self
-            .run(Op::CompareAndSwap {
-                id,
-                hash,
-                replacement,
-            })
-            .await
-        {
-            Ended::Outcome(Outcome::Replaced(hash)) => Ok(Some(hash)),
-            Ended::Outcome(Outcome::None) => Ok(None),
-            ended => Err(self.error(ended)),
-        }
-    }
 }
 
 /// Returns a handle that writes entries which expire and which only this client may take, and their TTL.
 fn for_leases(space: &Space) -> (Space, Duration) {
-    let ttl = space
-        .options
-        .ttl
-        .unwrap_or(TTL_DEFAULT)
-        .clamp(TTL_MIN, TTL_MAX);
+    let ttl = space.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
     let mut space = space.with_ttl(ttl);
     space.options.access.take = Some(vec![PublicKey(space.shared.config.identity().key)]);
     (space, ttl)
@@ -189,6 +180,10 @@ impl Held {
         let token = self.id.version();
         if self.until_renewal().is_zero() && !self.renew(&self.space.clone()).await? {
             return Ok(None);
+        }
+        if uptime() >= self.held_until() {
+            // The cluster is too slow for this TTL, so another attempt would not help.
+            return Err(Error::LeaseLost);
         }
         let (sender, held_until) = watch::channel(self.held_until());
         let (release, released) = oneshot::channel();
@@ -242,7 +237,7 @@ impl Held {
         released.map(drop).ok_or(Error::LeaseLost)
     }
 
-    /// Writes the next version, with the deadline of `space`. Returns false if the present version is gone.
+    /// Writes the next version, with the deadline of `space`. Returns false if the current version was replaced or removed.
     async fn renew(&mut self, space: &Space) -> Result<bool, Error> {
         let (sent_at, next) = (uptime(), space.options.apply(self.tuple.clone()));
         let Some(hash) = space

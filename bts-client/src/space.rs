@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_core::client::{Op, Outcome, With};
 use bts_core::content::NewTuple;
-use bts_core::ids::{BadSpaceName, EntryId, SpaceName};
+use bts_core::ids::{BadSpaceName, ContentHash, EntryId, SpaceName};
 
 use serde::Serialize;
 
@@ -50,6 +50,7 @@ pub struct Space {
     pub(crate) name: SpaceName,
     pub(crate) timeout: Timeout,
     pub(crate) options: WriteOptions,
+    pub(crate) lease_ttl: Option<Duration>,
 }
 
 impl Client {
@@ -60,6 +61,7 @@ impl Client {
             name: SpaceName::new(name)?,
             timeout: self.config().timeout,
             options: WriteOptions::default(),
+            lease_ttl: None,
         })
     }
 }
@@ -222,6 +224,28 @@ impl Space {
                 .into_iter()
                 .map(|found| read::<Q>(found.tuple))
                 .collect(),
+            ended => Err(self.error(ended)),
+        }
+    }
+
+    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if somebody else was faster.
+    pub(crate) async fn compare_and_swap(
+        &self,
+        id: &EntryId,
+        hash: ContentHash,
+        replacement: Option<NewTuple>,
+    ) -> Result<Option<ContentHash>, Error> {
+        let id = id.clone();
+        match self
+            .run(Op::CompareAndSwap {
+                id,
+                hash,
+                replacement,
+            })
+            .await
+        {
+            Ended::Outcome(Outcome::Replaced(hash)) => Ok(Some(hash)),
+            Ended::Outcome(Outcome::None) => Ok(None),
             ended => Err(self.error(ended)),
         }
     }

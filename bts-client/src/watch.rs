@@ -2,6 +2,7 @@
 
 use bts_core::client::{Op, WatchEvent};
 use bts_core::ids::SpaceName;
+use bts_core::message::TupleChange;
 use bts_core::template::Template;
 use futures_util::stream;
 use tokio::sync::mpsc;
@@ -12,8 +13,8 @@ use crate::space::{Space, read};
 use crate::stream::ResultStream;
 use crate::template::Query;
 
-/// The caller confirms events to the driver in batches of this size. A watch pauses only at a higher number of unconfirmed ones.
-const CONFIRMED_AT_ONCE: usize = 64;
+/// The caller acknowledges events to the driver in batches of this size. A watch pauses only at a higher number of unacknowledged ones.
+const ACKNOWLEDGED_AT_ONCE: usize = 64;
 
 /// An event of [`Space::watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,7 +41,7 @@ impl Space {
     ///
     /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
     /// out, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
-    /// stream fails under the same conditions as [`rd`](Self::rd).
+    /// stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the exact guarantees.
     pub async fn watch<Q: Query + 'static>(
         &self,
         query: Q,
@@ -59,9 +60,9 @@ impl Space {
             watch,
             |mut watch| async {
                 let event = watch.next().await.and_then(|event| match event {
-                    WatchEvent::Changed(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
-                    WatchEvent::Changed(it) => read::<Q>(it.tuple).map(Event::Written),
-                    WatchEvent::Missed | WatchEvent::Started => Ok(Event::Missed),
+                    Some(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
+                    Some(it) => read::<Q>(it.tuple).map(Event::Written),
+                    None => Ok(Event::Missed),
                 });
                 Some((event, watch))
             },
@@ -75,7 +76,7 @@ pub(crate) struct Watch {
     space: Space,
     call: Call,
     events: mpsc::UnboundedReceiver<WatchEvent>,
-    unconfirmed: usize,
+    unacknowledged: usize,
 }
 
 impl Watch {
@@ -100,9 +101,9 @@ impl Watch {
             space: space.clone(),
             call,
             events,
-            unconfirmed: 0,
+            unacknowledged: 0,
         };
-        let first = watch.next().await?;
+        let first = watch.next_event().await?;
         debug_assert_eq!(
             first,
             WatchEvent::Started,
@@ -111,16 +112,26 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Waits for the next event. Cancel-safe. The caller must not call it again after an error.
-    pub(crate) async fn next(&mut self) -> Result<WatchEvent, Error> {
+    /// Waits for the next change. Returns `None` if the watch may have missed changes. Cancel-safe. The caller must not call this
+    /// again after an error.
+    pub(crate) async fn next(&mut self) -> Result<Option<TupleChange>, Error> {
+        match self.next_event().await? {
+            WatchEvent::Changed(change) => Ok(Some(change)),
+            WatchEvent::Missed => Ok(None),
+            WatchEvent::Started => unreachable!("a watch starts once"),
+        }
+    }
+
+    async fn next_event(&mut self) -> Result<WatchEvent, Error> {
         let event = tokio::select! {
             biased;
             Some(event) = self.events.recv() => event,
             ended = self.call.wait() => return Err(self.space.error(ended)),
         };
-        self.unconfirmed += 1;
-        if self.unconfirmed == CONFIRMED_AT_ONCE {
-            self.call.confirm(std::mem::take(&mut self.unconfirmed));
+        self.unacknowledged += 1;
+        if self.unacknowledged == ACKNOWLEDGED_AT_ONCE {
+            self.call
+                .acknowledge(std::mem::take(&mut self.unacknowledged));
         }
         Ok(event)
     }

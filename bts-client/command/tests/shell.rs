@@ -114,6 +114,33 @@ fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
     ]);
 }
 
+/// If a child survived, it would keep the output open, and print to it.
+#[test]
+#[cfg(target_os = "linux")]
+fn shell_lock_stops_the_children_of_its_program() {
+    expect_script(&[
+        // Waits until `bts` handles SIGHUP.
+        (
+            "echo 'until grep -q SigCgt.*[37bf]$ /proc/$PPID/status; do :; done' > job",
+            0,
+            "",
+        ),
+        (
+            "echo '(kill -$1 $PPID; sleep 4; kill -CONT $PPID; sleep 60; echo survived); true' >> job",
+            0,
+            "",
+        ),
+        (
+            "bts semaphore s 1 -- env --default-signal sh job HUP",
+            129,
+            "",
+        ),
+        ("bts lock m --ttl 3 -- sh job STOP", 6, ""),
+        // The standard input is a terminal.
+        ("bts lock m --ttl 3 -- sh job STOP < /dev/ptmx", 6, ""),
+    ]);
+}
+
 /// Runs each line in a shell, and checks its exit code and its output.
 fn expect_script(lines: &[(&str, i32, &str)]) {
     let cluster = Cluster::start();

@@ -1,7 +1,9 @@
-//! Barriers. Each party appends to a log, and waits until the log is long enough.
+//! Barriers. Each party adds 1 to a counter, and waits until the count is the next multiple of the number of parties.
 
+use super::counter::Counter;
 use super::group::KeyGroup;
-use super::log::Log;
+use super::key::Key;
+use crate::access::WriteOptions;
 use crate::error::Error;
 use crate::space::Space;
 
@@ -9,16 +11,21 @@ use crate::space::Space;
 #[derive(Clone, Debug)]
 pub struct Barrier {
     keys: KeyGroup,
-    arrivals: Log,
+    arrivals: Counter,
     parties: u64,
 }
 
 impl Space {
     /// Returns the barrier with this name. All processes must pass the same number of parties. 0 counts as 1.
     pub fn barrier(&self, name: &str, parties: u32) -> Barrier {
-        let keys = KeyGroup::new(self, "barrier", name);
+        // The count must not expire, and all parties must be able to change it.
+        let space = Self {
+            options: WriteOptions::default(),
+            ..self.clone()
+        };
+        let keys = KeyGroup::new(&space, "barrier", name);
         Barrier {
-            arrivals: Log::new(keys.clone()),
+            arrivals: Counter(Key(keys.clone())),
             keys,
             parties: parties.max(1).into(),
         }
@@ -29,11 +36,12 @@ impl Barrier {
     /// Waits until all parties have arrived. Returns the number of the round, which starts at 0. An arrival counts even if its
     /// process stops waiting or dies.
     pub async fn wait(&self) -> Result<u64, Error> {
-        let round = self.arrivals.append(self.keys.space.identity()).await? / self.parties;
-        let last = (round + 1) * self.parties - 1;
-        self.arrivals
-            .wait_for(last, &mut self.keys.changes())
-            .await?;
+        let rounds_of = |arrivals: i64| u64::try_from(arrivals).unwrap_or(0) / self.parties;
+        let round = rounds_of(self.arrivals.add(1).await? - 1);
+        let mut changes = self.keys.changes();
+        while rounds_of(self.arrivals.get().await?) <= round {
+            changes.wait(|_, _| true).await?;
+        }
         Ok(round)
     }
 }

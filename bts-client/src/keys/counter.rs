@@ -6,7 +6,7 @@ use crate::space::Space;
 
 /// An integer that clients change atomically, returned by [`Space::counter`]. It starts at 0.
 #[derive(Clone, Debug)]
-pub struct Counter(Key);
+pub struct Counter(pub(super) Key);
 
 impl Space {
     /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or reset the counter.

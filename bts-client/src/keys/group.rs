@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bts_core::client::{KeyVersion, Op, Outcome, WatchEvent};
+use bts_core::client::{KeyVersion, Op, Outcome};
 use bts_core::content::NewTuple;
 use bts_core::ids::{EntryId, PublicKey};
 use bts_core::key;
@@ -150,7 +150,7 @@ impl KeyGroup {
             _ if current.is_permanent() => Err(Error::Permanent {
                 name: self.describe(),
             }),
-            Some(writers) if !writers.contains(&me) => Err(Error::HeldByOther {
+            Some(writers) if !writers.contains(&me) => Err(Error::WriteProtected {
                 name: self.describe(),
             }),
             _ => Ok(()),
@@ -183,11 +183,11 @@ impl Changes {
         let mut has_changed = false;
         while !has_changed || watch.has_event() {
             has_changed |= match watch.next().await? {
-                WatchEvent::Changed(change) => {
+                Some(change) => {
                     let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
                     matters(change.id.seq().0, has_value)
                 }
-                WatchEvent::Missed | WatchEvent::Started => true,
+                None => true,
             };
         }
         Ok(())

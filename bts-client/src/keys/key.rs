@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_core::client::{KeyVersion, WatchEvent};
+use bts_core::client::KeyVersion;
 use bts_core::content::{Access, NewTuple};
 use bts_core::key;
+use bts_core::message::TupleChange;
 use bts_core::tuple::Field;
 use futures_util::stream;
 use serde::Serialize;
@@ -203,13 +204,13 @@ impl Versions {
         })
     }
 
-    async fn on_event(&mut self, event: WatchEvent) -> Result<(), Error> {
+    async fn on_event(&mut self, event: Option<TupleChange>) -> Result<(), Error> {
         let (id, value) = match event {
-            WatchEvent::Changed(change) => (
+            Some(change) => (
                 change.id,
                 key::parse(&change.tuple).and_then(|(_, it)| it.cloned()),
             ),
-            WatchEvent::Missed | WatchEvent::Started => {
+            None => {
                 let current = self.key.current().await?;
                 (current.id.clone(), current.value().cloned())
             }

@@ -1,9 +1,12 @@
 //! Mutexes, read-write locks and semaphores. Each holder has a lease on one key of the lock.
 //!
-//! A client first holds another key, the *turnstile*, and releases it when it has the lock. So no reader can enter while a writer
-//! waits for the earlier readers, and a client that has just released the lock cannot overtake the one that waits next.
+//! A writer holds the writer's key, and then waits until all readers have left. A reader holds the writer's key only while it
+//! acquires its own key. So no reader can enter while a writer holds the lock or waits for it.
+
+use std::ops::Range;
 
 use bts_core::tuple::Field;
+use futures_util::future::try_join_all;
 
 use super::group::{Changes, KeyGroup};
 use crate::error::Error;
@@ -14,6 +17,8 @@ use crate::space::Space;
 const TURNSTILE: u64 = 0;
 const WRITER: u64 = 1;
 const SHARED: u64 = 2;
+/// Maximum number of readers' keys that a writer reads at the same time.
+const READS_AT_ONCE: u64 = 64;
 
 /// A lock with one holder at a time, returned by [`Space::mutex`].
 #[derive(Clone, Debug)]
@@ -60,79 +65,79 @@ impl Mutex {
 impl RwLock {
     /// Waits until no writer holds the lock, and shares it with other readers.
     pub async fn read(&self) -> Result<Lease, Error> {
-        acquire(&self.0, Mode::Read).await
+        let (keys, mut changes) = (&self.0, self.0.changes());
+        loop {
+            let entering = hold_in_turn(keys, WRITER..SHARED, &mut changes).await?;
+            let lease = keys
+                .hold(SHARED..u64::MAX, &holder(keys), &mut changes)
+                .await?;
+            match entering.release().await {
+                Ok(()) if lease.is_held() => return Ok(lease.without_token()),
+                // A writer may have entered meanwhile.
+                Ok(()) | Err(Error::LeaseLost) => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Waits until nobody else holds the lock.
     pub async fn write(&self) -> Result<Lease, Error> {
-        acquire(&self.0, Mode::Write).await
+        let mut changes = self.0.changes();
+        loop {
+            let lease = hold_in_turn(&self.0, WRITER..SHARED, &mut changes).await?;
+            wait_for_readers(&self.0, &mut changes).await?;
+            if lease.is_held() {
+                return Ok(lease);
+            }
+        }
     }
 }
 
 impl Semaphore {
     /// Waits for a permit.
     pub async fn acquire(&self) -> Result<Lease, Error> {
-        acquire(&self.keys, Mode::Permit(self.permits)).await
+        let permits = SHARED..SHARED + u64::from(self.permits);
+        let lease = hold_in_turn(&self.keys, permits, &mut self.keys.changes()).await?;
+        Ok(lease.without_token())
     }
 }
 
-#[derive(Clone, Copy)]
-enum Mode {
-    Read,
-    Write,
-    Permit(u32),
-}
-
-async fn acquire(keys: &KeyGroup, mode: Mode) -> Result<Lease, Error> {
-    let (holder, mut changes) = (Field::from(keys.space.identity()), keys.changes());
-    loop {
-        let turnstile = keys.hold(TURNSTILE..WRITER, &holder, &mut changes).await?;
-        let entered = enter(keys, mode, &holder, &mut changes).await;
-        let passed = turnstile.release().await;
-        let lease = entered?;
-        match passed {
-            Ok(()) if lease.is_held() => return Ok(lease),
-            // Another client may have entered at the same time.
-            Ok(()) | Err(Error::LeaseLost) => drop(lease),
-            Err(error) => return Err(error),
-        }
-    }
-}
-
-/// Waits for the holders that exclude this client, and holds a key. The caller holds the turnstile, so no others enter meanwhile.
-async fn enter(
+/// Waits until one of these keys is free, and holds it. The client that is next holds the *turnstile* while it waits. Otherwise a
+/// client that releases and locks in a loop would always be faster. Safety does not depend on the turnstile.
+async fn hold_in_turn(
     keys: &KeyGroup,
-    mode: Mode,
-    holder: &Field,
+    indexes: Range<u64>,
     changes: &mut Changes,
 ) -> Result<Lease, Error> {
-    let indexes = match mode {
-        Mode::Read => {
-            wait_until_free(keys, WRITER, changes).await?;
-            SHARED..u64::MAX
-        }
-        Mode::Write => {
-            // Readers use the first free key, so none holds a key after one that was never written.
-            let mut index = SHARED;
-            while wait_until_free(keys, index, changes).await? > 0 {
-                index += 1;
-            }
-            WRITER..SHARED
-        }
-        Mode::Permit(permits) => SHARED..SHARED + u64::from(permits),
-    };
-    keys.hold(indexes, holder, changes).await
+    let holder = holder(keys);
+    let nobody_waits = keys.get(keys.id(TURNSTILE)).await?.value().is_none();
+    if nobody_waits && let Some(lease) = keys.try_hold(indexes.clone(), &holder).await? {
+        return Ok(lease);
+    }
+    let _turnstile = keys.hold(TURNSTILE..WRITER, &holder, changes).await?;
+    keys.hold(indexes, &holder, changes).await
 }
 
-/// Waits until a key has no value. Returns its version.
-async fn wait_until_free(keys: &KeyGroup, index: u64, changes: &mut Changes) -> Result<u64, Error> {
+/// Waits until all readers have left. Readers take the lowest free index, so the scan stops at the first unwritten key.
+async fn wait_for_readers(keys: &KeyGroup, changes: &mut Changes) -> Result<(), Error> {
+    let (mut first, mut count) = (SHARED, 1);
     loop {
-        let current = keys.get(keys.id(index)).await?;
-        if current.value().is_none() {
-            return Ok(current.id.version());
+        let reads = (first..first + count).map(|index| keys.get(keys.id(index)));
+        let readers = try_join_all(reads).await?;
+        if let Some(reader) = readers.iter().find(|it| it.value().is_some()) {
+            first = reader.id.seq().0;
+            changes
+                .wait(|index, has_value| index == first && !has_value)
+                .await?;
+        } else if readers.iter().any(|it| it.id.version() == 0) {
+            return Ok(());
+        } else {
+            (first, count) = (first + count, (count * 2).min(READS_AT_ONCE));
         }
-        changes
-            .wait(|changed, has_value| changed == index && !has_value)
-            .await?;
     }
+}
+
+/// Returns the value of a held key: the name of the client, for operators who look for the holder.
+fn holder(keys: &KeyGroup) -> Field {
+    keys.space.identity().into()
 }

@@ -30,18 +30,14 @@ pub struct Log {
 impl Space {
     /// Returns the log with this name. Keep the handle: it remembers where the log ends.
     pub fn log(&self, name: &str) -> Log {
-        Log::new(KeyGroup::new(self, "log", name))
+        Log {
+            keys: KeyGroup::new(self, "log", name),
+            known_len: Arc::default(),
+        }
     }
 }
 
 impl Log {
-    pub(super) fn new(keys: KeyGroup) -> Self {
-        Self {
-            keys,
-            known_len: Arc::default(),
-        }
-    }
-
     /// Appends a value, and returns its index. Any number of clients may append at the same time.
     pub async fn append(&self, value: impl Serialize) -> Result<u64, Error> {
         let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));
@@ -106,7 +102,7 @@ impl Log {
     }
 
     /// Waits until the log has a value at this index. Returns the length of the log.
-    pub(super) async fn wait_for(&self, index: u64, changes: &mut Changes) -> Result<u64, Error> {
+    async fn wait_for(&self, index: u64, changes: &mut Changes) -> Result<u64, Error> {
         loop {
             match self.next_index().await? {
                 len if len > index => return Ok(len),

@@ -2,7 +2,6 @@
 //!
 //! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and [`mutex`](crate::Space::mutex), return the handles.
 //! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert and take in the space.
-//! Values are text, numbers, bytes, or anything that serde can write as JSON.
 //!
 //! `docs/guide/` in the repository has examples, and says what holds against malicious replicas and clients.
 

@@ -17,7 +17,7 @@ pub enum TaskError {
     /// Nothing was delivered: the worker or reader did not renew its lease in time, or somebody cancelled the task.
     #[error("the lease of task {id} has ended: the task was cancelled, or given to another worker")]
     LeaseLost { id: String },
-    /// A new task should wait for a text that is not a task id. No task was added.
+    /// A dependency is not a valid task id. No task was added.
     #[error("{id:?} is not a task id: use an id exactly as `push` returned it")]
     InvalidId { id: String },
     /// The value cannot be stored in a tuple.

@@ -17,7 +17,9 @@ const DATAGRAM_BYTES_MAX: usize = 65_536;
 pub struct NetworkConditions {
     /// Percentage of datagrams that are lost.
     pub loss_percent: u32,
-    /// Maximum delay of each datagram. Delays also change the order.
+    /// Constant delay of each datagram.
+    pub latency_ms: u64,
+    /// Maximum further delay of each datagram. These delays also change the order.
     pub delay_ms_max: u64,
     /// Whether all datagrams to the replica are lost.
     pub cut_towards: bool,
@@ -29,6 +31,7 @@ impl NetworkConditions {
     /// All datagrams are lost.
     pub const CUT: Self = Self {
         loss_percent: 0,
+        latency_ms: 0,
         delay_ms_max: 0,
         cut_towards: true,
         cut_back: true,
@@ -130,7 +133,10 @@ fn pass(conditions: NetworkConditions, socket: &Arc<UdpSocket>, to: SocketAddr, 
     if random_range(0..100) < conditions.loss_percent {
         return;
     }
-    let (socket, delay) = (socket.clone(), random_range(0..=conditions.delay_ms_max));
+    let (socket, delay) = (
+        socket.clone(),
+        conditions.latency_ms + random_range(0..=conditions.delay_ms_max),
+    );
     tokio::spawn(async move {
         if delay > 0 {
             tokio::time::sleep(Duration::from_millis(delay)).await;

@@ -1,13 +1,13 @@
 //! Keys, logs, watches, expiry and locks, while one replica lies and the others are killed and restarted.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bts_client::{Client, Config, Error, Event, Lease, Space, WatchOptions, template};
 use bts_tests::faulty::Behaviour;
-use bts_tests::process::{Cluster, Deployment, until};
+use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxy, until};
 use tokio::task::JoinSet;
 
 use crate::NODE;
@@ -123,7 +123,7 @@ async fn watch_of_a_slow_reader_delivers_each_event_once_across_restarts() -> Re
 async fn tuples_and_keys_expire_despite_a_liar_and_a_power_failure() -> Result<(), Error> {
     let mut cluster = start(&[(1, Behaviour::Liar)]).await;
     let (space, other) = (connect(&cluster, 0).await.1, connect(&cluster, 1).await.1);
-    let held = space.with_ttl(LONG).hold(("held",)).await?;
+    let held = space.with_lease_ttl(LONG).hold(("held",)).await?;
     let began = Instant::now();
     space.with_ttl(SHORT).out(("offer",)).await?;
     space.with_ttl(SHORT).key("motd").set(1).await?;
@@ -161,7 +161,7 @@ async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Resul
     let mut cluster = start(&[(1, Behaviour::TwoFaced)]).await;
     let shared = Arc::new([const { AtomicU64::new(0) }; 4]);
     let clients = each_client(&cluster, |_, space| {
-        let (space, shared) = (space.with_ttl(LONG), Arc::clone(&shared));
+        let (space, shared) = (space.with_lease_ttl(LONG), Arc::clone(&shared));
         async move {
             let [lock, permits, token, arrived] = &*shared;
             for round in 0..2 {
@@ -191,7 +191,7 @@ async fn dead_holders_are_replaced_and_cut_off_holders_notice() -> Result<(), Er
     let mut cluster = start(&[]).await;
     cluster.kill(&[1]);
     let ((doomed, space), other) = (connect(&cluster, 0).await, connect(&cluster, 1).await.1);
-    let space = space.with_ttl(SHORT);
+    let space = space.with_lease_ttl(SHORT);
     let mut leaders = other.election("boss").watch::<u64>().await?;
     let first = space.election("boss").campaign(0).await?;
     let _others = (
@@ -200,7 +200,11 @@ async fn dead_holders_are_replaced_and_cut_off_holders_notice() -> Result<(), Er
     );
     // Closing does not release leases that the program still has.
     doomed.close().await;
-    let second = other.with_ttl(SHORT).election("boss").campaign(1).await?;
+    let second = other
+        .with_lease_ttl(SHORT)
+        .election("boss")
+        .campaign(1)
+        .await?;
     assert!(!first.is_held() && first.token() < second.token());
     for leader in [None, Some(0), None, Some(1)] {
         assert_eq!(leaders.next().await.transpose()?, Some(leader));
@@ -212,6 +216,37 @@ async fn dead_holders_are_replaced_and_cut_off_holders_notice() -> Result<(), Er
     second.lost().await;
     assert!(matches!(second.release().await, Err(Error::LeaseLost)));
     Ok(())
+}
+
+#[tokio::test]
+async fn lease_that_expires_on_its_way_is_not_returned() {
+    let cluster = start(&[]).await;
+    let (deployment, mut proxies) = (cluster.deployment(), BTreeMap::new());
+    for replica in cluster.correct() {
+        proxies.insert(replica, Proxy::before(deployment.address_of(replica)).await);
+    }
+    let addresses = proxies
+        .iter()
+        .map(|(replica, proxy)| (*replica, proxy.address()))
+        .collect();
+    let config = Config::new(deployment.cluster_through(&addresses), deployment.client(0));
+    let client = Client::connect(config.expect("a client"))
+        .await
+        .expect("a quorum runs");
+    // A round trip is shorter than the TTL, so renewals succeed, but longer than the time on which the holder relies.
+    let slow = NetworkConditions {
+        latency_ms: 910,
+        ..NetworkConditions::default()
+    };
+    proxies.values().for_each(|proxy| proxy.set(slow));
+    let space = client
+        .space("tools")
+        .expect("a good name")
+        .with_lease_ttl(Duration::from_secs(2));
+    assert!(matches!(
+        space.hold(("worker",)).await,
+        Err(Error::LeaseLost)
+    ));
 }
 
 /// Uses `amount` of a resource for a moment, and checks that all holders together stay within its capacity.

@@ -30,15 +30,16 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
 
 Exit codes:
   0  success; status: all replicas answer, and none is in trouble or faulty
-  1  nothing matches (rdp, inp, swapp); a key has no value, or another version;
-     status: degraded, but with a quorum
+  1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
+     not match; status: degraded, but with a quorum
   2  mistake in the arguments, the settings or a file
   3  timeout; if a limit was reached, the message names it
   4  refused: by the policy, by a closed queue, by a permanent or held key, or
      because of the certificate, the cluster file or too many connected sessions
   5  no quorum: too few replicas answer
   6  another failure
-  130  interrupted; a tuple that was being taken is written again"#;
+  130  interrupted; a tuple that was being taken is written again
+  lock, semaphore, hold and elect return the exit code of their program if it ran"#;
 
 /// A Byzantine fault-tolerant tuple space, from the shell.
 #[derive(Debug, Parser)]
@@ -136,6 +137,15 @@ pub(crate) enum Command {
     Log(LogCommand),
     /// Wait for a lock, and hold it while a program runs
     Lock(Lock),
+    /// Wait for one of several permits, and hold it while a program runs
+    Semaphore {
+        name: String,
+        /// The number of permits. All processes must pass the same number
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        permits: u32,
+        #[command(flatten)]
+        program: Program,
+    },
     /// Keep a tuple, or the value of a key, as long as a program runs
     #[command(subcommand)]
     Hold(Hold),
@@ -176,7 +186,10 @@ impl Command {
     pub(crate) fn handles_interruption(&self) -> bool {
         match self {
             Self::Tasks(command) => command.handles_interruption(),
-            other => matches!(other, Self::Lock(_) | Self::Hold(_) | Self::Elect(_)),
+            other => matches!(
+                other,
+                Self::Lock(_) | Self::Semaphore { .. } | Self::Hold(_) | Self::Elect(_)
+            ),
         }
     }
 }

@@ -119,7 +119,7 @@ impl From<Error> for Failure {
         let exit = match error {
             Error::NoQuorum { .. } => Exit::NoQuorum,
             Error::Timeout { .. } | Error::Contended { .. } => Exit::Timeout,
-            Error::Refused { .. } | Error::Permanent { .. } | Error::HeldByOther { .. } => {
+            Error::Refused { .. } | Error::Permanent { .. } | Error::WriteProtected { .. } => {
                 Exit::Refused
             }
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Exit::Usage,

@@ -146,6 +146,14 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Counter(command) => keys::counter(&space, command, output).await,
         Command::Log(command) => keys::log(&space, command, output).await,
         Command::Lock(lock) => lock.run(&space).await,
+        Command::Semaphore {
+            name,
+            permits,
+            program,
+        } => {
+            let acquire = async |it: Space| it.semaphore(name, *permits).acquire().await;
+            program.run(&space, acquire).await
+        }
         Command::Hold(Hold::Tuple { tuple, program }) => {
             program.run(&space, async |it| it.hold(tuple).await).await
         }
