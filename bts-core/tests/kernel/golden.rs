@@ -113,6 +113,7 @@ fn wire_hashes_golden_vectors() {
     let order = order(&entry.id, &take.client, take.hash());
     let policy = cluster.configuration.policy().hash();
     let configuration = cluster.configuration.signing_context().configuration;
+    let (key_take, expiry) = (samples.key_take(), samples.expiry_take());
     compare([
         ("payload.entry", entry.signed().payload.clone()),
         ("payload.take", take.signed().payload.clone()),
@@ -122,6 +123,9 @@ fn wire_hashes_golden_vectors() {
         ("leaf.take", digest(take.leaf())),
         ("payload.end-session", samples.end().payload),
         ("leaf.end-session", digest(end.leaf())),
+        ("payload.take-key", key_take.signed().payload.clone()),
+        ("payload.take-expiry", expiry.signed().payload.clone()),
+        ("leaf.take-expiry", digest(expiry.leaf())),
         ("hash.configuration", digest(configuration)),
         ("hash.policy", digest(policy)),
         (

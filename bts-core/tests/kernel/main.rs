@@ -15,6 +15,7 @@ mod choose;
 mod contents;
 mod crafted;
 mod golden;
+mod keys;
 mod malformed;
 mod promises;
 mod session_ends;

@@ -270,7 +270,7 @@ fn verifier_refuses_altered_messages() {
     for part in &parts {
         genuine.see(verifier, part);
     }
-    assert_eq!(genuine.said.len(), 8, "the samples are believed");
+    assert_eq!(genuine.said.len(), 10, "the samples are believed");
     let strategy = (0..parts.len(), prop::collection::vec(Change::any(), 1..4));
     let test = |(index, changes): (usize, Vec<Change>)| {
         let mut bytes = parts[index].clone();

@@ -127,10 +127,14 @@ impl Samples {
     }
 
     fn decision(&self) -> Decision {
-        let said = self.said(0, self.take.hash());
+        self.decision_of(&self.take)
+    }
+
+    pub(crate) fn decision_of(&self, take: &Verified<TakePayload>) -> Decision {
+        let said = statement(&take.id, 0, take.hash());
         Decision {
             certificate: self.cluster.certificate(VoteKind::First, &said, 0..4),
-            take: self.take.signed().clone(),
+            take: take.signed().clone(),
         }
     }
 
@@ -215,7 +219,12 @@ impl Samples {
     }
 
     pub(crate) fn requests(&self) -> Vec<Named<ClientRequest>> {
-        let bodies = [self.reads(), self.writes(), self.session_requests()];
+        let bodies = [
+            self.reads(),
+            self.writes(),
+            self.session_requests(),
+            self.key_requests(),
+        ];
         let request = |(name, body)| {
             let (request, settled_below) = (RequestId(1000), TakeNumber(4));
             let request = ClientRequest {
@@ -292,7 +301,8 @@ impl Samples {
             .into_iter()
             .chain(self.take_replies())
             .chain(self.other_replies())
-            .chain(self.session_replies());
+            .chain(self.session_replies())
+            .chain(self.key_replies());
         let request = RequestId(1000);
         bodies
             .map(|(name, body)| (name, Reply { request, body }))
@@ -420,6 +430,9 @@ impl Samples {
         ];
         messages.extend(self.anti_entropy());
         messages.push(("peer.end-session", PeerMessage::EndSession(self.end())));
+        messages.push(("peer.expired", PeerMessage::Expired(id(), self.hash())));
+        let expiry = self.decision_of(&self.expiry_take());
+        messages.push(("peer.decide-expiry", PeerMessage::Decide(expiry)));
         messages
     }
 }
