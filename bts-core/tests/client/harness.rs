@@ -3,7 +3,9 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bts_core::client::{Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, With};
+use bts_core::client::{
+    Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, WatchEvent, With,
+};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
@@ -37,6 +39,7 @@ pub(crate) struct Harness {
     pub(crate) configuration: Arc<Configuration>,
     pub(crate) me: PublicKey,
     pub(crate) events: Vec<(ReplicaId, String)>,
+    pub(crate) watched: Vec<WatchEvent>,
     replicas: Vec<Signer>,
     stranger: Signer,
     now: u64,
@@ -92,6 +95,7 @@ impl Harness {
             me: public(1),
             configuration,
             events: Vec::new(),
+            watched: Vec::new(),
             replicas: (0..n).map(|i| Signer::new(key(100 + i), context)).collect(),
             stranger: Signer::new(key(2), context),
             now: 1_000_000,
@@ -137,6 +141,7 @@ impl Harness {
             .extend(sent.map(|(to, request)| (to, Arc::unwrap_or_clone(request))));
         self.done.extend(out.done);
         self.events.extend(out.events);
+        self.watched.extend(out.watched.into_iter().map(|it| it.1));
         if let Some((deadline, what)) = self.client.deadline() {
             assert!(
                 deadline > Time::from_micros(self.now),

@@ -1,0 +1,182 @@
+//! Tests of watches: how the client reads journals, and which changes it delivers.
+
+use bts_core::client::WatchEvent::{self, Changed, Missed, Started};
+use bts_core::client::{Handle, Input, Op, Outcome};
+use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session};
+use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, TupleChange};
+
+use crate::harness::{Harness, any, space, tuple};
+
+/// A watch, and the end of the last page of each replica.
+struct Scene {
+    harness: Harness,
+    handle: Handle,
+    request: RequestId,
+    cursors: [Option<Cursor>; 4],
+}
+
+impl Scene {
+    /// Starts a watch with the answers of this many replicas.
+    fn started(answers: u16) -> Self {
+        let mut harness = Harness::new(4, 1);
+        let handle = harness.invoke(Op::Watch {
+            space: space(),
+            template: any(),
+            with_existing: false,
+            with_taken: true,
+        });
+        let mut scene = Self {
+            request: harness.sent()[0].request,
+            harness,
+            handle,
+            cursors: [None; 4],
+        };
+        for from in 0..answers {
+            scene.harness.pass_ms(if from < 3 { 200 } else { 0 });
+            assert_eq!(scene.harness.watched, []);
+            scene.send(from, &[], false);
+        }
+        scene.harness.pass_ms(100);
+        assert_eq!(scene.events(), [Started]);
+        scene
+    }
+
+    /// Sends the last page of a replica, and then a notice, so that the client asks for the next page.
+    fn send(&mut self, from: u16, changes: &[TupleChange], has_gap: bool) -> ReplyBody {
+        let next = Cursor::at(Lsn(self.harness.time().as_micros()));
+        let page = ReplyBody::Journal(Box::new(JournalPage {
+            from: self.cursors[usize::from(from)].replace(next),
+            changes: changes.to_vec(),
+            next,
+            has_gap,
+            has_more: false,
+        }));
+        self.harness.reply(from, self.request, page.clone());
+        self.harness.reply(from, self.request, ReplyBody::Changed);
+        self.harness.pass_ms(2);
+        page
+    }
+
+    fn report(&mut self, from: u16, changes: &[TupleChange]) -> Vec<WatchEvent> {
+        self.send(from, changes, false);
+        self.events()
+    }
+
+    /// Lets 5 seconds pass, in which a quorum reports nothing new.
+    fn idle(&mut self) -> Vec<WatchEvent> {
+        for from in (0..3).cycle().take(20) {
+            self.harness.pass_ms(250);
+            self.send(from, &[], false);
+        }
+        self.events()
+    }
+
+    fn events(&mut self) -> Vec<WatchEvent> {
+        std::mem::take(&mut self.harness.watched)
+    }
+
+    /// Returns the requests for pages since the last call.
+    fn asked(&mut self) -> Vec<(u16, RequestId, Option<Cursor>)> {
+        self.harness.sent_of(|body| match body {
+            ClientBody::Watch(watch) => Some(watch.cursor),
+            _ => None,
+        })
+    }
+}
+
+fn written(number: u64) -> TupleChange {
+    TupleChange {
+        id: EntryId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
+        tuple: tuple(number),
+        is_taken: false,
+    }
+}
+
+fn taken(number: u64) -> TupleChange {
+    TupleChange {
+        is_taken: true,
+        ..written(number)
+    }
+}
+
+#[test]
+fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
+    let mut scene = Scene::started(4);
+    let forged = TupleChange {
+        tuple: tuple(9),
+        ..written(1)
+    };
+    assert_eq!(scene.report(3, &[forged, written(2), written(2)]), []);
+    assert_eq!(scene.report(0, &[written(1)]), []);
+    assert_eq!(scene.report(1, &[written(1)]), [Changed(written(1))]);
+    assert_eq!(scene.report(3, &[written(1)]), []);
+    let page = scene.send(2, &[written(1)], false);
+    scene.harness.reply(2, scene.request, page);
+    assert_eq!(scene.report(3, &[written(1)]), []);
+    assert_eq!(scene.idle(), []);
+}
+
+#[test]
+fn watch_r87_faulty_replica_cannot_reverse_or_hold_back_a_removal() {
+    let mut scene = Scene::started(4);
+    assert_eq!(scene.report(0, &[written(1), taken(1), taken(2)]), []);
+    assert_eq!(scene.report(3, &[taken(1), written(2), taken(2)]), []);
+    let events = scene.report(1, &[written(1)]);
+    assert_eq!(events, [written(1), taken(1)].map(Changed));
+    assert_eq!(scene.idle(), [Changed(taken(2))]);
+}
+
+#[test]
+fn watch_r87_warns_after_gaps_of_f_plus_1_replicas() {
+    let mut scene = Scene::started(4);
+    for _ in 0..2 {
+        scene.send(3, &[written(1)], true);
+        scene.send(3, &[], true);
+        assert_eq!(scene.idle(), []);
+        scene.send(0, &[], true);
+        assert_eq!(scene.events(), [Missed]);
+    }
+}
+
+/// Replica 3 answers after the start, which counts as a gap.
+#[test]
+fn watch_r87_warns_once_if_a_gap_may_hide_a_report() {
+    let mut scene = Scene::started(3);
+    assert_eq!(scene.report(3, &[]), []);
+    assert_eq!(scene.report(0, &[written(1)]), []);
+    assert_eq!(scene.idle(), [Missed]);
+    scene.send(3, &[], true);
+    assert_eq!(scene.idle(), []);
+}
+
+#[test]
+fn watch_r86_requests_no_new_page_until_the_caller_consumes_events() {
+    let mut scene = Scene::started(4);
+    let many: Vec<_> = (0..256).map(written).collect();
+    scene.report(0, &many);
+    assert_eq!(scene.report(1, &many).len(), 256);
+    let next = (1, scene.request, scene.cursors[1]);
+    scene.harness.pass_ms(10_000);
+    assert!(!scene.asked().contains(&next));
+    scene.harness.input(Input::Consumed(scene.handle, 256));
+    assert!(scene.asked().contains(&next));
+}
+
+#[test]
+fn watch_r86_continues_on_a_new_connection_until_it_is_cancelled() {
+    let mut scene = Scene::started(4);
+    scene.report(0, &[written(1)]);
+    scene.asked();
+    scene.harness.input(Input::Disconnected(ReplicaId(0)));
+    scene.harness.input(Input::Connected(ReplicaId(0)));
+    assert_eq!(scene.asked(), [(0, scene.request, scene.cursors[0])]);
+
+    scene.harness.input(Input::Cancel(scene.handle));
+    assert_eq!(scene.harness.outcome(), Outcome::Cancelled);
+    let (sent, waiter) = (scene.harness.sent().into_iter(), scene.request);
+    let cancels = sent.filter(|sent| sent.body == ClientBody::Cancel { waiter });
+    assert_eq!(cancels.count(), 4);
+    assert_eq!(scene.report(1, &[written(1)]), []);
+    scene.harness.pass_ms(10_000);
+    assert_eq!(scene.asked(), []);
+}

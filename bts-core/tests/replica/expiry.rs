@@ -1,0 +1,195 @@
+//! Tests of expiry: when replicas agree that a content has expired, and how they remove it.
+
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::content::{Access, EntryPayload, TakePayload};
+use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::expiry::Expiry;
+use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
+use bts_core::time::Span;
+use bts_core::{codec, key};
+
+use crate::forget::{A_WHILE, ALL};
+use crate::initial_state::next;
+use crate::keys::unwritten;
+use crate::limits::ENTRY_BYTES;
+use crate::merge::{log_of, merged};
+use crate::signed_messages::{Client, Target, bare, proposal, task};
+use crate::support::{Plan, World};
+
+fn ttl(ttl_ms: u64) -> Option<Access> {
+    let expiry = Some(Expiry {
+        ttl_ms,
+        written_at_ms: 0,
+    });
+    Some(Access {
+        expiry,
+        ..Access::default()
+    })
+}
+
+/// Creates these real replicas, and an entry with this TTL.
+fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
+    let mut world = World::with_real(real);
+    let client = world.client(1);
+    let payload = EntryPayload {
+        id: client.id_in("jobs", 1),
+        tuple: task(1),
+        access: ttl(ttl_ms),
+    };
+    let target = world.target(client.signer.sign(Kind::Entry, codec::encode(&payload)));
+    for i in real {
+        world.ask(&client, *i, target.write_back());
+    }
+    (world, client, target)
+}
+
+fn say_expired(world: &mut World, by: &[u16], to: u16, target: &Target) {
+    for i in by {
+        world.peer(*i, to, PeerMessage::Expired(target.id.clone(), target.hash));
+    }
+    world.pass(Span::from_millis(10));
+}
+
+/// Returns how often the only real replica has told its three peers that a content has expired, and its number of first votes.
+fn said(world: &World) -> (usize, usize) {
+    let expired = world.sent(|message| matches!(message, PeerMessage::Expired(..)));
+    (expired / 3, world.votes_of(0, VoteKind::First).len())
+}
+
+#[test]
+fn expiry_r84_own_clock_announces_and_a_quorum_agrees() {
+    let (mut world, _, target) = expiring(&[0], 500);
+    world.pass(Span::from_millis(499));
+    assert_eq!(said(&world), (0, 0));
+    world.pass(Span::from_millis(1001));
+    say_expired(&mut world, &[1, 1], 0, &target);
+    assert_eq!(said(&world), (2, 0));
+    say_expired(&mut world, &[2], 0, &target);
+    assert_eq!(said(&world), (2, 1));
+}
+
+#[test]
+fn expiry_r84_replica_joins_f_plus_1_peers() {
+    let (mut world, _, target) = expiring(&[0], u64::MAX);
+    say_expired(&mut world, &[3, 3], 0, &target);
+    assert_eq!(said(&world), (0, 0));
+    say_expired(&mut world, &[2], 0, &target);
+    assert_eq!(said(&world), (1, 1));
+}
+
+#[test]
+fn expiry_r84_restart_begins_the_ttl_again_unless_the_replica_has_voted() {
+    let (mut world, _, target) = expiring(&[0], 500);
+    world.pass(Span::from_millis(400));
+    world.restart(0);
+    world.pass(Span::from_millis(499));
+    assert_eq!(said(&world), (0, 0));
+    world.pass(Span::from_millis(1));
+    assert_eq!(said(&world), (1, 0));
+    say_expired(&mut world, &[1, 2], 0, &target);
+    world.restart(0);
+    assert_eq!(said(&world), (2, 2));
+}
+
+#[test]
+fn expiry_r85_removes_a_tuple_and_is_settled_at_once() {
+    let (mut world, client, target) = expiring(&[0, 1, 2], 500);
+    world.pass(A_WHILE.times(4));
+    assert!(world.is_removed(&client, 0, &target.id));
+    assert_eq!(world.report(&client, 0).kept_decisions, 0);
+}
+
+#[test]
+fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
+    let (mut world, client, target) = expiring(&[0], u64::MAX);
+    let content = world.verifier.content(target.content.clone(), &target.id);
+    let expiry = world.verifier.expiry_take(&content.expect("a good entry"));
+    let of_other_author = SignedBytes::unsigned(codec::encode(&TakePayload {
+        client: world.client(2).at.key,
+        ..(*expiry).clone()
+    }));
+    world.submit(&client, expiry.signed(), &[0]);
+    for take in [&of_other_author, expiry.signed()] {
+        // The test plays the owner of at least one of these ballots.
+        for (ballot, by) in [1, 2].into_iter().flat_map(|b| [(b, 1), (b, 2), (b, 3)]) {
+            let proposal = proposal(&world, &target.id, ballot, take, &[1, 2, 3]);
+            let (promise, takes) = (proposal.promises[by - 1].clone(), vec![take.clone()]);
+            world.peer(by as u16, 0, PeerMessage::Promise { promise, takes });
+            world.peer(by as u16, 0, PeerMessage::Propose(proposal));
+        }
+    }
+    world.pass(A_WHILE.times(3));
+    assert_eq!(world.log_of(0).len(), 1, "only the entry");
+    say_expired(&mut world, &[1, 2], 0, &target);
+    let votes = world.votes_of(0, VoteKind::Prepare);
+    assert!(!votes.is_empty() && votes.iter().all(|vote| vote.hash == expiry.hash()));
+}
+
+#[test]
+fn expiry_r85_entry_is_either_renewed_or_removed() {
+    for voters in 0..=4 {
+        let (mut world, client, target) = expiring(&ALL, 500);
+        world.pass(Span::from_millis(499));
+        let renewal = client.take_and_replace(&target, 1, task(1));
+        world.submit(&client, &renewal, &ALL[..voters]);
+        world.pass(A_WHILE.times(5));
+        let winners = ALL.map(|i| world.decided(i, &target.id).expect("a decision").take);
+        assert!(winners.iter().all(|take| *take == winners[0]));
+        assert!(voters == 2 || (winners[0] == renewal) == (voters > 2));
+        assert_eq!(world.report(&client, 0).entries == 1, winners[0] == renewal);
+    }
+}
+
+/// otherwise a client could fill the replicas with deleted keys.
+#[test]
+fn expiry_r85_deleted_key_still_counts_for_its_author() {
+    let mut plan = Plan::default();
+    plan.limits.stored_bytes_per_client = 5 * ENTRY_BYTES / 2;
+    let mut world = World::new(plan);
+    let (author, other) = (world.client(1), world.client(2));
+    let written = world.submit(&author, &author.put(&unwritten(0), 1, ttl(500)), &ALL);
+    world.settled.insert(author.at, 2);
+    let _ = ALL.map(|i| world.report(&author, i));
+    world.pass(A_WHILE.times(3));
+    let expiry = world.decided(0, &written.0).expect("an expiry").take;
+    let expiry = world.verifier.take(expiry).expect("a good Take");
+    assert_eq!(expiry.replacement, Some(key::tuple("k", None).into()));
+
+    world.prune(0, || true);
+    world.restart_with(0, &[&author, &other]);
+    world.heal();
+    let more = ClientBody::Take(bare(&author.put(&unwritten(1), 2, None)));
+    for i in [0, 1] {
+        let answer = world.ask(&author, i, more.clone());
+        assert!(matches!(
+            answer,
+            Some(ReplyBody::Refused(Refused::Limit(_)))
+        ));
+    }
+    let deleted = world.get(&other, 0, &written).expect("a version");
+    world.submit(&other, &other.put(&deleted, 1, None), &ALL);
+    world.pass(A_WHILE.times(3));
+    assert_eq!(world.ask(&author, 0, more), Some(ReplyBody::Voted));
+}
+
+/// one key expires before the merge, and the other one after it.
+#[test]
+fn expiry_r84_continues_in_the_next_configuration() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    for (i, ttl_ms) in [(0, 500), (1, 2_000)] {
+        world.submit(&client, &client.put(&unwritten(i), i, ttl(ttl_ms)), &ALL);
+    }
+    world.pass(A_WHILE);
+    let state = merged(&world, &[3], |i| log_of(&world, i)).expect("one is lost");
+    let mut world = next(&world, &state, &[3]);
+    let client = world.client(1);
+    for (at, expected) in [(0, [2, 1]), (3, [2, 2])] {
+        let keys = [0, 1].map(|i| world.get(&client, at, &unwritten(i)));
+        assert_eq!(
+            keys.map(|key| key.expect("a version").0.version()),
+            expected
+        );
+        world.pass(A_WHILE.times(5));
+    }
+}

@@ -1,0 +1,207 @@
+//! Tests of the journal that watches read: pages, cursors, notices and gaps.
+
+use bts_core::content::{Access, NewTuple};
+use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use bts_core::tuple::Tuple;
+
+use crate::forget::A_WHILE;
+use crate::keys::jobs;
+use crate::signed_messages::{Client, Target, any, task};
+use crate::support::{Plan, World};
+
+/// A single replica whose pages have one change, and a client.
+struct Scene {
+    world: World,
+    client: Client,
+    takes: u64,
+}
+
+impl Scene {
+    fn new(journal_removals: usize) -> Self {
+        let mut plan = Plan {
+            n: 1,
+            faults: 0,
+            real: vec![0],
+            ..Plan::default()
+        };
+        (plan.limits.page_entries, plan.limits.journal_removals) = (1, journal_removals);
+        let mut world = World::new(plan);
+        Self {
+            client: world.client(1),
+            world,
+            takes: 0,
+        }
+    }
+
+    fn out(&mut self, number: u64) -> Target {
+        self.world.out(&self.client, number, task(number), &[0])
+    }
+
+    /// Decides a Take, and lets the replica forget what it can. Returns the next version.
+    fn take(&mut self, target: &Target, replacement: Option<NewTuple>) -> Target {
+        let take = self.client.take_or_swap(target, self.takes, replacement);
+        let decision = self.world.decision(&take);
+        self.world.decide(&[0], &decision);
+        self.takes += 1;
+        self.world.settled.insert(self.client.at, self.takes);
+        self.world.report(&self.client, 0);
+        self.world.pass(A_WHILE);
+        self.world.replacement_of(&decision)
+    }
+
+    fn end(&mut self) -> Cursor {
+        self.page(None).next
+    }
+
+    fn page(&mut self, cursor: Option<Cursor>) -> JournalPage {
+        match self.world.ask(&self.client, 0, watch(cursor)) {
+            Some(ReplyBody::Journal(page)) if page.from == cursor => *page,
+            other => panic!("no page: {other:?}"),
+        }
+    }
+
+    /// Reads all pages. Returns the numbers of the tasks, negative for taken ones, and the number of gaps.
+    fn read(&mut self, mut cursor: Cursor) -> (Vec<i64>, usize) {
+        let (mut changes, mut gaps) = (Vec::new(), 0);
+        loop {
+            let page = self.page(Some(cursor));
+            assert!(page.changes.len() <= 1);
+            for change in page.changes {
+                let number = (0..10).find(|n| task(*n) == change.tuple).expect("a task") as i64;
+                changes.push(if change.is_taken { -number } else { number });
+            }
+            (cursor, gaps) = (page.next, gaps + usize::from(page.has_gap));
+            if !page.has_more {
+                return (changes, gaps);
+            }
+        }
+    }
+}
+
+fn watch(cursor: Option<Cursor>) -> ClientBody {
+    ClientBody::Watch(WatchRequest {
+        space: jobs(),
+        template: any("task"),
+        with_taken: true,
+        cursor,
+    })
+}
+
+#[test]
+fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
+    let mut scene = Scene::new(10);
+    let (one, two) = (scene.out(1), scene.out(2));
+    scene.take(&one, None);
+    let start = scene.end();
+    let three = scene.take(&two, Some(task(3).into()));
+    scene.out(4);
+    let access = Some(Access {
+        read: Some(Vec::new()),
+        ..Access::default()
+    });
+    scene.take(
+        &three,
+        Some(NewTuple {
+            tuple: task(5),
+            access,
+        }),
+    );
+    scene
+        .world
+        .out(&scene.client, 6, Tuple(vec!["other".into()]), &[0]);
+    for _ in 0..2 {
+        assert_eq!(scene.read(start), (vec![-2, 3, 4, -3], 0));
+        assert_eq!(scene.read(start.with_existing()).0, [2, -2, 3, 4, -3]);
+        scene.world.restart_with(0, &[&scene.client]);
+    }
+}
+
+#[test]
+fn journal_r86_reports_one_gap_if_unread_changes_were_dropped() {
+    for (kept, left) in [(0, vec![]), (1, vec![2, -2])] {
+        let mut scene = Scene::new(kept);
+        let (start, one) = (scene.end(), scene.out(1));
+        scene.take(&one, None);
+        let (middle, two) = (scene.end(), scene.out(2));
+        scene.take(&two, None);
+        assert_eq!(scene.read(start), (left.clone(), 1));
+        assert_eq!(scene.read(middle), (left, 1 - kept));
+        let end = scene.end();
+        scene.out(3);
+        assert_eq!(scene.read(start).1, 1);
+        assert_eq!(scene.read(end.with_existing()), (vec![3], 0));
+    }
+}
+
+/// tries every cursor with every subset of the obsolete records.
+#[test]
+fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
+    let all = [1, -1, 2, -2, 3, -3, 4];
+    for subset in 0_u32.. {
+        let mut scene = Scene::new(10);
+        let (mut cursors, mut target) = (vec![scene.end()], scene.out(1));
+        for replacement in [Some(task(2)), Some(task(3)), None] {
+            target = scene.take(&target, replacement.map(Into::into));
+        }
+        scene.out(4);
+        for read in 0..all.len() {
+            cursors.push(scene.page(Some(cursors[read])).next);
+        }
+        let obsolete = scene.world.obsolete_of(0).len();
+        if subset >> obsolete > 0 {
+            return assert!(obsolete >= 4);
+        }
+        let mut bits = (0..).map(|bit| subset >> bit & 1 == 1);
+        scene.world.prune(0, || bits.next() == Some(true));
+        scene.world.restart_with(0, &[&scene.client]);
+        for (read, cursor) in cursors.into_iter().enumerate() {
+            let ((changes, gaps), unread) = (scene.read(cursor), &all[read..]);
+            let case = format!("subset {subset:b}: {changes:?} instead of {unread:?}");
+            assert!(changes == unread || gaps == 1, "{case}");
+            assert!(changes.iter().all(|it| unread.contains(it)), "{case}");
+            assert_eq!(changes.last(), unread.last(), "{case}");
+        }
+    }
+}
+
+#[test]
+fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
+    let mut scene = Scene::new(10);
+    let notices = |scene: &Scene| {
+        let replies = scene.world.replies.iter();
+        replies.filter(|it| it.3 == ReplyBody::Changed).count()
+    };
+    let wait = |scene: &mut Scene| {
+        let body = watch(Some(scene.end()));
+        scene.world.send(&scene.client, 0, body)
+    };
+    wait(&mut scene);
+    let (one, _) = (scene.out(1), scene.out(2));
+    assert_eq!(notices(&scene), 1);
+    wait(&mut scene);
+    scene.take(&one, None);
+    assert_eq!(notices(&scene), 2);
+    let cancel = ClientBody::Cancel {
+        waiter: wait(&mut scene),
+    };
+    scene.world.send(&scene.client, 0, cancel);
+    scene.out(3);
+    assert_eq!(notices(&scene), 2);
+}
+
+#[test]
+fn journal_r86_start_waits_for_earlier_votes_and_for_the_disk() {
+    let (mut world, client, one) = World::with_entry(&[0]);
+    let (take, two) = (client.take(&one, 1), world.out(&client, 2, task(2), &[0]));
+    world.submit(&client, &take, &[0]);
+    let request = world.send(&client, 0, watch(None));
+    world.submit(&client, &client.take(&two, 2), &[0]);
+    world.slow.insert(0);
+    world.decide(&[0], &world.decision(&take));
+    assert_eq!(world.answer(0, &client, request), None);
+    world.sync(0);
+    let answer = world.answer(0, &client, request);
+    assert!(
+        matches!(answer, Some(ReplyBody::Journal(page)) if page.next.since.0 == world.logged[0])
+    );
+}
