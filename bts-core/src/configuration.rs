@@ -13,8 +13,8 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
-/// The keys that may read and take one entry. `None` excludes nobody. Clients also need the rights that the policy gives for the
-/// space.
+/// The permissions of one entry: the clients that may read and take it, and when the replicas may remove it. A list that is
+/// `None` excludes nobody. Clients also need the rights that the policy gives for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Access {
     pub read: Option<Vec<PublicKey>>,
@@ -30,6 +30,10 @@ impl Access {
         take: Some(Vec::new()),
         expiry: None,
     };
+
+    pub(crate) fn expires(access: Option<&Self>) -> bool {
+        access.is_some_and(|access| access.expiry.is_some())
+    }
 
     pub fn is_permanent(&self) -> bool {
         *self == Self::PERMANENT

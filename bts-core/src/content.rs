@@ -34,11 +34,19 @@ impl Access {
 }
 
 impl Policy {
+    /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a writer could remove its tuple
+    /// at any time, by signing a second content that expires.
+    pub fn allows_entry(&self, entry: &EntryPayload) -> bool {
+        let (writer, space) = (entry.id.writer(), entry.id.space());
+        let expires = Access::expires(entry.access.as_ref());
+        self.may_insert(writer, space) && (!expires || self.may_take(writer, space, None))
+    }
+
     /// Returns whether the policy allows the Take of an entry with these access lists. The client needs the right to take and,
-    /// for a swap, the right to insert (C6). An expiry needs no rights.
+    /// for a swap, the right to insert (C6). An expiry ignores the access lists.
     pub fn allows(&self, take: &TakePayload, access: Option<&Access>) -> bool {
         if take.is_expiry() {
-            return access.is_some_and(|access| access.expiry.is_some());
+            return Access::expires(access) && self.may_take(&take.client, take.id.space(), None);
         }
         let space = take.id.space();
         let may_insert = take.replacement.is_none() || self.may_insert(&take.client, space);

@@ -17,7 +17,7 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Returns how long a replica waits that stores the content now, or finds it in its log after a restart. `wall_clock` is
+    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is
     /// the time since 1970. It only keeps restarts from extending a long TTL again and again.
     pub fn remaining(self, wall_clock: Span) -> Span {
         let deadline = Span::from_millis(self.written_at_ms.saturating_add(self.ttl_ms));

@@ -419,12 +419,9 @@ impl PeerMessage {
             | Self::Promise { .. }
             | Self::Propose(_)
             | Self::Relay { .. }
-            | Self::Votes(_) => true,
-            Self::RangeDigest(_)
-            | Self::Fetch(_)
-            | Self::NotHeld(_)
             | Self::Expired(..)
-            | Self::Resume { .. } => false,
+            | Self::Votes(_) => true,
+            Self::RangeDigest(_) | Self::Fetch(_) | Self::NotHeld(_) | Self::Resume { .. } => false,
         }
     }
 }

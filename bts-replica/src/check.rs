@@ -75,7 +75,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreEr
     })
 }
 
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 11] = [
     "contents",
     "first votes",
     "ballots entered",
@@ -86,6 +86,7 @@ const NAMES: [&str; 10] = [
     "settled sessions",
     "stops",
     "ended sessions",
+    "expiries",
 ];
 
 fn kind(record: &Record) -> usize {
@@ -100,6 +101,7 @@ fn kind(record: &Record) -> usize {
         Record::Settled(..) => 7,
         Record::Stopped(_) => 8,
         Record::Ended(_) => 9,
+        Record::Expired(..) => 10,
     }
 }
 

@@ -29,8 +29,6 @@ pub(super) enum Deferred {
     List(ClientRef, RequestId, Page),
     /// The read of a key, with the version that was present when the request arrived.
     Get(ClientRef, RequestId, EntryId),
-    /// The start of a watch, with the last record that was logged when the request arrived.
-    Watch(ClientRef, RequestId, SpaceName, Lsn),
 }
 
 impl Deferred {
@@ -53,17 +51,16 @@ impl Deferred {
             Self::Peer(_, message) => codec::encoded_len(message),
             Self::Client(_, message) => codec::encoded_len(message),
             Self::List(.., page) => codec::encoded_len(&page.template),
-            Self::Get(..) | Self::Watch(..) => 0,
+            Self::Get(..) => 0,
         }
     }
 
     pub(super) fn sender(&self) -> Principal {
         match self {
             Self::Peer(replica, _) => Principal::Replica(*replica),
-            Self::Client(client, _)
-            | Self::List(client, ..)
-            | Self::Get(client, ..)
-            | Self::Watch(client, ..) => Principal::Client(*client),
+            Self::Client(client, _) | Self::List(client, ..) | Self::Get(client, ..) => {
+                Principal::Client(*client)
+            }
         }
     }
 }

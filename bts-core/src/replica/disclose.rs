@@ -2,10 +2,26 @@
 
 use super::context::Context;
 use crate::content::{Content, HeldContent};
-use crate::ids::ClientRef;
-use crate::message::Disclosed;
+use crate::ids::{ClientRef, EntryId, RequestId};
+use crate::message::{Disclosed, Refused};
 
 impl Context {
+    /// Returns whether this is a key that the client may not read. The client must not even learn which versions are removed,
+    /// because it can compute the id, and the version may be the value of a counter.
+    pub(super) fn hides_key(&self, to: &ClientRef, id: &EntryId) -> bool {
+        id.space().holds_keys()
+            && !self
+                .options
+                .configuration
+                .policy()
+                .may_read(&to.key, id.space(), None)
+    }
+
+    pub(super) fn refuse_key(&mut self, to: ClientRef, request: RequestId, id: &EntryId) {
+        let why = format!("no right to read keys in space {}", id.space().base());
+        self.refuse(to, request, Refused::Forbidden(why));
+    }
+
     /// Returns the content with its proof, if the client may read it.
     pub(super) fn disclose_content(
         &self,

@@ -1,5 +1,5 @@
-//! The contents that expire, and the replicas that consider each of them expired. Nothing here is logged: a restart only
-//! delays an expiry.
+//! The contents that expire, and the replicas that consider each of them expired. A restart builds this
+//! state again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -189,9 +189,6 @@ impl Replica {
             Deferred::Client(from, message) => self.on_client(from, message),
             Deferred::List(from, request, page) => self.on_list(from, request, page),
             Deferred::Get(from, request, version) => self.reply_current(from, request, &version),
-            Deferred::Watch(from, request, space, arrived) => {
-                Readers::begin_watch(&mut self.ctx, from, request, space, arrived);
-            }
         }
     }
 

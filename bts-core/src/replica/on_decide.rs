@@ -93,9 +93,7 @@ impl Replica {
         }
         self.end_instance(id);
         if let Some(replacement) = decided.replacement() {
-            self.readers.announce(&mut self.ctx, &replacement);
-            self.start_lifetime(&replacement);
-            self.ctx.deferred.wake(&replacement.id);
+            self.on_present(&replacement);
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
             // The next index of the log exists from now on.
@@ -171,6 +169,7 @@ impl Replica {
     /// Removes an entry without its decision. `f + 1` peers have forgotten the decision, and one of them is correct.
     fn drop_entry(&mut self, id: &EntryId) {
         let (session, seq) = WriterSession::of(id);
+        self.readers.announce_removal(&self.ctx, id);
         self.ctx.log(Change::Forgot(session, vec![(seq.0, seq.0)]));
         self.ctx.count("skipped");
         self.skip_versions(id, u64::MAX);

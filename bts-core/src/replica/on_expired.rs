@@ -2,6 +2,7 @@
 //! votes for the same Take. If a replica voted by its own clock, the entry would be contested there until the other clocks follow.
 
 use super::Replica;
+use super::record::Change;
 use super::timers::Timer;
 use crate::content::HeldContent;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
@@ -24,7 +25,11 @@ impl Replica {
         };
         let ctx = &mut self.ctx;
         let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
-        let (author, due) = (content.author(), ctx.now + expiry.remaining(wall_clock));
+        let due = match ctx.store.has_expired(&content.id, &content.hash) {
+            true => ctx.now,
+            false => ctx.now + expiry.remaining(wall_clock),
+        };
+        let author = content.author();
         ctx.lifetimes.insert(&content.id, content.hash, author, due);
         ctx.effects.arm(Timer::Expiry(author), due);
     }
@@ -43,7 +48,6 @@ impl Replica {
             });
             if is_logged && let Some(lifetime) = self.ctx.lifetimes.get_mut(&id, hash) {
                 lifetime.is_agreed = true;
-                self.announce_expired(&id, hash);
             }
         }
     }
@@ -63,7 +67,7 @@ impl Replica {
         }
     }
 
-    /// Counts a replica that considers a content expired. Joins `f+1` replicas, and votes when there are `q`.
+    /// Counts a replica that considers a content expired. Echoes after `f+1` announcements, and votes after `q`.
     pub(super) fn on_expired(&mut self, from: ReplicaId, id: &EntryId, hash: ContentHash) {
         let (me, size) = (self.ctx.options.id, self.ctx.size);
         let Some(lifetime) = self.ctx.lifetimes.get_mut(id, hash) else {
@@ -80,6 +84,10 @@ impl Replica {
     }
 
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
+        // A peer may vote because of this message, and then depends on this replica to agree, also after a restart.
+        if !self.ctx.store.has_expired(id, &hash) {
+            self.ctx.log(Change::Expired(id.clone(), hash));
+        }
         let again = self.ctx.now + REPEAT_AFTER;
         if let Some(author) = self.ctx.lifetimes.reschedule(id, hash, again) {
             self.ctx.effects.arm(Timer::Expiry(author), again);
@@ -91,10 +99,10 @@ impl Replica {
 
     fn vote_for_expiry(&mut self, id: &EntryId, hash: ContentHash) {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
-        let Some(content) = ctx.store.content(id, &hash) else {
+        let content = ctx.store.content(id, &hash);
+        let Some(take) = content.and_then(|it| ctx.allow(&ctx.verifier.expiry_take(&it))) else {
             return;
         };
-        let take = ctx.verifier.expiry_take(&content);
         ctx.count("expired");
         instances.add_take(ctx, take.clone(), None);
         instances.first_vote(ctx, &take);

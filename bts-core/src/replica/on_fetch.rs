@@ -15,6 +15,9 @@ impl Replica {
         request: RequestId,
         (id, hash): (EntryId, ContentHash),
     ) {
+        if self.ctx.hides_key(&from, &id) {
+            return self.ctx.refuse_key(from, request, &id);
+        }
         if self.ctx.store.is_removed(&id) {
             return self.ctx.reply_removed(from, request, &id);
         }

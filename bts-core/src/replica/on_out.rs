@@ -5,7 +5,7 @@ use super::deferred::Deferred;
 use super::quota::Quota;
 use super::record::Change;
 use super::{Principal, Replica};
-use crate::content::{Content, ContentProof, EntryPayload, HeldContent};
+use crate::content::{Access, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
@@ -26,7 +26,10 @@ impl Replica {
             return self.ctx.refuse(from, request, Refused::IllFormed(why));
         }
         if !self.may_insert(&entry) {
-            let why = format!("no right to insert into space {}", entry.id.space());
+            let mut why = format!("no right to insert into space {}", entry.id.space());
+            if Access::expires(entry.access.as_ref()) {
+                why += ", or no right to take, which a TTL needs";
+            }
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
         }
         let content = HeldContent::from_entry(entry);
@@ -199,17 +202,18 @@ impl Replica {
                 .report_evidence(Evidence::TwoContents { writer, one, other });
         }
         self.ctx.log(Change::Entry(content.clone(), copied_for));
-        self.readers.announce(&mut self.ctx, &content);
-        self.start_lifetime(&content);
-        self.ctx.deferred.wake(&content.id);
+        self.on_present(&content);
         self.instances.advance(&mut self.ctx, &content.id);
     }
 
+    /// Tells the components of a content that an `out` or a swap has made present.
+    pub(super) fn on_present(&mut self, content: &HeldContent) {
+        self.readers.announce(&mut self.ctx, content);
+        self.start_lifetime(content);
+        self.ctx.deferred.wake(&content.id);
+    }
+
     fn may_insert(&self, entry: &Verified<EntryPayload>) -> bool {
-        self.ctx
-            .options
-            .configuration
-            .policy()
-            .may_insert(&entry.signer(), entry.id.space())
+        self.ctx.options.configuration.policy().allows_entry(entry)
     }
 }

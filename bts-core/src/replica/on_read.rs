@@ -4,7 +4,7 @@
 use super::Replica;
 use super::deferred::{Deferred, Page};
 use crate::ids::{ClientRef, EntryId, RequestId};
-use crate::message::{ClientBody, ReadRequest, Refused, ReplyBody};
+use crate::message::{ClientBody, ReadRequest, ReplyBody};
 
 impl Replica {
     /// Handles a read, or keeps it until the index for its template is complete.
@@ -24,10 +24,8 @@ impl Replica {
 
     /// Handles the read of a key.
     pub(super) fn on_get(&mut self, from: ClientRef, request: RequestId, id: &EntryId) {
-        let (policy, space) = (self.ctx.options.configuration.policy(), id.space());
-        if !space.holds_keys() || !policy.may_read(&from.key, space, None) {
-            let why = format!("no right to read keys in space {}", space.base());
-            return self.ctx.refuse(from, request, Refused::Forbidden(why));
+        if !id.space().holds_keys() || self.ctx.hides_key(&from, id) {
+            return self.ctx.refuse_key(from, request, id);
         }
         self.reply_current(from, request, &self.ctx.store.current(id));
     }

@@ -1,10 +1,11 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
+use super::context::AllowedTake;
 use super::deferred::Deferred;
 use super::instances::FirstVote;
 use super::streams::EXPECT_WITHIN;
 use super::{Principal, Replica};
-use crate::content::TakePayload;
+use crate::content::{Content, TakePayload};
 use crate::ids::{ClientRef, RequestId, TakeNumber};
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, FetchKey, Refused, ReplyBody, TakeRequest};
@@ -21,7 +22,14 @@ impl Replica {
         settled_below: TakeNumber,
     ) {
         let settled_below = settled_below.max(self.collector.settled_by(&from));
-        let Some(take) = self.admit_take(from, request, message) else {
+        let take = match self.ctx.verifier.take(message.take) {
+            Ok(take) => take,
+            Err(forgery) => return self.ctx.blame_client(from, request, forgery),
+        };
+        if self.ctx.hides_key(&from, &take.id) {
+            return self.ctx.refuse_key(from, request, &take.id);
+        }
+        let Some(take) = self.admit_take(from, request, take, message.content) else {
             return;
         };
         let own = take.client == from.key && take.session == from.session;
@@ -54,24 +62,18 @@ impl Replica {
         instances.advance(ctx, &take.id);
     }
 
-    /// Verifies a Take, and stores the content that came with it. Returns `None` if the client was answered, or if the request
+    /// Checks a Take, and stores the content that came with it. Returns `None` if the client was answered, or if the request
     /// was kept for later.
     fn admit_take(
         &mut self,
         from: ClientRef,
         request: RequestId,
-        message: TakeRequest,
-    ) -> Option<Verified<TakePayload>> {
-        let take = match self.ctx.verifier.take(message.take) {
-            Ok(take) => take,
-            Err(forgery) => {
-                self.ctx.blame_client(from, request, forgery);
-                return None;
-            }
-        };
+        take: Verified<TakePayload>,
+        content: Option<Content>,
+    ) -> Option<AllowedTake> {
         let by = Principal::Client(from);
         let mut brought = None;
-        if let Some(content) = message.content
+        if let Some(content) = content
             && !self.ctx.holds(&take)
             && !self.ctx.store.is_removed(&take.id)
         {
@@ -116,12 +118,12 @@ impl Replica {
                 .reply(from, request, ReplyBody::NotHeld { id, hash });
             return None;
         }
-        if !self.ctx.allows(&take) {
+        let allowed = self.ctx.allow(&take);
+        if allowed.is_none() {
             let why = format!("no right to take {}, or to insert its replacement", take.id);
             self.ctx.refuse(from, request, Refused::Forbidden(why));
-            return None;
         }
-        Some(take)
+        allowed
     }
 
     /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,

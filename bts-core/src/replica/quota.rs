@@ -90,7 +90,7 @@ impl Quotas {
         }
     }
 
-    fn quota_of(&self, owner: PublicKey, content: &ContentHash) -> Quota {
+    pub(super) fn quota_of(&self, owner: PublicKey, content: &ContentHash) -> Quota {
         let copied_for = self.copies.get(content).copied();
         copied_for.map_or(Quota::Own(owner), Quota::Copies)
     }

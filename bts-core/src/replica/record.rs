@@ -14,7 +14,7 @@ use crate::content::{
 use crate::crypto::sign::SignedBytes;
 use crate::forgery::Forgery;
 use crate::hash::Digest;
-use crate::ids::{Ballot, ClientRef, EntryId, PublicKey, TakeHash, TakeNumber};
+use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
 use crate::verified::{Verified, Verifier};
 
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
@@ -40,6 +40,8 @@ pub enum Record {
     Stopped(Digest),
     /// A session ended.
     Ended(SignedBytes),
+    /// The replica announced that this content has expired.
+    Expired(EntryId, ContentHash),
 }
 
 impl Record {
@@ -53,7 +55,11 @@ impl Record {
             Self::Entered(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
             Self::Forgot(_, ranges) => size_of_val(ranges.as_slice()),
-            Self::Prepared(..) | Self::Settled(..) | Self::Stopped(_) | Self::Ended(_) => 0,
+            Self::Prepared(..)
+            | Self::Settled(..)
+            | Self::Stopped(_)
+            | Self::Ended(_)
+            | Self::Expired(..) => 0,
         }
     }
 }
@@ -72,6 +78,7 @@ pub(super) enum Change {
     Settled(ClientRef, TakeNumber),
     Stopped(Digest),
     Ended(Verified<EndPayload>),
+    Expired(EntryId, ContentHash),
 }
 
 impl Change {
@@ -99,6 +106,7 @@ impl Change {
             Record::Settled(client, number) => Self::Settled(client, number),
             Record::Stopped(reconfiguration_id) => Self::Stopped(reconfiguration_id),
             Record::Ended(end) => Self::Ended(own.end(end)?),
+            Record::Expired(id, hash) => Self::Expired(id, hash),
         })
     }
 
@@ -121,7 +129,8 @@ impl Change {
             | Self::Forgot(..)
             | Self::Settled(..)
             | Self::Stopped(_)
-            | Self::Ended(_) => return None,
+            | Self::Ended(_)
+            | Self::Expired(..) => return None,
         };
         Some((kind, statement))
     }
@@ -150,6 +159,7 @@ impl Change {
             Self::Settled(client, number) => Record::Settled(*client, *number),
             Self::Stopped(reconfiguration_id) => Record::Stopped(*reconfiguration_id),
             Self::Ended(end) => Record::Ended(end.signed().clone()),
+            Self::Expired(id, hash) => Record::Expired(id.clone(), *hash),
         }
     }
 }

@@ -165,10 +165,7 @@ impl Replica {
     fn redo(&mut self, lsn: Lsn, change: Change) {
         let logged = LoggedChange::from_log(lsn, change);
         self.ctx.store.apply(&logged);
-        self.ctx
-            .store
-            .journal
-            .trim(self.ctx.options.limits.journal_removals);
+
         if let Change::Decided(decided) = logged.change() {
             self.applied(decided);
         }

@@ -65,6 +65,8 @@ pub(super) struct Store {
     /// The instances in which the replica has voted for a swap.
     swaps: BTreeSet<EntryId>,
     removed: Removed,
+    /// The present contents that this replica has announced as expired, with the records that say so.
+    expired: IdMap<BTreeMap<ContentHash, Lsn>>,
     /// For each session, the number below which its Takes are settled, and the record that says so.
     settled: BTreeMap<ClientRef, (TakeNumber, Lsn)>,
     ends: Ends,
@@ -77,6 +79,14 @@ pub(super) struct Store {
 }
 
 impl Store {
+    /// Creates an empty store whose journal keeps this many removed contents.
+    pub(super) fn new(journal_removals: usize) -> Self {
+        Self {
+            journal: Journal::new(journal_removals),
+            ..Self::default()
+        }
+    }
+
     /// Applies a change. The caller must have checked that the change is allowed. The assertions stop changes that would break
     /// agreement.
     pub(super) fn apply(&mut self, logged: &LoggedChange) {
@@ -108,6 +118,11 @@ impl Store {
             Change::Decided(decided) => self.decide(lsn, decided),
             Change::Forgot(session, ranges) => self.forget_entries(lsn, session, ranges),
             Change::Settled(client, number) => self.settle(lsn, client, *number),
+            Change::Expired(id, hash) => {
+                self.expired
+                    .get_or_insert_with(id, BTreeMap::new)
+                    .insert(*hash, lsn);
+            }
             Change::Ended(end) => self.end_session(lsn, end.session()),
             Change::Stopped(reconfiguration_id) => self.stopped = Some(*reconfiguration_id),
         }
@@ -187,20 +202,17 @@ impl Store {
         key::neighbor_in_log(id, -1).filter(|previous| !self.is_removed(previous))
     }
 
+    /// Returns whether this replica has announced that a present content has expired.
+    pub(super) fn has_expired(&self, id: &EntryId, hash: &ContentHash) -> bool {
+        self.expired
+            .get(id)
+            .is_some_and(|hashes| hashes.contains_key(hash))
+    }
+
     /// Returns the present contents that expire.
     pub(super) fn expiring(&self) -> Vec<(EntryId, ContentHash)> {
         let expiring = self.present.all().filter(|held| held.expires);
         expiring.map(|held| (held.id(), held.hash())).collect()
-    }
-
-    /// Returns the entry of a space that became contested last, among those that did up to the record `until`.
-    pub(super) fn last_contested(&self, space: &SpaceName, until: Lsn) -> Option<&EntryId> {
-        let ids = self.instances().filter(|id| id.space() == space);
-        let since = ids.filter_map(|id| Some((*self.acceptor_state(id)?.logged.first()?, id)));
-        since
-            .filter(|(lsn, _)| *lsn <= until)
-            .max()
-            .map(|(_, id)| id)
     }
 
     /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
@@ -285,6 +297,14 @@ impl Store {
     /// Returns how many bytes a present content counts for.
     pub(super) fn charge(&self, id: &EntryId, hash: &ContentHash) -> Option<u64> {
         self.present.find(id, hash).map(PresentContent::charge)
+    }
+
+    /// Returns the quota for which a present content counts.
+    pub(super) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
+        Some(
+            self.quotas
+                .quota_of(self.present.find(id, hash)?.charged_key(), hash),
+        )
     }
 
     /// Returns how many bytes a content will count for once it is inserted.
@@ -381,6 +401,12 @@ impl Store {
         for version in [id, &present] {
             self.drop_acceptor(version);
         }
+        self.obsolete.extend(
+            self.expired
+                .remove(&present)
+                .unwrap_or_default()
+                .into_values(),
+        );
         for held in self.present.remove(&present) {
             let charge = held.charge();
             self.quotas.remove(held.charged_key(), &held.hash(), charge);

@@ -138,6 +138,35 @@ fn watch_r87_warns_after_gaps_of_f_plus_1_replicas() {
     }
 }
 
+/// Malicious writers can give one replica many tuples that no other one ever reports.
+#[test]
+fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
+    let mut scene = Scene::started(4);
+    for from in 1..4 {
+        scene.report(from, &[]);
+    }
+    for page in 0..260 {
+        scene.report(
+            0,
+            &Vec::from_iter((page * 256..(page + 1) * 256).map(written)),
+        );
+    }
+    assert!(
+        scene
+            .asked()
+            .contains(&(0, scene.request, scene.cursors[0]))
+    );
+}
+
+#[test]
+fn watch_r87_warns_even_if_it_never_reads_a_quorum_of_journals_to_the_end() {
+    let mut scene = Scene::started(4);
+    scene.report(0, &[written(1)]);
+    scene.send(1, &[], true);
+    scene.harness.pass_ms(40_000);
+    assert_eq!(scene.events(), [Missed]);
+}
+
 /// Replica 3 answers after the start, which counts as a gap.
 #[test]
 fn watch_r87_warns_once_if_a_gap_may_hide_a_report() {

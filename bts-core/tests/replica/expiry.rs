@@ -1,5 +1,6 @@
 //! Tests of expiry: when replicas agree that a content has expired, and how they remove it.
 
+use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Access, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
@@ -78,7 +79,7 @@ fn expiry_r84_replica_joins_f_plus_1_peers() {
 }
 
 #[test]
-fn expiry_r84_restart_begins_the_ttl_again_unless_the_replica_has_voted() {
+fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     let (mut world, _, target) = expiring(&[0], 500);
     world.pass(Span::from_millis(400));
     world.restart(0);
@@ -86,9 +87,37 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_the_replica_has_voted() {
     assert_eq!(said(&world), (0, 0));
     world.pass(Span::from_millis(1));
     assert_eq!(said(&world), (1, 0));
+    world.restart(0);
+    world.pass(Span::from_millis(1));
+    assert_eq!(said(&world), (2, 0));
     say_expired(&mut world, &[1, 2], 0, &target);
     world.restart(0);
-    assert_eq!(said(&world), (2, 2));
+    world.pass(Span::from_millis(1));
+    assert_eq!(said(&world), (3, 2));
+}
+
+#[test]
+fn expiry_r85_writer_that_may_not_take_cannot_retract_its_tuple() {
+    let mut plan = Plan::default();
+    plan.policy.others.take = Allow::Keys([].into());
+    let mut world = World::new(plan);
+    let client = world.client(1);
+    let id = world.out(&client, 1, task(1), &ALL).id;
+    let second = EntryPayload {
+        id: id.clone(),
+        tuple: task(1),
+        access: ttl(0),
+    };
+    let second = world.target(client.signer.sign(Kind::Entry, codec::encode(&second)));
+    for i in ALL {
+        let answer = world.ask(&client, i, second.write_back());
+        assert!(matches!(
+            answer,
+            Some(ReplyBody::Refused(Refused::Forbidden(_)))
+        ));
+    }
+    world.pass(A_WHILE);
+    assert!(!world.is_removed(&client, 0, &id));
 }
 
 #[test]

@@ -189,15 +189,13 @@ fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
     assert_eq!(notices(&scene), 2);
 }
 
+/// A malicious client can keep an instance undecided, so the start must not wait for it.
 #[test]
-fn journal_r86_start_waits_for_earlier_votes_and_for_the_disk() {
+fn journal_r86_start_waits_for_the_disk_but_not_for_decisions() {
     let (mut world, client, one) = World::with_entry(&[0]);
-    let (take, two) = (client.take(&one, 1), world.out(&client, 2, task(2), &[0]));
-    world.submit(&client, &take, &[0]);
-    let request = world.send(&client, 0, watch(None));
-    world.submit(&client, &client.take(&two, 2), &[0]);
     world.slow.insert(0);
-    world.decide(&[0], &world.decision(&take));
+    world.submit(&client, &client.take(&one, 1), &[0]);
+    let request = world.send(&client, 0, watch(None));
     assert_eq!(world.answer(0, &client, request), None);
     world.sync(0);
     let answer = world.answer(0, &client, request);

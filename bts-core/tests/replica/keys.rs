@@ -122,13 +122,38 @@ fn key_r81_needs_the_rights_for_its_space() {
     let client = world.client(1);
     let get = |id| ClientBody::Get { id };
     let put = ClientBody::Take(bare(&client.put(&unwritten(0), 1, None)));
-    for body in [put, get(unwritten(0).0), get(client.id_in("tuples", 1))] {
+    // The answers to these two would reveal the version.
+    let (id, hash) = (unwritten(0).0.at(5), key::UNWRITTEN);
+    let probe = ClientBody::Take(bare(&client.put(&(id.clone(), hash), 2, None)));
+    for body in [
+        put,
+        probe,
+        ClientBody::Fetch { id, hash },
+        get(unwritten(0).0),
+        get(client.id_in("tuples", 1)),
+    ] {
         let answer = world.ask(&client, 0, body);
         assert!(matches!(
             answer,
             Some(ReplyBody::Refused(Refused::Forbidden(_)))
         ));
     }
+}
+
+/// each swap frees the quota of the first writer, so the second one must pay.
+#[test]
+fn key_r81_two_clients_cannot_store_more_than_their_quotas() {
+    let mut plan = Plan::default();
+    plan.limits.stored_bytes_per_client = 20_000;
+    let mut world = World::new(plan);
+    let (writer, other) = (world.client(1), world.client(2));
+    for number in 0..30 {
+        world.settled.insert(writer.at, number);
+        let first = world.submit(&writer, &writer.put(&unwritten(number), number, None), &ALL);
+        world.submit(&other, &other.put(&first, number, None), &ALL);
+        world.pass(A_WHILE);
+    }
+    assert!(world.report(&writer, 0).entries <= 20);
 }
 
 /// a decided write survives, and so does one whose votes nobody has counted. A single vote does not.

@@ -181,6 +181,7 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
+        | Record::Expired(..)
         | Record::Stopped(_) => Vec::new(),
     }
 }
@@ -203,6 +204,7 @@ fn entry_of(record: &Record) -> Option<EntryId> {
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
+        | Record::Expired(..)
         | Record::Stopped(_) => None,
     }
 }
@@ -226,7 +228,11 @@ fn forge(record: &mut Record, rng: &mut Rng) {
         | Record::Ended(signed) => &mut signed.payload,
         Record::Locked(certificate, _) => &mut certificate.payload,
         Record::Decided(decision) => &mut decision.certificate.payload,
-        Record::Prepared(..) | Record::Forgot(..) | Record::Settled(..) | Record::Stopped(_) => {
+        Record::Prepared(..)
+        | Record::Forgot(..)
+        | Record::Settled(..)
+        | Record::Stopped(_)
+        | Record::Expired(..) => {
             return;
         }
     };

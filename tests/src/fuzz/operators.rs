@@ -298,6 +298,7 @@ fn bound_in(record: &Record) -> Option<EntryId> {
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
+        | Record::Expired(..)
         | Record::Stopped(_) => None,
     }
 }

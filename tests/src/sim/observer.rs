@@ -235,6 +235,7 @@ impl Observer {
                 | Record::Forgot(..)
                 | Record::Settled(..)
                 | Record::Ended(_)
+                | Record::Expired(..)
                 | Record::Stopped(_) => false,
             };
             if has_left {

@@ -18,7 +18,9 @@ const START_WAIT: Span = Span::from_millis(100);
 const PAUSE_MIN: Span = Span::from_millis(2);
 /// Maximum time between two requests to a replica, because the notice of a change may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// The client requests no pages while the caller has not consumed this many events.
+/// How long journals that the client has not read to the end can delay a warning. Malicious writers could keep them growing.
+const LAG_MAX: Span = Span::from_millis(30_000);
+/// Maximum number of unconsumed events before fetching pauses.
 const UNCONSUMED_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -43,6 +45,8 @@ struct Progress {
     cursor: Cursor,
     asked_at: Time,
     is_answered: bool,
+    /// Whether the last page was not the end of the journal.
+    is_behind: bool,
     /// Whether the replica has said since `asked_at` that there is more to read.
     has_more: bool,
     /// The client has read all changes that the replica made before this time.
@@ -95,7 +99,8 @@ impl Watch {
             self.has_started = true;
             self.tally.events.push(WatchEvent::Started);
         }
-        self.tally.advance(self.read_by_quorum(step));
+        let lagging = Time::ZERO + step.now.since(Time::ZERO + LAG_MAX);
+        self.tally.advance(self.read_by_quorum(step).max(lagging));
         if self.unconsumed + self.tally.events.len() < UNCONSUMED_MAX {
             self.request_pages(step, wake);
         }
@@ -129,6 +134,7 @@ impl Watch {
             },
             asked_at: Time::ZERO,
             is_answered: true,
+            is_behind: true,
             has_more: true,
             read_until: Time::ZERO,
         };
@@ -151,6 +157,7 @@ impl Watch {
         }
         progress.cursor = page.next;
         progress.is_answered = true;
+        progress.is_behind = page.has_more;
         progress.has_more |= page.has_more;
         if !page.has_more {
             progress.read_until = progress.asked_at;
@@ -164,9 +171,15 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+        // A replica that is far ahead waits only while a correct one catches up. Its reports may never be confirmed.
+        let behind = self
+            .journals
+            .iter()
+            .filter(|(replica, it)| it.is_behind && !self.tally.is_far_ahead(**replica));
+        let is_catching_up = behind.count() >= step.size().weak_quorum();
         for (replica, progress) in &mut self.journals {
-            let is_eager =
-                progress.is_answered && progress.has_more && !self.tally.is_far_ahead(*replica);
+            let waits = is_catching_up && self.tally.is_far_ahead(*replica);
+            let is_eager = progress.is_answered && progress.has_more && !waits;
             let due = progress.asked_at + if is_eager { PAUSE_MIN } else { PAUSE_MAX };
             if step.now < due {
                 wake.at(due);

@@ -36,6 +36,7 @@ pub(super) struct WatchTally {
     gaps: ReplicaSet,
     /// The last warning covers all changes that were reported before this time.
     warned_until: Time,
+    /// The time up to which the last search for overdue changes had read.
     checked_until: Time,
 }
 
@@ -89,7 +90,7 @@ impl WatchTally {
         }
     }
 
-    /// Stops waiting for overdue reports. The client has read the journals of `q` replicas up to `read_until`.
+    /// Stops waiting for overdue reports. The client expects no more changes from before `read_until`.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
         while let Some(change) = self.held.pop_if(is_overdue) {
@@ -109,7 +110,7 @@ impl WatchTally {
         }
     }
 
-    /// Returns whether the client should let the other replicas catch up before it reads more from this one.
+    /// Returns whether this replica has reported many changes that the others have not.
     pub(super) fn is_far_ahead(&self, replica: ReplicaId) -> bool {
         self.unconfirmed
             .get(&replica)

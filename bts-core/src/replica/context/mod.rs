@@ -5,6 +5,7 @@ mod fetches;
 mod room;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredMessages};
@@ -21,7 +22,7 @@ use crate::message::{PeerMessage, Refused, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::quorum::ClusterSize;
 use crate::time::Time;
-use crate::verified::Verifier;
+use crate::verified::{Verified, Verifier};
 
 pub(super) use fetches::Asked;
 use fetches::Fetches;
@@ -54,6 +55,18 @@ pub(super) struct Context {
     pub(super) equivocations: BTreeMap<PublicKey, u64>,
 }
 
+/// A Take that may get a first vote: the replica holds its content, the policy allows it, and it is not a premature expiry. A
+/// verified Take is not enough, because anybody can make an expiry Take. Only [`Context::allow`] makes this value.
+pub(super) struct AllowedTake(Verified<TakePayload>);
+
+impl Deref for AllowedTake {
+    type Target = Verified<TakePayload>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
 impl Context {
     pub(super) fn new(options: Options) -> Self {
         let configuration = Arc::clone(&options.configuration);
@@ -70,7 +83,7 @@ impl Context {
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
-            store: Store::default(),
+            store: Store::new(options.limits.journal_removals),
             effects: Effects::default(),
             fetches: Fetches::default(),
             lifetimes: Lifetimes::default(),
@@ -90,9 +103,7 @@ impl Context {
     pub(super) fn log(&mut self, change: Change) {
         let logged = self.effects.log(change);
         self.store.apply(&logged);
-        self.store
-            .journal
-            .trim(self.options.limits.journal_removals);
+
         self.effects.discard(self.store.take_obsolete());
     }
 
@@ -272,6 +283,10 @@ impl Context {
     /// replicas agree that the content has expired. Until then, messages about it wait like those about a missing content.
     pub(super) fn holds(&self, take: &TakePayload) -> bool {
         self.store.holds(&take.id, &take.content) && !self.is_premature(take)
+    }
+
+    pub(super) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+        self.allows(take).then(|| AllowedTake(take.clone()))
     }
 
     fn is_premature(&self, take: &TakePayload) -> bool {

@@ -74,6 +74,10 @@ impl Context {
         if let Room::Reserve(why) = &self.room {
             return Some(Refused::NoRoom(why.clone()));
         }
+        self.refuse_over_quota(quota, bytes)
+    }
+
+    fn refuse_over_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
         let used = self.store.quotas().used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
@@ -101,8 +105,13 @@ impl Context {
                 take.client
             )));
         }
-        let grows = self.stores_more_than_it_removes(take);
-        grows.then(|| self.refuse_bytes(Quota::Own(take.client), stored))?
+        let own = Quota::Own(take.client);
+        if self.stores_more_than_it_removes(take) {
+            return self.refuse_bytes(own, stored);
+        }
+        // A swap moves the charge to its client. Without this check, two clients could store any amount.
+        let frees_own = self.store.quota_of(&take.id, &take.content) == Some(own);
+        self.refuse_over_quota(own, stored).filter(|_| !frees_own)
     }
 
     /// Returns whether a Take stores more than it removes while only the reserve is left. If a recovery is free to choose,

@@ -12,7 +12,7 @@ use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::{FetchKey, PeerMessage};
 use crate::misbehavior::Evidence;
-use crate::replica::context::Context;
+use crate::replica::context::{AllowedTake, Context};
 use crate::replica::record::Change;
 use crate::replica::timers::Timer;
 use crate::replica::{Outgoing, Principal};
@@ -47,7 +47,7 @@ impl Instances {
     pub(in crate::replica) fn first_vote(
         &self,
         ctx: &mut Context,
-        take: &Verified<TakePayload>,
+        take: &AllowedTake,
     ) -> FirstVote {
         let own = ctx.store.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
@@ -56,7 +56,7 @@ impl Instances {
         if own.first().is_some() {
             return FirstVote::Repeated;
         }
-        ctx.log(Change::FirstVote(take.clone()));
+        ctx.log(Change::FirstVote(Verified::clone(take)));
         FirstVote::New
     }
 

@@ -3,11 +3,10 @@
 
 use super::Readers;
 use super::waiters::{Waiter, WaiterKind};
-use crate::ids::{ClientRef, EntryId, Lsn, RequestId, SpaceName};
+use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{Cursor, JournalPage, ReplyBody, TupleChange, WatchRequest};
 use crate::replica::context::Context;
-use crate::replica::deferred::Deferred;
 
 impl Readers {
     pub(in crate::replica) fn on_watch(
@@ -23,10 +22,17 @@ impl Readers {
         if let Some(refused) = forbidden.or_else(over_limit) {
             return ctx.refuse(from, request, refused);
         }
-        let Some(cursor) = watch.cursor else {
-            return Self::begin_watch(ctx, from, request, watch.space, ctx.effects.last());
+        let page = match watch.cursor {
+            Some(cursor) => read_journal(ctx, &from, &watch, cursor),
+            // The start waits for no instance, because a malicious client can keep one undecided.
+            None => JournalPage {
+                from: None,
+                changes: Vec::new(),
+                next: Cursor::at(ctx.effects.last()),
+                has_gap: false,
+                has_more: true,
+            },
         };
-        let page = read_journal(ctx, &from, &watch, cursor);
         if !page.has_more {
             let waiter = Waiter {
                 space: watch.space,
@@ -37,29 +43,6 @@ impl Readers {
             };
             self.wait((from, request), waiter);
         }
-        ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
-    }
-
-    /// Tells a client where its watch begins. Waits for the instances in which this replica voted before the request `arrived`,
-    /// because their clients may already know that they have won. The watch must not report these changes as new.
-    pub(in crate::replica) fn begin_watch(
-        ctx: &mut Context,
-        from: ClientRef,
-        request: RequestId,
-        space: SpaceName,
-        arrived: Lsn,
-    ) {
-        if let Some(id) = ctx.store.last_contested(&space, arrived).cloned() {
-            let again = Deferred::Watch(from, request, space, arrived);
-            return ctx.defer(&id, again, "watch deferred");
-        }
-        let page = JournalPage {
-            from: None,
-            changes: Vec::new(),
-            next: Cursor::at(ctx.effects.last()),
-            has_gap: false,
-            has_more: true,
-        };
         ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
     }
 

@@ -144,7 +144,7 @@ impl Snapshot {
             Admitted::Leftover => {}
         }
         self.store.take_obsolete();
-        self.store.journal.trim(0);
+
         Ok(())
     }
 

@@ -54,9 +54,12 @@ impl Store {
                 }
             }
             Change::Decided(decided) => self.undecided(decided.id()).map(|_| Admitted::Fits),
-            Change::Forgot(..) | Change::Settled(..) | Change::Ended(_) | Change::Stopped(_) => {
-                Ok(Admitted::Fits)
-            }
+            Change::Expired(id, hash) if !self.holds(id, hash) => Ok(Admitted::Leftover),
+            Change::Expired(..)
+            | Change::Forgot(..)
+            | Change::Settled(..)
+            | Change::Ended(_)
+            | Change::Stopped(_) => Ok(Admitted::Fits),
         }
     }
 

@@ -15,10 +15,11 @@ pub(in crate::replica) struct Journal {
     spaces: BTreeMap<SpaceName, SpaceJournal>,
     /// The removed contents of all spaces, the oldest first.
     removals: VecDeque<Removal>,
+    removals_max: usize,
     removed_bytes: usize,
     /// The horizon of the spaces that are not in `spaces`.
     horizon: Lsn,
-    /// The horizon that all spaces have at least, because the replayed log lacked obsolete records.
+    /// Lower bound on the horizon of every space, after the replay of a compacted log.
     replay_horizon: Lsn,
     /// Whether a replay is running, and has found that records are missing.
     is_replay_incomplete: bool,
@@ -59,6 +60,13 @@ impl JournalItem<'_> {
 }
 
 impl Journal {
+    pub(super) fn new(removals_max: usize) -> Self {
+        Self {
+            removals_max,
+            ..Self::default()
+        }
+    }
+
     /// Returns the changes of a space after this place, in order.
     pub(in crate::replica) fn after(
         &self,
@@ -115,11 +123,12 @@ impl Journal {
             .removed
             .extend(removal.places().map(|place| (place, removal.clone())));
         self.removals.push_back(removal);
+        self.trim();
     }
 
-    /// Drops the oldest removed contents until at most `removals_max` are left, and their bytes fit the limit.
-    pub(in crate::replica) fn trim(&mut self, removals_max: usize) {
-        while (self.removals.len() > removals_max || self.removed_bytes > JOURNAL_BYTES_MAX)
+    /// Drops the oldest removed contents until their number and their bytes fit the limits.
+    fn trim(&mut self) {
+        while (self.removals.len() > self.removals_max || self.removed_bytes > JOURNAL_BYTES_MAX)
             && let Some(oldest) = self.removals.pop_front()
         {
             self.removed_bytes -= oldest.held.bytes();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::present_content::{At, ById, HASHES, IdKey, Packed, PackedWritten, PresentContent};
 use crate::codec;
-use crate::content::{ContentProof, HeldContent};
+use crate::content::{Access, ContentProof, HeldContent};
 use crate::hash::id_hash;
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, Seq, SpaceName};
 use crate::replica::id_map::IdMap;
@@ -111,10 +111,7 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
-            expires: content
-                .access
-                .as_ref()
-                .is_some_and(|it| it.expiry.is_some()),
+            expires: Access::expires(content.access.as_ref()),
             written_at,
             packed,
         });

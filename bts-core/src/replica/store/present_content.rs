@@ -57,7 +57,7 @@ impl PackedWritten {
             id_hash_head: id_hash(&encoded).head(),
             entry: PackedEntry::pack(entry, session, &encoded),
             charge: charge_of(&entry.tuple, entry.access.as_ref()),
-            expires: entry.access.as_ref().is_some_and(|it| it.expiry.is_some()),
+            expires: Access::expires(entry.access.as_ref()),
         }
     }
 
