@@ -87,6 +87,7 @@ pub fn replica(bytes: &[u8]) {
         disconnected_sessions_per_client: LIMIT,
         session_lingers: Span::from_millis(20),
         index_chunk: 2,
+        journal_removals: 1,
         ..Limits::default()
     };
     let mut host = ReplicaHost {
@@ -264,7 +265,10 @@ impl ClientHost {
             _ => {
                 let handles: Vec<_> = self.open.keys().copied().collect();
                 let handle = draw.pick(&handles).copied();
-                handle.map_or(client::Input::Tick, client::Input::Cancel)
+                handle.map_or(client::Input::Tick, |handle| match draw.once_in(4) {
+                    false => client::Input::Cancel(handle),
+                    true => client::Input::Consumed(handle, draw.below(4)),
+                })
             }
         }
     }

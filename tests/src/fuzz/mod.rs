@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod decode;
 mod draw;
 pub mod files;
+mod keys;
 pub mod machines;
 pub mod operators;
 pub mod seeds;

@@ -14,6 +14,7 @@ use bts_core::message::{
 use bts_core::replica::Record;
 
 use super::files;
+use super::machines::spoken;
 use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 use crate::kit::rng::Rng;
@@ -67,7 +68,10 @@ fn overheard() -> Vec<(String, Message)> {
         });
         run.finish();
     }
-    let kept = kept.lock().expect("nobody panics while holding it");
+    let mut kept = kept.lock().expect("nobody panics while holding it");
+    for message in invented() {
+        kept.entry(message.kind()).or_insert_with(|| vec![message]);
+    }
     let named = kept.iter().flat_map(|(kind, messages)| {
         let name = |number| format!("{}-{number}", kind.replace(' ', "-"));
         (0..OF_A_KIND).map(name).zip(messages.iter().cloned())
@@ -75,6 +79,12 @@ fn overheard() -> Vec<(String, Message)> {
     named
         .filter(|(_, message)| length(message) <= BYTES_MAX)
         .collect()
+}
+
+/// Returns messages of the fuzzer. They provide the kinds that the simulated runs lack.
+fn invented() -> impl Iterator<Item = Message> {
+    let mut rng = Rng::new(7);
+    (0..400).map(move |_| spoken(&[rng.bytes(), rng.bytes()].concat()))
 }
 
 fn length(message: &Message) -> usize {
@@ -114,10 +124,10 @@ fn rehearsal() -> Vec<Message> {
 
 /// Returns signed parts of messages, as payloads and with their signatures: the shortest of each kind.
 fn signed() -> Seeds {
-    let messages = rehearsal();
+    let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();
     let mut claim = |target, kind, bytes| claims.entry((target, kind)).or_default().push(bytes);
-    for message in &messages {
+    for message in &Vec::from_iter(rehearsal().into_iter().chain(promises)) {
         parts::visit(message, &mut |part| match part {
             Part::Entry(signed) => {
                 claim("payload", 0, signed.payload.clone());

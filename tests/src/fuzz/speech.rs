@@ -23,7 +23,7 @@ impl Speaker<'_, '_> {
     }
 
     fn request_body(&mut self) -> ClientBody {
-        match self.draw.below(16) {
+        match self.draw.below(18) {
             0 => ClientBody::Out {
                 entry: self.entry(),
             },
@@ -51,6 +51,13 @@ impl Speaker<'_, '_> {
             12 => ClientBody::EndSession(self.end()),
             13 => ClientBody::Sessions,
             14 => self.write_back_of_replacement(),
+            15 => ClientBody::Get {
+                id: match self.draw.once_in(4) {
+                    false => self.key_id(),
+                    true => self.id(),
+                },
+            },
+            16 => ClientBody::Watch(self.watch()),
             _ => ClientBody::Out { entry: self.take() },
         }
     }
@@ -128,13 +135,15 @@ impl Speaker<'_, '_> {
                 true => ReplyBody::Removed { id: id.clone() },
             },
             ClientBody::Inspect => ReplyBody::Report(Box::default()),
+            ClientBody::Get { id } => self.current(id),
+            ClientBody::Watch(watch) => self.journal(watch.cursor),
             _ => self.reply_body(),
         }
     }
 
     fn reply_body(&mut self) -> ReplyBody {
         let (id, hash) = self.item();
-        match self.draw.below(13) {
+        match self.draw.below(16) {
             0 => ReplyBody::Ack,
             1 => self.found(),
             2 => ReplyBody::EmptySince {
@@ -154,6 +163,12 @@ impl Speaker<'_, '_> {
             9 => ReplyBody::Refused(self.refused()),
             10 => ReplyBody::Report(Box::default()),
             11 => self.sessions(),
+            12 => self.current(&id),
+            13 => {
+                let from = self.draw.once_in(2).then(|| self.cursor());
+                self.journal(from)
+            }
+            14 => ReplyBody::Changed,
             _ => self.page(),
         }
     }
@@ -200,7 +215,7 @@ impl Speaker<'_, '_> {
 
     /// Returns a message from one replica to another.
     pub(super) fn peer(&mut self) -> PeerMessage {
-        match self.draw.below(16) {
+        match self.draw.below(17) {
             0 => PeerMessage::Promise {
                 promise: self.promise(),
                 takes: self.takes(),
@@ -240,6 +255,10 @@ impl Speaker<'_, '_> {
                 items: self.draw.once_in(2).then(|| self.items()),
             }),
             14 => PeerMessage::EndSession(self.end()),
+            15 => {
+                let (id, hash) = self.item();
+                PeerMessage::Expired(id, hash)
+            }
             _ => PeerMessage::Resume {
                 next: u64::from(self.draw.byte()),
             },

@@ -4,12 +4,13 @@
 use bts_core::client::Op;
 use bts_core::consensus::certificate::{Certificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Access, Content, Decision, NewTuple, TakePayload};
+use bts_core::content::{Content, Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ContentHash, EntryId, PublicKey, ReplicaId, Session, SpaceName, TakeHash, TakeNumber,
+    Ballot, ContentHash, EntryId, ReplicaId, Session, SpaceName, TakeHash, TakeNumber,
 };
+use bts_core::key;
 use bts_core::message::{Candidate, Disclosed, EntryStatus, FetchKey, FetchReply, TakeRequest};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -54,15 +55,16 @@ impl Speaker<'_, '_> {
         }
     }
 
-    /// Returns an operation for a correct client.
-    pub(super) fn operation(&mut self, with_listings: bool) -> Op {
-        match self.draw.below(6 + usize::from(with_listings)) {
+    /// Returns an operation for a correct client. Listings, watches and operations on keys occur only if `of_any_kind` is true.
+    pub(super) fn operation(&mut self, of_any_kind: bool) -> Op {
+        match self.draw.below(if of_any_kind { 10 } else { 6 }) {
             0 => out(self.tuple()),
             1 => read(self.template(), false),
             2 => read(self.template(), true),
             3 => take(self.template(), false),
             4 => take(self.template(), true),
             5 => swap(self.template(), false, self.tuple()),
+            7.. => self.key_operation(),
             _ => Op::List {
                 space: self.space(),
                 template: self.template(),
@@ -94,7 +96,7 @@ impl Speaker<'_, '_> {
         Ballot([0, 1, 2, 3, 4, 5, 100, u32::MAX][self.draw.below(8)])
     }
 
-    /// Returns the id of a known entry, of a replacement, or of an entry that does not exist.
+    /// Returns the id of a known entry, of a replacement, of a key, or of an entry that does not exist.
     pub(super) fn id(&mut self) -> EntryId {
         let space = self.space();
         let seq = self.draw.below(4) as u64;
@@ -110,6 +112,7 @@ impl Speaker<'_, '_> {
             true => fresh,
         };
         match self.draw.below(8) {
+            4 => self.key_id(),
             5 => id.next(),
             6 => id.at(self.draw.below(4) as u64),
             7 => id.at(0),
@@ -121,7 +124,10 @@ impl Speaker<'_, '_> {
         let knowledge = self.adversaries.knowledge();
         let known = knowledge.contents.get(id).into_iter().flatten();
         let known: Vec<_> = known.map(|(hash, _)| *hash).collect();
-        let invented = ContentHash(Digest([3; 32]));
+        let invented = match key::is_unwritten(id) {
+            true => key::UNWRITTEN,
+            false => ContentHash(Digest([3; 32])),
+        };
         self.draw.pick(&known).copied().unwrap_or(invented)
     }
 
@@ -137,7 +143,7 @@ impl Speaker<'_, '_> {
         entry
     }
 
-    /// Returns a Take: a known one, or a newly signed one, which may be altered.
+    /// Returns a Take: a known one, a newly signed one or an expiry. New ones may be altered.
     pub(super) fn take(&mut self) -> SignedBytes {
         if self.draw.once_in(2)
             && let Some(take) = self.known_take()
@@ -151,14 +157,14 @@ impl Speaker<'_, '_> {
             client: forge.public(),
             session: forge.session(),
             number: TakeNumber(self.draw.below(5) as u64),
+            replacement: self.replacement(&id, forge.public()),
             id,
             content,
-            replacement: self.draw.once_in(2).then(|| NewTuple {
-                tuple: self.tuple(),
-                access: self.draw.once_in(4).then(|| only(forge.public())),
-            }),
         };
-        let mut take = forge.sign_take(&payload);
+        let mut take = match self.draw.once_in(8) {
+            false => forge.sign_take(&payload),
+            true => Self::expiry_of(payload),
+        };
         if self.draw.once_in(16) {
             self.alter(&mut take);
         }
@@ -367,14 +373,5 @@ impl Speaker<'_, '_> {
         let known = self.draw.pick(&known).map(|(_, content)| content.clone());
         drop(knowledge);
         known.unwrap_or_else(|| self.content())
-    }
-}
-
-/// Returns an access list that lets only one client read.
-fn only(reader: PublicKey) -> Access {
-    Access {
-        read: Some(vec![reader]),
-        take: None,
-        expiry: None,
     }
 }
