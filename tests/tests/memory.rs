@@ -15,8 +15,8 @@ use bts_tests::sim::setup::{Setup, client_ref};
 
 const ENTRIES: u64 = 20_000;
 /// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 70 are for the order by id and on the
-/// ring.
-const KEPT_MAX: i64 = 270;
+/// ring. The journal needs about 34.
+const KEPT_MAX: i64 = 282;
 /// Additional memory for an entry that is the only one of its session.
 const KEPT_OF_SESSION_MAX: i64 = 90;
 /// Additional memory for each entry in an index. Entries are added in order, so the nodes of the index are half full.
