@@ -6,7 +6,7 @@ use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::search::Verdict;
 use bts_tests::model::swap::rules::{self, BrokenSwapRule, RuleBounds, Sought};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
-use bts_tests::model::votes::{self, VoteBounds};
+use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
 use clap::ValueEnum;
 
 fn small() -> Bounds {
@@ -172,6 +172,60 @@ fn model_b1_replicas_decide_from_votes() {
     let verdict = votes::run(&bounds);
     assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
     assert_met(&verdict, &["decided", "finished"]);
+}
+
+/// Returns bounds with which two correct replicas and the faulty one can write a key.
+fn one_key() -> VoteBounds {
+    VoteBounds {
+        key: true,
+        deceived: 2,
+        connected: false,
+        finish_every: 200,
+        ..VoteBounds::default()
+    }
+}
+
+/// a read returns the value as soon as the votes that decide it exist. This search visits only the nearest states.
+#[test]
+fn model_r83_reads_of_a_key_never_go_back() {
+    let verdict = votes::run(&VoteBounds {
+        connected: true,
+        deceived: 1,
+        waiting_reads: 1,
+        states_max: 12_000,
+        ..one_key()
+    });
+    assert_eq!(verdict.violation, None);
+    assert_met(&verdict, &["decided", "reads", "delayed replies"]);
+}
+
+/// a writer signs two first values. The faulty replica votes at one of the others.
+#[test]
+fn model_r81_readers_see_one_of_two_values() {
+    let verdict = votes::run(&VoteBounds {
+        takes: 2,
+        split: true,
+        deceived: 1,
+        ..one_key()
+    });
+    assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
+    assert_met(&verdict, &["finished", "reads"]);
+}
+
+#[test]
+fn model_r83_finds_every_broken_rule_of_keys() {
+    for broken in BrokenKeyRule::ALL.map(Some) {
+        let verdict = votes::run(&VoteBounds {
+            broken,
+            ..one_key()
+        });
+        assert!(
+            verdict
+                .violation
+                .is_some_and(|(what, _)| what.starts_with("a read")),
+            "{broken:?}"
+        );
+    }
 }
 
 /// An entry that was forgotten does not come back, whatever the order of messages is. Late replicas remove it too.

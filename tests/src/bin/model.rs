@@ -10,7 +10,7 @@ use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::search::Verdict;
 use bts_tests::model::swap::rules::{self, BrokenSwapRule, RuleBounds, Sought};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
-use bts_tests::model::votes::{self, VoteBounds};
+use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
 use clap::{Parser, ValueEnum};
 
 /// Checks every reachable state of one consensus instance.
@@ -46,6 +46,9 @@ struct Arguments {
     /// Check garbage collection instead.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     forgetting: bool,
+    /// Check the first write of a key, and reads of the key, instead.
+    #[arg(long, group = "breakable", conflicts_with = "votes")]
+    keys: bool,
     /// Break one rule at a time, and print the steps that lead to a violation.
     #[arg(long, requires = "breakable")]
     broken: bool,
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
         true if arguments.swap => broken_swaps(&arguments),
         false if arguments.swap => swaps(arguments.states),
         _ if arguments.forgetting => forgetting(&arguments),
+        _ if arguments.keys => keys(&arguments),
         _ if arguments.votes => voting(arguments.states),
         _ => !finds(&bounds(&arguments), instance::run),
     };
@@ -166,6 +170,42 @@ fn voting(states_max: usize) -> bool {
             deceived: 1,
             states_max: states_max.min(500_000),
             ..rivals
+        },
+    ];
+    let wrong = all.iter().filter(|bounds| finds(*bounds, votes::run));
+    wrong.count() == 0
+}
+
+/// Checks a key with one value and a waiting read, and with two values. With broken rules, checks that each is noticed.
+fn keys(arguments: &Arguments) -> bool {
+    let split = VoteBounds {
+        key: true,
+        takes: 2,
+        split: true,
+        deceived: 2,
+        connected: false,
+        finish_every: 200,
+        states_max: arguments.states,
+        ..VoteBounds::default()
+    };
+    if arguments.broken {
+        let mut rules = BrokenKeyRule::ALL.into_iter().map(Some);
+        return rules.all(|broken| finds(&VoteBounds { broken, ..split }, votes::run));
+    }
+    let all = [
+        VoteBounds {
+            takes: 1,
+            split: false,
+            deceived: 1,
+            waiting_reads: 1,
+            connected: true,
+            ..split
+        },
+        split,
+        VoteBounds {
+            split: false,
+            deceived: 0,
+            ..split
         },
     ];
     let wrong = all.iter().filter(|bounds| finds(*bounds, votes::run));

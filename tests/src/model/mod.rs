@@ -1,7 +1,7 @@
 //! Model checks. A model is a small system that runs code of bts-core. [`search`] visits every state that it can reach.
 //!
 //! * [`instance`]: agreement on one entry
-//! * [`votes`]: replicas decide without a client
+//! * [`votes`]: replicas decide without a client; also the first write of a key, and reads of it
 //! * [`swap`]: reads during a swap; [`swap::rules`] checks a transcription of its rules
 //! * [`forget`]: garbage collection
 //!

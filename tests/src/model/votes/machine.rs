@@ -1,14 +1,17 @@
 //! The replicas of the model, and all signed messages that they receive: an entry, Takes of it by different clients, and the
-//! votes of the faulty replica.
+//! votes of the faulty replica. If the entry is a key, one client signs all Takes.
 
 use std::rc::Rc;
 
-use bts_core::consensus::certificate::VoteKind;
+use bts_core::consensus::certificate::{Statement, VoteKind};
+use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ClientRef, ReplicaId};
+use bts_core::hash::Digest;
+use bts_core::ids::{Ballot, ClientRef, ReplicaId};
 use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, ReplyBody, TakeRequest};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
+use bts_core::{codec, key};
 
 use crate::adversary::forge;
 use crate::model::automaton::{Machine, strip};
@@ -17,7 +20,7 @@ use crate::model::cluster::{BEGIN, Cluster, handle, request, session_of, tuple};
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
 /// The faulty replica.
-const LIAR: u16 = CORRECT as u16;
+pub(super) const LIAR: u16 = CORRECT as u16;
 /// So long that no ballot times out, except in `finish`.
 const WINDOW: Span = Span::from_millis(10_000);
 /// The time that first votes wait for others that are sent with them.
@@ -34,6 +37,8 @@ pub(super) enum Event {
     Message(ReplicaId, Rc<PeerMessage>),
     /// Time passes until missing votes are late.
     Wait,
+    /// A client reads the key.
+    Get,
 }
 
 /// An output of a replica.
@@ -46,30 +51,51 @@ pub(super) enum Done {
     Lost(usize),
     /// It decides this Take.
     Decided(usize),
+    /// It gives a commit vote for this Take in ballot 0.
+    Committed(usize),
+    /// It answers a read of the key.
+    Current(Answer),
+}
+
+/// The reaction of a replica to a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Answer {
+    Waits,
+    Unwritten,
+    /// The replica reports the value of this Take.
+    Value(usize),
 }
 
 /// All signed messages.
 pub(super) struct SignedMessages {
-    cluster: Cluster,
-    entry: SignedBytes,
+    pub(super) cluster: Cluster,
+    /// The entry, unless it is a key.
+    entry: Option<SignedBytes>,
     /// The Takes and their clients.
-    takes: Vec<(SignedBytes, ClientRef)>,
-    /// The messages of the faulty replica.
-    pub(super) lies: Vec<Event>,
+    pub(super) takes: Vec<(SignedBytes, ClientRef)>,
+    /// The votes of the faulty replica for each Take.
+    pub(super) lies: Vec<[Event; 2]>,
 }
 
 impl SignedMessages {
-    pub(super) fn new(takes: usize) -> Self {
-        let cluster = Cluster::new(CORRECT + 1, 1);
+    pub(super) fn new(takes: usize, is_key: bool) -> Self {
+        let mut cluster = Cluster::new(CORRECT + 1, 1);
         let entry = cluster.writer.entry(cluster.id.clone(), tuple(1));
         let hash = cluster.writer.content_hash(&entry);
+        if is_key {
+            cluster.id = key::id(&cluster.space, "k", 0);
+        }
         let take = |number: usize| {
-            let client = cluster.client(110 + number as u8);
-            let take = client.take(1, cluster.id.clone(), hash, None);
+            let value = key::tuple("k", Some((number as u64).into()));
+            let (client, hash, replacement) = match is_key {
+                true => (cluster.client(110), key::UNWRITTEN, Some(value.into())),
+                false => (cluster.client(110 + number as u8), hash, None),
+            };
+            let take = client.take(1, cluster.id.clone(), hash, replacement);
             (take, session_of(&client))
         };
         let takes: Vec<_> = (0..takes).map(take).collect();
-        let lies = takes.iter().flat_map(|(take, _)| {
+        let lies = takes.iter().map(|(take, _)| {
             [VoteKind::First, VoteKind::Commit].map(|kind| {
                 let said = forge::first_statement(&cluster.configuration, take);
                 let votes = cluster.vote(LIAR, kind, said.expect("a Take"));
@@ -79,8 +105,41 @@ impl SignedMessages {
         Self {
             lies: lies.collect(),
             takes,
-            entry,
+            entry: (!is_key).then_some(entry),
             cluster,
+        }
+    }
+
+    /// Returns the number of the Take with this hash.
+    pub(super) fn number_of(&self, hash: Digest) -> usize {
+        let found = self
+            .takes
+            .iter()
+            .position(|(take, _)| self.hash_of(take) == hash);
+        found.expect("one of the Takes")
+    }
+
+    fn hash_of(&self, take: &SignedBytes) -> Digest {
+        forge::take_hash_of(&self.cluster.configuration, take).0
+    }
+
+    /// Returns the commit vote of ballot 0 in a message.
+    fn commit_in(&self, message: &PeerMessage) -> Option<Done> {
+        let PeerMessage::Votes(batch) = message else {
+            return None;
+        };
+        let (_, payload) = batch.votes.iter().find(|vote| vote.0 == VoteKind::Commit)?;
+        let said: Statement = codec::decode_payload(payload).expect("a vote");
+        (said.ballot == Ballot::ZERO).then(|| Done::Committed(self.number_of(said.hash.0)))
+    }
+
+    fn answer_with(&self, content: Option<Content>) -> Answer {
+        match content {
+            None => Answer::Unwritten,
+            Some(Content::Replacement(swap)) => {
+                Answer::Value(self.number_of(self.hash_of(&swap.take)))
+            }
+            Some(Content::Signed(_)) => panic!("only swaps write keys"),
         }
     }
 }
@@ -138,8 +197,9 @@ impl Voter {
         {
             new.feed(Input::ClientConnected(client));
         }
-        let entry = signed.entry.clone();
-        new.feed(Input::Client(writer, request(1, ClientBody::Out { entry })));
+        if let Some(entry) = signed.entry.clone() {
+            new.feed(Input::Client(writer, request(1, ClientBody::Out { entry })));
+        }
         if is_connected {
             new.connect(LIAR);
         }
@@ -173,19 +233,25 @@ impl Voter {
             match sent {
                 // The replica sends the same to all others.
                 Outgoing::Peer(_, message) => {
+                    let commit = self.signed.commit_in(&message);
                     let sent = Done::Sent(message.into());
                     if !done.contains(&sent) {
                         done.push(sent);
+                        done.extend(commit);
                     }
                 }
-                Outgoing::Client(to, reply) => {
-                    let take = takes().position(|(_, client)| *client == to);
-                    done.extend(take.and_then(|take| match reply.body {
+                Outgoing::Client(_, reply) => {
+                    let take = reply.request.0 as usize;
+                    done.extend(match reply.body {
                         ReplyBody::Voted => Some(Done::Voted(take)),
                         ReplyBody::Won => Some(Done::Won(take)),
                         ReplyBody::Removed { .. } => Some(Done::Lost(take)),
+                        ReplyBody::Current(current) => {
+                            let content = current.map(|(_, content)| content.0);
+                            Some(Done::Current(self.signed.answer_with(content)))
+                        }
                         _ => None,
-                    }));
+                    });
                 }
             }
         }
@@ -194,7 +260,8 @@ impl Voter {
 
     /// Returns whether it has not decided yet.
     pub(super) fn holds_entry(&self) -> bool {
-        self.replica.live().next().is_some()
+        // Version 0 of a key is not stored, but its replacement is.
+        self.replica.live().next().is_some() == self.signed.entry.is_some()
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
@@ -231,9 +298,15 @@ impl Machine for Voter {
                     take,
                     content: None,
                 };
-                self.feed(Input::Client(client, request(1, ClientBody::Take(take))))
+                let request = request(*number as u64, ClientBody::Take(take));
+                self.feed(Input::Client(client, request))
             }
             Event::Message(from, message) => self.feed(Input::Peer(*from, (**message).clone())),
+            Event::Get => {
+                let cluster = &self.signed.cluster;
+                let (reader, id) = (session_of(&cluster.writer), cluster.id.clone());
+                self.feed(Input::Client(reader, request(1, ClientBody::Get { id })))
+            }
             Event::Wait => self.wait_until(self.now + WAIT),
         };
         done.extend(self.wait_until(self.now + MOMENT));
@@ -252,10 +325,10 @@ mod tests {
 
     #[test]
     fn hidden_fields_exist() {
-        let signed = Rc::new(SignedMessages::new(1));
+        let signed = Rc::new(SignedMessages::new(1, false));
         let mut voter = Voter::new(Rc::clone(&signed), 0, true);
         // Enough votes for a Take that the replica does not know, so that it fetches the Take.
-        let mut events = signed.lies.clone();
+        let mut events = signed.lies.concat();
         for number in [1, 2] {
             let mut other = Voter::new(Rc::clone(&signed), number, true);
             events.extend(other.take(&Event::Take(0)).into_iter().filter_map(|done| {

@@ -8,8 +8,11 @@
 //!
 //! Ballots that begin by a timeout occur only in `Votes::finish`. [`super::instance`] checks them.
 //! Ballots that begin because votes are split occur here too.
+//!
+//! If the entry is a key, the module `reader` also checks reads.
 
 mod machine;
+mod reader;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::rc::Rc;
@@ -20,7 +23,9 @@ use bts_core::time::Span;
 
 use super::automaton::Automaton;
 use super::search::{Model, Verdict, Violation, digest, require, search};
-use machine::{CORRECT, Done, Event, SignedMessages, Voter, is_of_votes};
+use machine::{Answer, CORRECT, Done, Event, SignedMessages, Voter, is_of_votes};
+pub use reader::BrokenKeyRule;
+use reader::STALE;
 
 /// Long enough for several ballots.
 const LONG_ENOUGH: Span = Span::from_millis(300_000);
@@ -34,6 +39,15 @@ const CONTRADICTION: Violation =
 pub struct VoteBounds {
     /// Number of Takes of the entry.
     pub takes: usize,
+    /// Whether the entry is version 0 of a key. Then one client signs all Takes, each with another value.
+    pub key: bool,
+    /// Whether the last correct replica gets only the second Take from the client and the faulty replica, and the others only the
+    /// first Take.
+    pub split: bool,
+    /// At how many replicas a read of the key may wait while the instance continues.
+    pub waiting_reads: usize,
+    /// A rule for reads of keys that is broken on purpose.
+    pub broken: Option<BrokenKeyRule>,
     /// Whether replicas are connected, and so wait for the votes of others.
     pub connected: bool,
     /// How often votes are late at each replica.
@@ -52,6 +66,10 @@ impl Default for VoteBounds {
     fn default() -> Self {
         Self {
             takes: 1,
+            key: false,
+            split: false,
+            waiting_reads: 0,
+            broken: None,
             connected: true,
             waits: 0,
             deceived: CORRECT,
@@ -72,12 +90,15 @@ struct Outcome {
     lost: u8,
     /// Of each replica, the Takes whose clients were told that it has voted for them.
     voted: [u8; CORRECT],
+    /// Of each replica, the Takes that have its commit vote in ballot 0.
+    committed: [u8; CORRECT],
 }
 
 impl Outcome {
     fn note(&mut self, by: usize, done: &Done) {
         match done {
-            Done::Sent(_) => {}
+            Done::Sent(_) | Done::Current(_) => {}
+            Done::Committed(take) => self.committed[by] |= 1 << take,
             Done::Voted(take) => self.voted[by] |= 1 << take,
             Done::Won(take) => self.won |= 1 << take,
             Done::Lost(take) => self.lost |= 1 << take,
@@ -85,11 +106,16 @@ impl Outcome {
         }
     }
 
-    /// Returns whether clients and replicas agree on one winner. The faulty replica tells every client that it has voted.
+    /// Returns whether clients and replicas agree on one winner.
     fn is_consistent(&self) -> bool {
+        self.winners().count_ones() <= 1 && self.winners() & self.lost == 0
+    }
+
+    /// Returns the Takes that are decided if the faulty replica adds its votes.
+    fn winners(&self) -> u8 {
         let returned = self.voted.iter().fold(u8::MAX, |all, voted| all & voted);
-        let winners = self.decided | self.won | returned;
-        winners.count_ones() <= 1 && winners & self.lost == 0
+        let [a, b, c] = self.committed;
+        self.decided | self.won | returned | (a & b) | (a & c) | (b & c)
     }
 }
 
@@ -101,6 +127,8 @@ type Sent = [u64; 16];
 struct State {
     replicas: [u32; CORRECT],
     waits: [u8; CORRECT],
+    /// Whether a read of the key waits at each replica.
+    is_reading: [bool; CORRECT],
     /// The messages that correct replicas have sent. Any replica may receive it at any time.
     sent: Sent,
     outcome: Outcome,
@@ -123,11 +151,17 @@ struct Votes {
     checked: usize,
     /// Number of states in which some replica has decided.
     decided: usize,
+    /// The answers and winners with which the key was read.
+    read_with: HashSet<([Answer; CORRECT], u8)>,
+    /// Number of reads that ended.
+    reads: usize,
+    /// Number of steps in which a replica answered a waiting read.
+    delayed: usize,
 }
 
 /// Visits every state within the bounds, or stops at the first violation.
 pub fn run(bounds: &VoteBounds) -> Verdict {
-    let signed = Rc::new(SignedMessages::new(bounds.takes));
+    let signed = Rc::new(SignedMessages::new(bounds.takes, bounds.key));
     let connected = bounds.connected;
     let replica = |number: usize| {
         let signed = Rc::clone(&signed);
@@ -140,6 +174,9 @@ pub fn run(bounds: &VoteBounds) -> Verdict {
         finished: HashSet::new(),
         checked: 0,
         decided: 0,
+        read_with: HashSet::new(),
+        reads: 0,
+        delayed: 0,
         signed,
     };
     search(model, bounds.states_max)
@@ -154,6 +191,7 @@ impl Model for Votes {
         vec![State {
             replicas: [0; CORRECT],
             waits: [0; CORRECT],
+            is_reading: [false; CORRECT],
             sent: Sent::default(),
             outcome: Outcome::default(),
         }]
@@ -169,11 +207,16 @@ impl Model for Votes {
         let sent = sent.filter(|(number, _)| state.sent[number / 64] >> (number % 64) & 1 == 1);
         let sent: Vec<_> = sent.map(|(_, message)| message).collect();
         for who in 0..CORRECT {
-            steps.extend((0..self.bounds.takes).map(|take| (who, Event::Take(take))));
+            let is_shown = |take: &usize| !self.bounds.split || *take == who / (CORRECT - 1);
+            let takes = (0..self.bounds.takes).filter(is_shown);
+            steps.extend(takes.clone().map(|take| (who, Event::Take(take))));
             if state.waits[who] < self.bounds.waits {
                 steps.push((who, Event::Wait));
             }
-            let lies = self.signed.lies.iter();
+            if who < self.bounds.waiting_reads && !state.is_reading[who] {
+                steps.push((who, Event::Get));
+            }
+            let lies = takes.flat_map(|take| &self.signed.lies[take]);
             let lies = lies.filter(|_| who < self.bounds.deceived);
             let is_own =
                 |event: &&Event| matches!(event, Event::Message(by, _) if usize::from(by.0) == who);
@@ -191,28 +234,22 @@ impl Model for Votes {
         let who = *who;
         let mut next = state.clone();
         next.waits[who] += u8::from(*event == Event::Wait);
-        let input = self.replicas[who].number(event.clone());
-        let (messages, ballots) = (&mut self.messages, self.bounds.ballots);
-        let (machine, effects) =
-            self.replicas[who].step(state.replicas[who], input, |done| match done {
-                Done::Sent(message) if is_of_votes(&message, ballots) => {
-                    let message = Event::Message(ReplicaId(who as u16), message);
-                    let known = messages.iter().position(|known| *known == message);
-                    let number = known.unwrap_or(messages.len());
-                    if known.is_none() {
-                        messages.push(message);
-                    }
-                    vec![Effect::Sent(number)]
-                }
-                Done::Sent(_) => Vec::new(),
-                done => vec![Effect::Done(done)],
-            });
+        next.is_reading[who] |= *event == Event::Get;
+        let (machine, effects) = self.step(who, state.replicas[who], event);
         next.replicas[who] = machine;
         for effect in effects {
             match effect {
                 Effect::Sent(number) => next.sent[number / 64] |= 1 << (number % 64),
+                Effect::Done(Done::Current(answer)) => {
+                    next.is_reading[who] = false;
+                    self.delayed += usize::from(*event != Event::Get);
+                    require(answer == self.answer(&next, who), STALE)?;
+                }
                 Effect::Done(done) => next.outcome.note(who, &done),
             }
+        }
+        if self.bounds.key && self.answer(&next, who) == Answer::Unwritten {
+            require(self.answer(state, who) == Answer::Unwritten, STALE)?;
         }
         Ok(Some(next))
     }
@@ -222,6 +259,9 @@ impl Model for Votes {
         self.checked += 1;
         self.decided += usize::from(state.outcome.decided != 0);
         require(state.outcome.is_consistent(), CONTRADICTION)?;
+        if self.bounds.key {
+            self.check_reads(state)?;
+        }
         match is_chosen && self.finished.insert((state.replicas, state.outcome)) {
             true => self.finish(state),
             false => Ok(()),
@@ -235,6 +275,8 @@ impl Model for Votes {
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
             ("decided", self.decided),
+            ("reads", self.reads),
+            ("delayed replies", self.delayed),
             ("finished", self.finished.len()),
             ("messages", self.messages.len()),
             (
@@ -246,6 +288,50 @@ impl Model for Votes {
 }
 
 impl Votes {
+    /// Returns the state of a replica after an event, and its outputs.
+    fn step(&mut self, who: usize, machine: u32, event: &Event) -> (u32, Vec<Effect>) {
+        let input = self.replicas[who].number(event.clone());
+        let (messages, ballots) = (&mut self.messages, self.bounds.ballots);
+
+        self.replicas[who].step(machine, input, |done| match done {
+            Done::Sent(message) if is_of_votes(&message, ballots) => {
+                let message = Event::Message(ReplicaId(who as u16), message);
+                let known = messages.iter().position(|known| *known == message);
+                let number = known.unwrap_or(messages.len());
+                if known.is_none() {
+                    messages.push(message);
+                }
+                vec![Effect::Sent(number)]
+            }
+            Done::Sent(_) => Vec::new(),
+            done => vec![Effect::Done(done)],
+        })
+    }
+
+    /// Returns how a replica would react to a read of the key.
+    fn answer(&mut self, state: &State, who: usize) -> Answer {
+        let (_, effects) = self.step(who, state.replicas[who], &Event::Get);
+        let answer = effects.iter().find_map(|effect| match effect {
+            Effect::Done(Done::Current(answer)) => Some(*answer),
+            _ => None,
+        });
+        answer.unwrap_or(Answer::Waits)
+    }
+
+    fn check_reads(&mut self, state: &State) -> Result<(), Violation> {
+        let answers = std::array::from_fn(|who| self.answer(state, who));
+        let is_ignored = |who: usize| state.is_reading[who] && answers[who] != Answer::Waits;
+        require(
+            !(0..CORRECT).any(is_ignored),
+            "a read waits after the decision",
+        )?;
+        let winners = state.outcome.winners();
+        if self.read_with.insert((answers, winners)) {
+            self.reads += reader::check(&self.signed, answers, winners, self.bounds.broken)?;
+        }
+        Ok(())
+    }
+
     /// Lets the correct replicas of a state continue alone: all messages are lost, the faulty replica is silent from then on, and
     /// the clients are gone. If one of the replicas has voted, all must reach the same decision.
     fn finish(&self, state: &State) -> Result<(), Violation> {
