@@ -22,7 +22,7 @@ pub struct Checked {
     is_accepted: bool,
     peers: usize,
     totals: Totals,
-    kinds: [(&'static str, u64); 10],
+    kinds: [(&'static str, u64); NAMES.len()],
     /// The report of the replica after a replay.
     report: Option<Box<Report>>,
 }
@@ -44,7 +44,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreEr
         });
     }
     let options = settings.map(|settings| options(settings, store.incarnation()));
-    let mut kinds = [0; 10];
+    let mut kinds = [0; NAMES.len()];
     let (mut out, mut made) = (Outputs::default(), None);
     store.replay(&mut |log| {
         let log = log.inspect(|(_, record)| kinds[kind(record)] += 1);

@@ -44,6 +44,17 @@ impl Speaker<'_, '_> {
         Some(NewTuple { tuple, access })
     }
 
+    /// Returns the expiry Take of the content that this Take names.
+    pub(super) fn expiry_of(take: TakePayload) -> SignedBytes {
+        let is_key = take.id.space().holds_keys();
+        SignedBytes::unsigned(codec::encode(&TakePayload {
+            session: Session(0),
+            number: TakeNumber::EXPIRY,
+            replacement: is_key.then(|| key::tuple(NAME, None).into()),
+            ..take
+        }))
+    }
+
     fn expiring(&mut self) -> Access {
         let expiry = Some(Expiry {
             ttl_ms: self.number(),
@@ -126,15 +137,4 @@ impl Speaker<'_, '_> {
     fn number(&mut self) -> u64 {
         [0, 1, 2, 3, 5, 20, 200, u64::MAX][self.draw.below(8)]
     }
-}
-
-/// Returns the expiry Take of the content that this Take names.
-pub(super) fn as_expiry(take: TakePayload) -> SignedBytes {
-    let is_key = take.id.space().holds_keys();
-    SignedBytes::unsigned(codec::encode(&TakePayload {
-        session: Session(0),
-        number: TakeNumber::EXPIRY,
-        replacement: is_key.then(|| key::tuple(NAME, None).into()),
-        ..take
-    }))
 }

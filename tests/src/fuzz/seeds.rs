@@ -124,11 +124,10 @@ fn rehearsal() -> Vec<Message> {
 
 /// Returns signed parts of messages, as payloads and with their signatures: the shortest of each kind.
 fn signed() -> Seeds {
-    let mut messages = rehearsal();
-    messages.extend(invented().filter(|message| message.kind() == "promise"));
+    let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();
     let mut claim = |target, kind, bytes| claims.entry((target, kind)).or_default().push(bytes);
-    for message in &messages {
+    for message in &Vec::from_iter(rehearsal().into_iter().chain(promises)) {
         parts::visit(message, &mut |part| match part {
             Part::Entry(signed) => {
                 claim("payload", 0, signed.payload.clone());

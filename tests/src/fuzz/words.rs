@@ -16,7 +16,6 @@ use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 
 use super::Draw;
-use super::keys::as_expiry;
 use crate::adversary::Adversaries;
 use crate::adversary::forge::{self, ClientForge, ReplicaForge};
 use crate::sim::cluster::{out, read, swap, take, template, tuple};
@@ -164,7 +163,7 @@ impl Speaker<'_, '_> {
         };
         let mut take = match self.draw.once_in(8) {
             false => forge.sign_take(&payload),
-            true => as_expiry(payload),
+            true => Self::expiry_of(payload),
         };
         if self.draw.once_in(16) {
             self.alter(&mut take);

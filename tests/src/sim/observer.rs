@@ -203,6 +203,7 @@ impl Observer {
                 Record::Forgot(..) => self.coverage.mark("entry forgotten"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
                 Record::Ended(_) => self.coverage.mark("session ended"),
+                Record::Expired(..) => {}
                 Record::Stopped(_)
                 | Record::Entry(..)
                 | Record::FirstVote(_)
