@@ -17,6 +17,7 @@ use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 
 use super::forge::{self, ClientForge};
+use super::keys;
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
 use crate::kit::constants::{shared, trusted};
@@ -37,6 +38,7 @@ pub struct MaliciousClient {
     budget: u64,
     next: Time,
     counter: u64,
+    attacks_keys: bool,
 }
 
 type Sent = Vec<(ReplicaId, ClientBody)>;
@@ -53,10 +55,26 @@ impl MaliciousClient {
             budget,
             next: Time::ZERO,
             counter: 0,
+            attacks_keys: false,
+        }
+    }
+
+    /// Makes the client attack keys, expiry and watches instead of tuples.
+    #[must_use]
+    pub fn against_keys(self) -> Self {
+        Self {
+            attacks_keys: true,
+            ..self
         }
     }
 
     fn act(&mut self) -> Sent {
+        if self.attacks_keys {
+            let requests =
+                keys::requests(&self.forge, &self.adversaries, &mut self.rng, self.counter);
+            let any = |to: &ReplicaId| Some((*to, self.rng.pick(&requests)?.clone()));
+            return self.connected.iter().filter_map(any).collect();
+        }
         match self.rng.below(18) {
             0 | 1 => self.read(),
             2 => self.two_contents(),

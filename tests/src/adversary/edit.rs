@@ -9,8 +9,10 @@ use bts_core::replica::Outgoing;
 
 use super::counterfeit::{add_invented, miscertify};
 use super::hand::Hand;
+use super::keys::falsify_page;
 use super::misbehaviour::{Misbehaviour, disfavours, withholds};
 use super::votes::{equivocate, only_first};
+use crate::kit::node::Message;
 
 /// Returns what a misbehaviour makes of a message, or `None` if it drops the message.
 pub fn edit(misbehaviour: &Misbehaviour, hand: &mut Hand, outgoing: Outgoing) -> Option<Outgoing> {
@@ -50,6 +52,14 @@ pub fn edit(misbehaviour: &Misbehaviour, hand: &mut Hand, outgoing: Outgoing) ->
 fn edit_reply(misbehaviour: &Misbehaviour, hand: &mut Hand, mut reply: Reply) -> Reply {
     if *misbehaviour == Misbehaviour::Invent {
         add_invented(hand, &mut reply.body);
+    }
+    match (misbehaviour, &mut reply.body) {
+        (Misbehaviour::FalseJournal, ReplyBody::Journal(page)) => falsify_page(hand, page),
+        // The version serves as a stale answer later.
+        (Misbehaviour::FalseVersion, ReplyBody::Current(_)) => {
+            hand.adversaries.learn(&Message::Reply(reply.clone()))
+        }
+        _ => {}
     }
     if let ReplyBody::Found { candidates, check } = &mut reply.body {
         match misbehaviour {

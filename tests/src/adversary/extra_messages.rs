@@ -15,6 +15,7 @@ use super::counterfeit::{decide_alone, spread_invented};
 use super::edit::invent;
 use super::forge;
 use super::hand::{Hand, answer};
+use super::keys::{expire_early, false_version};
 use super::misbehaviour::Misbehaviour;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
@@ -35,6 +36,15 @@ pub fn volunteer(misbehaviour: &Misbehaviour, hand: &mut Hand, input: &Input) ->
         (Misbehaviour::Full, Input::Client(to, request)) => find_something(hand, *to, request),
         (Misbehaviour::Forge, Input::Peer(to, _)) => forge_to_peer(hand, *to),
         (Misbehaviour::Forge, Input::Client(to, request)) => forge_to_client(hand, *to, request),
+        (Misbehaviour::ExpireEarly, Input::Client(..)) => expire_early(hand).unwrap_or_default(),
+        (Misbehaviour::FalseVersion, Input::Client(to, request)) => match &request.body {
+            ClientBody::Get { id } => vec![answer(
+                *to,
+                request,
+                ReplyBody::Current(false_version(hand, id)),
+            )],
+            _ => Vec::new(),
+        },
         (Misbehaviour::Random, _) => random_messages(hand, input),
         (Misbehaviour::Flood, _) => flood(hand),
         (Misbehaviour::Hoard, Input::Peer(..)) => show_late(hand).into_iter().collect(),

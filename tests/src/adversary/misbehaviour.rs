@@ -25,6 +25,12 @@ pub enum Misbehaviour {
     Empty,
     /// Gives different votes to different replicas, some for Takes that do not exist.
     Equivocate,
+    /// Claims that contents have expired, and supports their expiry Takes.
+    ExpireEarly,
+    /// Falsifies the pages of its journal.
+    FalseJournal,
+    /// Answers reads of keys with stale or forged versions.
+    FalseVersion,
     /// Hides its votes and decisions from all replicas but one, from one replica, from all replicas, or from half of all nodes.
     Favour(u64),
     /// Misinforms clients about entries: whether they are contested, present or won.
@@ -54,6 +60,7 @@ pub enum Misbehaviour {
 }
 
 impl Misbehaviour {
+    /// Draws a misbehaviour that has an effect in runs without keys, expiry and watches.
     pub fn draw(rng: &mut Rng) -> Self {
         match rng.below(22) {
             0 => Self::Agree,

@@ -6,7 +6,7 @@
 //! * A [`scripted_replica`] is a replica that a test controls.
 //! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A [`stale_client`] uses the logs
 //!   of an earlier configuration.
-//! * `random_messages` creates random messages.
+//! * `random_messages` creates random messages, and `keys` attacks keys, expiry and watches.
 //! * [`forge`] signs with the keys of faulty nodes, and [`knowledge`] stores what they know.
 
 pub mod client;
@@ -18,6 +18,7 @@ pub mod false_snapshots;
 pub mod fault_kind;
 pub mod forge;
 pub mod hand;
+mod keys;
 pub mod knowledge;
 pub mod liar;
 pub mod misbehaviour;

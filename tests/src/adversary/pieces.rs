@@ -31,7 +31,9 @@ fn in_reply(body: &mut ReplyBody, change: Change<'_>) {
                 .for_each(|one| in_candidate(one, change));
         }
         ReplyBody::Push(candidate) => in_candidate(candidate, change),
-        ReplyBody::FetchReply { content, .. } => in_content(&mut content.0, change),
+        ReplyBody::FetchReply { content, .. } | ReplyBody::Current(Some((_, content))) => {
+            in_content(&mut content.0, change)
+        }
         _ => {}
     }
 }

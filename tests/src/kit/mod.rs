@@ -1,6 +1,7 @@
 //! The building blocks that the simulator, the adversaries and the other tools share. This module imports none of these tools.
 
 pub mod constants;
+pub mod keys;
 pub mod machine;
 pub mod node;
 pub mod parts;

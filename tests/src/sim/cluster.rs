@@ -230,8 +230,10 @@ impl Cluster {
         }
     }
 
-    /// Panics if the history is not linearizable.
+    /// Panics if the history is not linearizable, or if a watch is incomplete.
     pub fn check_history(&mut self) {
+        self.world.end_watches();
+        self.world.check_keys();
         self.demand_no_violation();
         let history = self.world.history();
         let lines: Vec<_> = history.iter().map(ToString::to_string).collect();

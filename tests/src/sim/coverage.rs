@@ -4,9 +4,11 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
+use bts_core::content::{Access, TakePayload};
 use bts_core::ids::{Ballot, TakeNumber};
 use bts_core::message::{EntryStatus, FetchKey, PeerMessage, Proposal, Refused, ReplyBody, Since};
 use bts_core::quorum::ClusterSize;
@@ -103,6 +105,21 @@ pub const DEMANDED: &[&str] = &[
     "warm take",
     "won",
     "write-back",
+    "compare-and-swap forbidden",
+    "compare-and-swap lost",
+    "compare-and-swap won",
+    "gap after a restart",
+    "gap in a full journal",
+    "key expired",
+    "log grows",
+    "renewed before its expiry",
+    "tuple expired",
+    "watch says Missed",
+    "watch sees a new tuple",
+    "watch sees a removal",
+    "watch sees an existing tuple",
+    "written key read",
+    "expiry recovered",
 ];
 
 impl Coverage {
@@ -214,6 +231,38 @@ impl Coverage {
         if said.id.version() > 0 {
             self.mark("decision on a swapped entry");
         }
+    }
+
+    /// Counts a decided Take of a content with these access lists.
+    pub(super) fn note_winner(
+        &mut self,
+        take: &TakePayload,
+        access: Option<&Access>,
+        ballot: Ballot,
+    ) {
+        let expires = |access: Option<&Access>| access.is_some_and(|it| it.expiry.is_some());
+        self.mark(match (take.is_expiry(), take.id.space().holds_keys()) {
+            (true, _) if ballot > Ballot::ZERO => "expiry recovered",
+            (true, true) => "key expired",
+            (true, false) => "tuple expired",
+            (false, true) if take.id.seq().0 > 0 => "log grows",
+            _ if expires(access) && expires(take.replacement_access()) => {
+                "renewed before its expiry"
+            }
+            _ => return,
+        });
+    }
+
+    pub(super) fn note_outcome(&mut self, outcome: &Outcome, is_of_key: bool) {
+        self.mark(match outcome {
+            Outcome::None if is_of_key => "compare-and-swap lost",
+            Outcome::None => "None proven",
+            Outcome::Swapped(_) => "swap decided",
+            Outcome::Replaced(_) => "compare-and-swap won",
+            Outcome::Refused(Refused::Forbidden(_)) if is_of_key => "compare-and-swap forbidden",
+            Outcome::Current(current) if current.content.is_some() => "written key read",
+            _ => return,
+        });
     }
 
     fn note_reply(&mut self, body: &ReplyBody) {

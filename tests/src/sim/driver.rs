@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
-use bts_core::replica::Outgoing;
+use bts_core::replica::{Outgoing, Record};
 use bts_core::{client, replica};
 
 use super::log_check::LogCheck;
@@ -38,6 +38,9 @@ impl World {
 
     /// Carries out the outputs of a replica.
     pub(super) fn carry_out(&mut self, id: ReplicaId, out: replica::Outputs) {
+        if self.replicas.get(&id).is_some_and(|node| node.correct) {
+            self.note_contents(id, &out.records);
+        }
         let now_us = self.now_us();
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
@@ -76,6 +79,15 @@ impl World {
         self.arm(Node::Replica(id));
     }
 
+    /// Notes and checks the contents in the records of a correct replica.
+    pub(super) fn note_contents(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
+        for (_, record) in records {
+            if let Err(why) = self.contents.on_record(self.now_us(), record) {
+                self.violation(format!("{id} {why}"));
+            }
+        }
+    }
+
     /// Passes an input to a client, and carries out the outputs.
     pub(super) fn drive_client(&mut self, number: usize, input: client::Input) {
         let now_us = self.now_us();
@@ -92,6 +104,9 @@ impl World {
             let message = Message::Request(Arc::unwrap_or_clone(request));
             let (from, to) = (Node::Client(number), Node::Replica(to));
             self.send(Flight { from, to, message });
+        }
+        for (_, event) in &out.watched {
+            self.on_watched(number, event);
         }
         for (handle, outcome) in out.done {
             self.on_done(number, handle, outcome);

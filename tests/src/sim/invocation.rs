@@ -29,6 +29,27 @@ pub struct Invocation {
     /// The entry that the client sent for an `out`.
     pub(super) entry: Option<EntryId>,
     pub(super) offers: Offers,
+    pub(super) key: Option<KeyCall>,
+}
+
+/// The arguments of `Get` or `CompareAndSwap`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct KeyCall {
+    pub(super) id: EntryId,
+    pub(super) replacement: Option<NewTuple>,
+}
+
+impl KeyCall {
+    pub(super) fn of(op: &Op) -> Option<Self> {
+        let (id, replacement) = match op {
+            Op::Get { id } => (id.clone(), None),
+            Op::CompareAndSwap {
+                id, replacement, ..
+            } => (id.clone(), replacement.clone()),
+            _ => return None,
+        };
+        Some(Self { id, replacement })
+    }
 }
 
 /// The result of a swap's function for each tuple. The history needs it to know the new tuple.
@@ -97,6 +118,10 @@ impl fmt::Display for Invocation {
             started_us,
             ..
         } = self;
+        let call = self
+            .key
+            .as_ref()
+            .map_or_else(|| call.to_string(), |key| format!("{key:?}"));
         write!(
             f,
             "c{client} {} {space} {call} since {started_us} us",

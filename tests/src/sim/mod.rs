@@ -22,15 +22,19 @@ pub mod run;
 pub mod setup;
 pub mod swarm;
 pub mod trace;
+pub mod watch_check;
 pub mod workload;
 pub mod world;
 
+mod contents;
 mod driver;
 mod faults;
 mod first_start;
 mod handshakes;
 mod intercepts;
 mod invocation;
+mod key_check;
+mod key_workload;
 mod links;
 mod log_check;
 mod operations;
@@ -43,6 +47,7 @@ mod secrets;
 mod session_ends;
 mod timing;
 mod trace_format;
+mod watches;
 mod work_limits;
 
 pub use intercepts::Interception;

@@ -200,13 +200,14 @@ impl Observer {
                 self.on_decision(Node::Replica(id), decision);
             }
             match record {
+                // No message needs to contain an expiry Take, because each replica computes it.
+                Record::FirstVote(take) => self.on_take(moment, take),
                 Record::Forgot(..) => self.coverage.mark("entry forgotten"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
                 Record::Ended(_) => self.coverage.mark("session ended"),
                 Record::Expired(..) => {}
                 Record::Stopped(_)
                 | Record::Entry(..)
-                | Record::FirstVote(_)
                 | Record::Entered(..)
                 | Record::Prepared(..)
                 | Record::Locked(..)
@@ -346,9 +347,13 @@ impl Observer {
             self.objections
                 .push(format!("{from} says {said}, but {earlier} took it"));
         }
-        let take = self.takes.get(&said.hash).map(|take| &take.payload);
-        let access = take.and_then(|take| self.access_of(take));
-        if take.is_some_and(|take| !self.policy.allows(take, access)) {
+        let Some(SeenTake { payload: take, .. }) = self.takes.get(&said.hash) else {
+            return;
+        };
+        let access = self.access_of(take).cloned();
+        self.coverage
+            .note_winner(take, access.as_ref(), said.ballot);
+        if !self.policy.allows(take, access.as_ref()) {
             self.objections
                 .push(format!("{from} says {said}, which the policy forbids"));
         }

@@ -5,7 +5,8 @@ use bts_core::content::TakePayload;
 use bts_core::ids::{ClientRef, EntryId};
 use bts_core::message::FoundEntry;
 
-use super::invocation::{Invocation, Offers, describe};
+use super::invocation::{Invocation, KeyCall, Offers, describe};
+use super::watch_check::WatchCheck;
 use super::world::World;
 use crate::check::history::{Answer, Call, Effect, Moment, Operation};
 use crate::kit::node::Node;
@@ -16,9 +17,15 @@ impl World {
         let handle = Handle(self.invocations.len() as u64);
         let offers = Offers::default();
         let (space, call, waits, op) = describe(op, &offers);
+        let key = self.clients[client].identity.key;
+        if let Some(watch) = WatchCheck::of(&op, handle, key, &self.configuration) {
+            let earlier = self.watches.insert(client, watch);
+            assert!(earlier.is_none(), "c{client} has a watch already");
+        }
         self.moment += 1;
-        self.trace.line(self.now_us(), || {
-            format!("c{client} calls {} {call}", handle.0)
+        self.trace.line(self.now_us(), || match call {
+            Call::Ghost => format!("c{client} calls {} {op:?}", handle.0),
+            _ => format!("c{client} calls {} {call}", handle.0),
         });
         self.invocations.push(Invocation {
             client,
@@ -31,6 +38,7 @@ impl World {
             ended: None,
             entry: None,
             offers,
+            key: KeyCall::of(&op),
         });
         let takes = self.observer.coverage.count("take");
         let sent = self.observer.sent_entries().len();
@@ -71,12 +79,17 @@ impl World {
             .map(|(_, outcome)| outcome)
     }
 
-    /// Returns the operations that have not ended, of clients that run.
+    /// Returns the operations that have not ended, of clients that run. Watches do not count.
     pub fn unfinished(&self) -> impl Iterator<Item = &Invocation> {
         let open = self
             .invocations
             .iter()
-            .filter(|invocation| invocation.ended.is_none());
+            .filter(|invocation| invocation.ended.is_none())
+            .filter(|invocation| {
+                self.watches
+                    .values()
+                    .all(|it| it.handle != invocation.handle)
+            });
         open.filter(|invocation| self.is_alive(Node::Client(invocation.client)))
     }
 
@@ -86,16 +99,13 @@ impl World {
         self.trace.line(self.now_us(), || {
             format!("c{client} ends {} {outcome:?}", handle.0)
         });
-        if outcome == Outcome::None {
-            self.observer.coverage.mark("None proven");
-        }
         let invocation = self.invocations.get_mut(handle.0 as usize);
         let invocation = invocation.filter(|invocation| invocation.client == client);
         match invocation {
             Some(invocation) if invocation.ended.is_none() => {
-                if matches!(outcome, Outcome::Swapped(_)) {
-                    self.observer.coverage.mark("swap decided");
-                }
+                self.observer
+                    .coverage
+                    .note_outcome(&outcome, invocation.key.is_some());
                 invocation.ended = Some((moment, outcome));
             }
             _ => self.violation(format!(
@@ -172,7 +182,7 @@ impl World {
         written.chain(takes).collect()
     }
 
-    fn is_acknowledged(&self, id: &EntryId) -> bool {
+    pub(super) fn is_acknowledged(&self, id: &EntryId) -> bool {
         let outcomes = self.invocations.iter().filter_map(|i| i.ended.as_ref());
         outcomes
             .into_iter()
@@ -219,10 +229,14 @@ impl World {
         foreign.into_iter().map(write).collect()
     }
 
-    /// Returns the decided Takes of malicious clients.
+    /// Returns the tuples that malicious clients took, or that expired.
     fn foreign_takes(&self) -> Vec<Operation> {
         let decided = self.observer.decided();
-        let foreign = decided.filter(|(_, take)| !self.observer.trusts(&take.payload.client));
+        let foreign = decided.filter(|(id, take)| {
+            let is_foreign =
+                take.payload.is_expiry() || !self.observer.trusts(&take.payload.client);
+            is_foreign && !id.space().holds_keys()
+        });
         let ghosts = foreign.filter_map(|(id, take)| {
             let taken = self.content_of(&take.payload)?;
             Some(ghost("evil", id, take.since, replace(&take.payload, taken)))

@@ -103,6 +103,7 @@ impl Run {
         for _ in 0..CLIENTS {
             let client = self.world.add_client();
             self.world.connect_client(client, 5_000);
+            self.plan_keys(client);
             for _ in 0..OPERATIONS {
                 let number = self.next_number();
                 let op = self.swarm.workload.next(rng, number);
@@ -291,6 +292,7 @@ impl World {
         let options = self.setup.replica_options(&self.configuration, id.0);
         let now_us = self.now_us();
         let (mut disk, mut out) = (self.settled_disk(id), Outputs::default());
+        self.note_contents(id, &log);
         disk.append(log.clone(), Vec::new());
         disk.lose_unsynced(log.len());
         let node = self.replicas.get_mut(&id).ok_or("no such replica")?;

@@ -111,6 +111,9 @@ impl Run {
             self.end_sessions();
         }
         self.world.object();
+        if self.world.violations().is_empty() {
+            self.world.check_keys();
+        }
         self.world.note_counters();
         let mut violations = self.world.violations().to_vec();
         let history = self.world.history();
@@ -139,6 +142,7 @@ impl Run {
     fn trouble(&mut self) {
         plan_losses(&self.swarm, &mut self.world);
         self.write_hidden();
+        (0..self.swarm.clients).for_each(|client| self.plan_keys(client));
         match self.swarm.phases {
             Some(phases) => self.phases(phases),
             None => self.free_trouble(),
@@ -245,6 +249,7 @@ impl Run {
         self.demand("every operation ends", |world| {
             world.unfinished().next().is_none()
         });
+        self.end_keys(feeder);
         self.demand(
             "clients finish what is left in the background",
             World::clients_are_idle,
@@ -415,12 +420,17 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
     for _ in 0..swarm.clients {
         world.add_client();
     }
-    for number in 0..swarm.malicious_clients {
+    // The key number between the two kinds belongs to the costly client.
+    let against_keys = (swarm.has_keys && rng.chance(500)).then_some(swarm.malicious_clients + 1);
+    for number in (0..swarm.malicious_clients).chain(against_keys) {
         let key = world.setup.client_key(MALICIOUS + number);
         let identity = client_ref(&key, Session(1));
         let forge = ClientForge::new(&world.configuration, key, Session(1));
         let budget = rng.between(5, 60);
-        let machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork());
+        let mut machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork());
+        if Some(number) == against_keys {
+            machine = machine.against_keys();
+        }
         world.add_client_machine(Box::new(machine), identity, false);
     }
     if swarm.costly > 0 {

@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Policy;
 use bts_core::content::{Access, EntryPayload, TakePayload};
 use bts_core::ids::{EntryId, PublicKey, SpaceName};
-use bts_core::message::FoundEntry;
+use bts_core::message::{FoundEntry, ReplyBody, TupleChange};
 use bts_core::tuple::Tuple;
 
 use crate::check::history::{Call, Operation, short};
@@ -103,6 +103,19 @@ impl Secrets {
             }
             _ => {}
         });
+        if let Message::Reply(reply) = message
+            && let ReplyBody::Journal(page) = &reply.body
+        {
+            for TupleChange { id, tuple, .. } in &page.changes {
+                let may = |access: &Option<Access>| {
+                    self.policy.may_read(client, id.space(), access.as_ref())
+                };
+                let lists = self.lists.get(&(id.clone(), tuple.clone()));
+                if !lists.map_or(may(&None), |lists| lists.iter().any(may)) {
+                    leaks.push(short(tuple));
+                }
+            }
+        }
         leaks
     }
 }

@@ -11,6 +11,7 @@ use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
 use super::network::NetworkConditions;
+use crate::kit::keys::WALL_CLOCK_MAX_MS;
 use crate::kit::rng::Rng;
 
 /// The parameters of a simulated cluster.
@@ -120,7 +121,10 @@ impl Setup {
             reservation: self.reservation,
             limits: self.limits.clone(),
             roots: self.roots.clone(),
-            started_at: Span::default(),
+            // The wall clocks of replicas and writers differ by hours.
+            started_at: Span::from_millis(
+                Rng::new(self.seed ^ u64::from(number)).below(WALL_CLOCK_MAX_MS),
+            ),
         }
     }
 

@@ -14,6 +14,7 @@ use super::rights::draw_rights;
 use super::setup::{Setup, public};
 use super::workload::{Weights, Workload};
 use crate::adversary::FaultKind;
+use crate::adversary::misbehaviour::Misbehaviour;
 use crate::kit::constants::{FINAL_CLIENTS, restricted, trusted};
 use crate::kit::rng::Rng;
 
@@ -58,6 +59,8 @@ pub struct Swarm {
     pub first_start: Option<FirstStart>,
     /// How often another process succeeds that of a client. If this is not 0, all sessions end at the end of the run.
     pub successors: u64,
+    /// Whether clients also use keys, TTLs and watches.
+    pub has_keys: bool,
 }
 
 // The hexadecimal constants are combined with the seed of a run. Each of them gives an independent random
@@ -106,6 +109,10 @@ const LOST_WORK_PER_MILLE: u64 = 300;
 /// Runs in 1000 in which faulty replicas lose their disks.
 const LOSSES_PER_MILLE: u64 = 120;
 
+const KEYS: u64 = 0x6e75;
+/// Runs in 1000 with keys, TTLs and watches.
+const KEYS_PER_MILLE: u64 = 250;
+
 impl Swarm {
     /// Draws the parameters of a run.
     pub fn draw(seed: u64) -> Self {
@@ -133,6 +140,7 @@ impl Swarm {
             costly: 0,
             first_start: None,
             successors: 0,
+            has_keys: false,
         };
         if swarm.phases.is_some() {
             swarm.make_phased(&mut rng);
@@ -153,29 +161,59 @@ impl Swarm {
         if rng.chance(LOSSES_PER_MILLE) {
             swarm.lose_memories(&mut rng);
         }
-        swarm.draw_successors(&mut Rng::new(seed ^ SUCCESSORS));
-        swarm.draw_first_start(&mut Rng::new(seed ^ NEWBORN));
+        swarm.draw_variants(seed);
+        swarm
+    }
+
+    /// Draws the parameters that have random sequences of their own.
+    fn draw_variants(&mut self, seed: u64) {
+        self.draw_successors(&mut Rng::new(seed ^ SUCCESSORS));
+        self.draw_first_start(&mut Rng::new(seed ^ NEWBORN));
         let mut rng = Rng::new(seed ^ SPARED);
         if rng.chance(SPARED_PER_MILLE) {
-            swarm.setup.thrifty_from = rng.index(3);
+            self.setup.thrifty_from = rng.index(3);
         }
         let mut rng = Rng::new(seed ^ SLICED);
         if rng.chance(SLICED_PER_MILLE) {
-            swarm.setup.limits.index_chunk = rng.between(1, 3) as usize;
+            self.setup.limits.index_chunk = rng.between(1, 3) as usize;
         }
         let mut rng = Rng::new(seed ^ COSTLY);
         if rng.chance(COSTLY_PER_MILLE) {
-            swarm.costly = rng.between(1, 3);
+            self.costly = rng.between(1, 3);
         }
-        swarm.draw_rights();
+        self.draw_rights();
         let mut rng = Rng::new(seed ^ FULL);
         if rng.chance(FULL_PER_MILLE) {
-            swarm.rates.full_disks = rng.between(1, 10);
+            self.rates.full_disks = rng.between(1, 10);
         }
-        swarm.draw_sizes(&mut Rng::new(seed ^ LONG));
-        swarm.draw_limits(&mut Rng::new(seed ^ LIMITS));
-        swarm.loses_work = Rng::new(seed ^ WORK).chance(LOST_WORK_PER_MILLE);
-        swarm
+        self.draw_sizes(&mut Rng::new(seed ^ LONG));
+        self.draw_limits(&mut Rng::new(seed ^ LIMITS));
+        self.loses_work = Rng::new(seed ^ WORK).chance(LOST_WORK_PER_MILLE);
+        if Rng::new(seed ^ KEYS).chance(KEYS_PER_MILLE) {
+            self.add_keys();
+        }
+    }
+
+    /// Lets clients use keys, TTLs and watches, and lets liars attack them.
+    pub fn add_keys(&mut self) {
+        if std::mem::replace(&mut self.has_keys, true) {
+            return;
+        }
+        let mut rng = Rng::new(self.setup.seed ^ KEYS).fork();
+        self.workload.expiring_per_mille = rng.below(700);
+        if rng.chance(400) {
+            self.setup.limits.journal_removals = rng.index(4);
+        }
+        for (_, fate) in &mut self.fates {
+            if let Fate::Faulty(FaultKind::Liar(misbehaviours)) = fate {
+                let more = [
+                    (Misbehaviour::ExpireEarly, 200),
+                    (Misbehaviour::FalseJournal, 700),
+                    (Misbehaviour::FalseVersion, 1000),
+                ];
+                misbehaviours.extend(more.into_iter().filter(|_| rng.chance(700)));
+            }
+        }
     }
 
     /// Makes tuples and templates longer, in some runs.
@@ -310,6 +348,10 @@ impl fmt::Display for Swarm {
             "  {} clients, {} malicious ones, {:?}",
             self.clients, self.malicious_clients, self.workload
         )?;
+        if self.has_keys {
+            let removals = self.setup.limits.journal_removals;
+            writeln!(f, "  keys and watches; journals keep {removals} removals")?;
+        }
         if self.reconfigures {
             writeln!(f, "  its configuration ends after that")?;
         }

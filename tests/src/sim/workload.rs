@@ -9,6 +9,7 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 
 use super::rights::Lists;
 use crate::kit::constants::{restricted, shared, trusted};
+use crate::kit::keys::draw_expiry;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{anything, filler, tuple};
 
@@ -35,6 +36,8 @@ pub struct Workload {
     pub restricted: bool,
     /// The access lists of entries.
     pub lists: Lists,
+    /// How many of a thousand tuples have a TTL.
+    pub expiring_per_mille: u64,
     /// Fields of each tuple, at least two.
     pub fields: usize,
     /// Additional letters of each key.
@@ -90,6 +93,7 @@ impl Workload {
             shared: !trusted || rng.chance(300),
             restricted: false,
             lists: Lists::default(),
+            expiring_per_mille: 0,
             fields: 2,
             padding: 0,
             wanders: false,
@@ -114,7 +118,7 @@ impl Workload {
         let wait = rng.chance(waiting_per_mille);
         let drawn = rng.below(out + read + take + swap + list);
         if drawn < out {
-            let access = self.lists.draw(rng);
+            let access = self.access(rng);
             return self.write(rng, space, number, access);
         }
         let template = self.template(rng);
@@ -197,7 +201,7 @@ impl Workload {
         }
     }
 
-    fn space(&self, rng: &mut Rng) -> SpaceName {
+    pub(super) fn space(&self, rng: &mut Rng) -> SpaceName {
         if self.restricted && rng.chance(400) {
             return restricted();
         }
@@ -205,6 +209,14 @@ impl Workload {
             true => trusted(),
             false => shared(),
         }
+    }
+
+    fn access(&self, rng: &mut Rng) -> Option<Access> {
+        let mut access = self.lists.draw(rng);
+        if self.expiring_per_mille > 0 && rng.chance(self.expiring_per_mille) {
+            access.get_or_insert_default().expiry = Some(draw_expiry(rng));
+        }
+        access
     }
 
     fn tuple(&self, rng: &mut Rng, number: u64) -> Tuple {
@@ -225,7 +237,7 @@ impl Workload {
     fn swap(&self, rng: &mut Rng, number: u64) -> With {
         let tuple = self.tuple(rng, number + 1_000_000);
         let declines = rng.chance(150);
-        let access = self.lists.draw(rng);
+        let access = self.access(rng);
         let new = NewTuple { tuple, access };
         With::Swap(Box::new(move |tuple| {
             let odd = matches!(tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);

@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, ReplicaId, Session};
+use bts_core::message::ReplyBody;
 use bts_core::replica::Replica;
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
 use super::batching_client::BatchingClient;
 use super::clock::Clock;
+use super::contents::Contents;
 use super::disk::Disk;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
@@ -26,6 +28,7 @@ use super::schedule::{Event, Notice, Schedule};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
+use super::watch_check::WatchCheck;
 use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
 use crate::kit::node::{Flight, Message, Node};
@@ -68,6 +71,9 @@ pub struct World {
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaNode>,
     pub(super) clients: Vec<ClientNode>,
     pub(super) invocations: Vec<Invocation>,
+    pub(super) contents: Contents,
+    /// The watch of each client that has begun one.
+    pub(super) watches: BTreeMap<usize, WatchCheck>,
     pub(super) moment: u64,
     pub(super) rng: Rng,
     /// Connections that nobody could dial because of a cut.
@@ -96,6 +102,8 @@ impl World {
             replicas: BTreeMap::new(),
             clients: Vec::new(),
             invocations: Vec::new(),
+            contents: Contents::new(*configuration.signing_context(), setup.skew_per_mille),
+            watches: BTreeMap::new(),
             moment: 0,
             undialled: BTreeSet::new(),
             unserved: BTreeSet::new(),
@@ -315,6 +323,9 @@ impl World {
                 self.drive_replica(to, replica::Input::Peer(from, message));
             }
             (Node::Replica(from), Node::Client(to), Message::Reply(reply)) => {
+                if let ReplyBody::Journal(page) = &reply.body {
+                    self.on_journal(to, from, page);
+                }
                 self.drive_client(to, client::Input::Reply(from, reply));
             }
             (from, to, message) => {

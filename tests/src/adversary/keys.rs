@@ -1,0 +1,211 @@
+//! Attacks on keys, logs, expiry and watches, by [malicious clients](super::client) and [liars](super::liar).
+
+use bts_core::codec;
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::content::{Access, Content, Decision, NewTuple, TakePayload};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{Ballot, ContentHash, EntryId, Lsn, Session, TakeNumber};
+use bts_core::key;
+use bts_core::message::{
+    ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeRequest, WatchRequest,
+};
+use bts_core::replica::Outgoing;
+
+use super::forge::{self, ClientForge};
+use super::hand::Hand;
+use super::knowledge::Adversaries;
+use crate::kit::constants::{restricted, shared, trusted};
+use crate::kit::keys::{self, LOG, NAMES};
+use crate::kit::rng::Rng;
+use crate::kit::tuples::anything;
+
+/// Returns the requests of one attack by a client. Each replica gets one of them. Takes use the `number`.
+pub(super) fn requests(
+    forge: &ClientForge,
+    adversaries: &Adversaries,
+    rng: &mut Rng,
+    number: u64,
+) -> Vec<ClientBody> {
+    let name = NAMES[rng.index(NAMES.len())];
+    // The index may leave a gap in the log, and the latest version may be permanent or held.
+    let id = keys::id(name, rng.below(4));
+    let (latest, hash) = match latest_write(adversaries, &id) {
+        Some((id, hash, _)) => (id, hash),
+        None => (id.clone(), key::UNWRITTEN),
+    };
+    let request = |take| {
+        ClientBody::Take(TakeRequest {
+            take,
+            content: None,
+        })
+    };
+    let write =
+        |rng: &mut Rng| request(forge.take(number, latest.clone(), hash, replacement(name, rng)));
+    match rng.below(10) {
+        0..=2 => vec![ClientBody::Get { id }],
+        3 | 4 => vec![write(rng)],
+        5 | 6 => vec![write(rng), write(rng)],
+        7 => {
+            let entry = forge.entry(forge.id(id.space(), number), key::tuple(name, None));
+            vec![ClientBody::Out { entry }]
+        }
+        8 => Vec::from_iter(some_expiry(adversaries, rng).map(|it| request(unsigned(&it)))),
+        _ => Vec::from([shared(), trusted(), restricted()].map(|space| {
+            ClientBody::Watch(WatchRequest {
+                space,
+                template: anything(adversaries.fields()),
+                with_taken: true,
+                cursor: Some(Cursor::at(Lsn(rng.below(10)))),
+            })
+        })),
+    }
+}
+
+/// Returns an answer to `Get` with no version, any earlier version, or a version whose decision is forged.
+pub(super) fn false_version(hand: &mut Hand, id: &EntryId) -> Option<(u64, Disclosed<Content>)> {
+    let (latest, _, take) = latest_write(&hand.adversaries, id)?;
+    if hand.rng.chance(600) {
+        let old = id.at(hand.rng.below(latest.version()));
+        let (_, content) = hand
+            .adversaries
+            .knowledge()
+            .contents
+            .get(&old)?
+            .first()?
+            .clone();
+        return Some((old.version(), Disclosed(content)));
+    }
+    let configuration = hand.adversaries.configuration();
+    let (said, count) = (
+        forge::first_statement(configuration, &take)?,
+        configuration.size().fast_quorum(),
+    );
+    let certificate = hand
+        .adversaries
+        .forged_certificate(VoteKind::First, &said, count)?;
+    let content = Content::Replacement(Box::new(Decision { certificate, take }));
+    Some((latest.version(), Disclosed(content)))
+}
+
+/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry Take. Other misbehaviours
+/// learn the Take, and may propose it.
+pub(super) fn expire_early(hand: &mut Hand) -> Option<Vec<Outgoing>> {
+    let expiry = some_expiry(&hand.adversaries, &mut hand.rng)?;
+    let take = unsigned(&expiry);
+    let said = forge::first_statement(hand.adversaries.configuration(), &take)?;
+    let promise = hand.forge.promise(&PromisePayload {
+        id: said.id.clone(),
+        ballot: Ballot(1),
+        first: Some(said.hash),
+        lock: None,
+        takes: vec![said.hash],
+    });
+    let promise = PeerMessage::Promise {
+        promise,
+        takes: vec![take],
+    };
+    hand.adversaries.learn_from(hand.me, &promise);
+    let vote = PeerMessage::Votes(hand.forge.votes(vec![(VoteKind::First, said)]));
+    let messages = [
+        PeerMessage::Expired(expiry.id, expiry.content),
+        vote,
+        promise,
+    ];
+    let mut sent: Vec<_> = messages.iter().flat_map(|it| hand.to_peers(it)).collect();
+    sent.retain(|_| hand.rng.chance(600));
+    Some(sent)
+}
+
+/// Withholds, reorders, invents or repeats changes, or claims a gap.
+pub(super) fn falsify_page(hand: &mut Hand, page: &mut JournalPage) {
+    let changes = &mut page.changes;
+    match hand.rng.below(8) {
+        0 => changes.clear(),
+        1 => changes.retain(|it| it.is_taken),
+        2 => changes.reverse(),
+        3 => changes.iter_mut().for_each(|it| it.is_taken ^= true),
+        4 => changes.iter_mut().for_each(|it| it.id = it.id.next()),
+        5 => changes.iter_mut().for_each(|it| it.tuple.0.reverse()),
+        // The correct core then sends its whole journal again.
+        6 => page.next = Cursor::at(Lsn(0)),
+        _ => page.has_gap = true,
+    }
+}
+
+/// Returns the expiry Take of any known content, even of one without a TTL.
+fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> {
+    let knowledge = adversaries.knowledge();
+    let entries = knowledge
+        .contents
+        .iter()
+        .filter(|(id, _)| id.version() == 0);
+    let entries =
+        entries.filter_map(|(id, all)| Some((*id.writer(), id.clone(), all.first()?.0, None)));
+    let replacements = knowledge.takes.iter().filter_map(|(hash, (_, take))| {
+        let key = key::parse(
+            &take
+                .replacement
+                .as_ref()
+                .filter(|_| !take.is_expiry())?
+                .tuple,
+        );
+        Some((take.client, take.id.next(), ContentHash(hash.0), key))
+    });
+    let all: Vec<_> = entries.chain(replacements).collect();
+    let (client, id, content, key) = rng.pick(&all)?.clone();
+    // An expiry must delete the value. Some of these Takes keep it.
+    let replacement = key
+        .map(|(name, value)| key::tuple(name, value.filter(|_| rng.chance(200)).cloned()).into());
+    Some(TakePayload {
+        client,
+        session: Session(0),
+        number: TakeNumber::EXPIRY,
+        id,
+        content,
+        replacement,
+    })
+}
+
+fn unsigned(take: &TakePayload) -> SignedBytes {
+    SignedBytes::unsigned(codec::encode(take))
+}
+
+/// Returns the highest version of a key that a known Take would write, with its hash and the Take.
+fn latest_write(
+    adversaries: &Adversaries,
+    id: &EntryId,
+) -> Option<(EntryId, ContentHash, SignedBytes)> {
+    let knowledge = adversaries.knowledge();
+    let takes = knowledge
+        .takes
+        .iter()
+        .filter(|(_, (_, take))| take.id.at(0) == *id);
+    let (hash, (signed, take)) = takes.max_by_key(|(_, (_, take))| take.id.version())?;
+    Some((take.id.next(), ContentHash(hash.0), signed.clone()))
+}
+
+/// Draws the next content of a key. It may be missing, have another name, or have access lists that the key does not allow.
+fn replacement(name: &str, rng: &mut Rng) -> Option<NewTuple> {
+    let (name, access) = match rng.below(10) {
+        0 => return None,
+        1 => ("another", None),
+        2 => (
+            name,
+            Some(Access {
+                read: Some(Vec::new()),
+                ..Access::default()
+            }),
+        ),
+        3 => (
+            name,
+            Some(Access {
+                expiry: Some(keys::draw_expiry(rng)),
+                ..Access::PERMANENT
+            }),
+        ),
+        _ => (name, (name == LOG).then_some(Access::PERMANENT)),
+    };
+    let tuple = key::tuple(name, Some(rng.below(1000).into()));
+    Some(NewTuple { tuple, access })
+}

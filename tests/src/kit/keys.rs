@@ -1,0 +1,34 @@
+//! The keys and TTLs of random runs.
+
+use bts_core::expiry::Expiry;
+use bts_core::ids::EntryId;
+use bts_core::key;
+
+use super::constants::shared;
+use super::rng::Rng;
+
+/// The names of two keys and of the log.
+pub const NAMES: [&str; 3] = ["a", "b", LOG];
+pub const LOG: &str = "log";
+
+/// A TTL that lasts longer than any run.
+pub const LONG_TTL_MS: u64 = 3_600_000;
+
+/// Wall clocks show a random time up to this one.
+pub const WALL_CLOCK_MAX_MS: u64 = 3 * LONG_TTL_MS;
+
+/// Returns version 0 of a key. Only the log uses `index`.
+pub fn id(name: &str, index: u64) -> EntryId {
+    match name {
+        LOG => key::log_id(&shared(), name, index),
+        _ => key::id(&shared(), name, 0),
+    }
+}
+
+pub fn draw_expiry(rng: &mut Rng) -> Expiry {
+    let ttls = [rng.below(20), rng.below(100), rng.below(600), LONG_TTL_MS];
+    Expiry {
+        ttl_ms: ttls[rng.index(ttls.len())],
+        written_at_ms: rng.below(WALL_CLOCK_MAX_MS),
+    }
+}

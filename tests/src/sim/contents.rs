@@ -1,0 +1,95 @@
+//! The contents that correct replicas have stored and removed, according to their logs. Checks that no content expires before its
+//! TTL is over.
+
+use std::collections::BTreeMap;
+
+use bts_core::codec;
+use bts_core::content::{EntryPayload, NewTuple, TakePayload};
+use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
+use bts_core::ids::{ContentHash, EntryId};
+use bts_core::replica::Record;
+
+#[derive(Debug)]
+pub(super) struct Contents {
+    pub(super) stored: BTreeMap<ContentHash, Stored>,
+    /// For each removed version: the content that the Take names, and when the first replica applied the decision.
+    pub(super) removed: BTreeMap<EntryId, (ContentHash, u64)>,
+    context: SigningContext,
+    /// How much clocks may run fast, in thousandths.
+    skew_per_mille: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) id: EntryId,
+    pub(super) new: NewTuple,
+    /// When the first replica stored the content.
+    pub(super) at_us: u64,
+}
+
+impl Stored {
+    pub(super) fn ttl_ms(&self) -> Option<u64> {
+        Some(self.new.access.as_ref()?.expiry?.ttl_ms)
+    }
+}
+
+impl Contents {
+    pub(super) fn new(context: SigningContext, skew_per_mille: u64) -> Self {
+        Self {
+            stored: BTreeMap::new(),
+            removed: BTreeMap::new(),
+            context,
+            skew_per_mille,
+        }
+    }
+
+    /// Notes and checks a record of a correct replica.
+    pub(super) fn on_record(&mut self, now_us: u64, record: &Record) -> Result<(), String> {
+        match record {
+            Record::Entry(signed, ..) => {
+                let EntryPayload { id, tuple, access } =
+                    codec::decode_payload(&signed.payload).expect("a logged entry");
+                if id.space().holds_keys() {
+                    return Err(format!("stores the tuple {id} among keys"));
+                }
+                self.store(
+                    now_us,
+                    (Kind::Entry, signed),
+                    id,
+                    NewTuple { tuple, access },
+                );
+            }
+            Record::Decided(decision) => {
+                let take = self.check_take(now_us, &decision.take)?;
+                if let Some(new) = take.replacement {
+                    self.store(now_us, (Kind::Take, &decision.take), take.id.next(), new);
+                }
+                self.removed
+                    .entry(take.id)
+                    .or_insert((take.content, now_us));
+            }
+            Record::FirstVote(take) => _ = self.check_take(now_us, take)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn store(&mut self, at_us: u64, (kind, by): (Kind, &SignedBytes), id: EntryId, new: NewTuple) {
+        let hash = ContentHash(self.context.leaf(kind, &by.signer, &by.payload));
+        self.stored.entry(hash).or_insert(Stored { id, new, at_us });
+    }
+
+    /// Decodes a Take. Fails if the Take is an expiry, and the TTL is not over even by the fastest clock.
+    fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakePayload, String> {
+        let take: TakePayload = codec::decode_payload(&signed.payload).expect("a logged Take");
+        let is_over = |stored: &Stored| {
+            let age_ms = (now_us + 1 - stored.at_us) * (1000 + self.skew_per_mille) / 1_000_000;
+            stored.ttl_ms().is_some_and(|ttl_ms| ttl_ms <= age_ms)
+        };
+        let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
+        match is_expiry && !self.stored.get(&take.content).is_some_and(is_over) {
+            true => Err(format!("lets {} expire before its TTL is over", take.id)),
+            false => Ok(take),
+        }
+    }
+}

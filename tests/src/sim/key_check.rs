@@ -1,0 +1,156 @@
+//! Checks keys and logs. The versions of a key order its writes. So unlike the checker of histories, this one
+//! needs no search to find a linearization.
+
+use bts_core::client::{KeyVersion, Outcome};
+use bts_core::content::{Access, TakePayload};
+use bts_core::ids::{ContentHash, EntryId, PublicKey, Seq};
+use bts_core::key;
+use bts_core::message::Refused;
+
+use super::invocation::{Invocation, KeyCall};
+use super::observer::SeenTake;
+use super::world::World;
+use crate::check::history::Moment;
+
+impl World {
+    /// Checks all decisions about keys, and all answers of `Get` and `CompareAndSwap`. The replicas must have applied the
+    /// decisions behind these answers.
+    pub fn check_keys(&mut self) {
+        let mut wrong = Vec::new();
+        for (id, take) in self.observer.decided() {
+            if id.space().holds_keys()
+                && let Err(why) = self.check_write(&take.payload)
+            {
+                wrong.push(format!("the write of {} {why}", id.next()));
+            }
+        }
+        for invocation in &self.invocations {
+            if let Err(why) = self.check_answer(invocation) {
+                wrong.push(format!("{invocation} {why}: {:?}", invocation.ended));
+            }
+        }
+        wrong.into_iter().for_each(|what| self.violation(what));
+    }
+
+    fn check_write(&self, take: &TakePayload) -> Result<(), &'static str> {
+        let (id, Seq(index)) = (&take.id, take.id.seq());
+        let new = take.replacement.as_ref().ok_or("removes the key")?;
+        let (name, value) = key::parse(&new.tuple).ok_or("is not that of a key")?;
+        let old = self.version(id).ok_or("skips a version")?;
+        ensure(old.hash == take.content, "replaces another content")?;
+        match take.is_expiry() {
+            true => ensure(value.is_none(), "is an expiry with a value")?,
+            false => ensure(
+                takers(&old).is_none_or(|it| it.contains(&take.client)),
+                "ignores the take list",
+            )?,
+        }
+        if !is_in_log(id) {
+            return ensure(
+                id.at(0) == key::id(id.space(), name, index),
+                "has another name",
+            );
+        }
+        ensure(new.access == Some(Access::PERMANENT), "is not permanent")?;
+        let previous = key::log_id(id.space(), name, index.saturating_sub(1));
+        ensure(
+            self.observer.decided_on(&previous).is_some(),
+            "leaves a gap",
+        )
+    }
+
+    fn check_answer(&self, invocation: &Invocation) -> Result<(), &'static str> {
+        let (Some(call), Some((ended, outcome))) = (&invocation.key, &invocation.ended) else {
+            return Ok(());
+        };
+        let me = self.clients[invocation.client].identity;
+        let winner = self
+            .writer_of(&call.id.next())
+            .filter(|take| take.since < *ended);
+        let is_own = |take: &SeenTake| {
+            take.payload.taker() == me && take.payload.replacement == call.replacement
+        };
+        let found = match outcome {
+            Outcome::Current(current) => {
+                let written = self.version(&call.id.at(current.id.version()));
+                ensure(written.as_ref() == Some(current), "reads what nobody wrote")?;
+                &current.id
+            }
+            Outcome::Replaced(hash) => {
+                let is_next = self
+                    .version(&call.id.next())
+                    .is_some_and(|it| it.hash == *hash);
+                ensure(is_next && winner.is_some_and(is_own), "has not won")?;
+                &call.id
+            }
+            Outcome::None => {
+                // Two operations of one client may have equal replacements.
+                let twins = self
+                    .invocations
+                    .iter()
+                    .filter(|it| it.key == invocation.key);
+                let winner = winner.ok_or("fails although the version is present")?;
+                return ensure(!is_own(winner) || twins.count() > 1, "has won");
+            }
+            Outcome::Refused(Refused::Forbidden(_)) => {
+                let old = self.version(&call.id);
+                let list = old.as_ref().and_then(takers);
+                return ensure(
+                    list.is_some_and(|it| !it.contains(&me.key)),
+                    "has the right",
+                );
+            }
+            Outcome::Malformed(_) => return Err("is well-formed"),
+            _ => return Ok(()),
+        };
+        let mut known = self.invocations.iter().filter_map(proven_version);
+        let is_stale = known.any(|(at, id)| at < invocation.started && supersedes(&id, found));
+        ensure(!is_stale, "finds a version that was gone before")
+    }
+
+    /// Returns a version according to the decisions.
+    fn version(&self, id: &EntryId) -> Option<KeyVersion> {
+        let Some(previous) = id.previous() else {
+            return Some(KeyVersion::unwritten(id));
+        };
+        Some(KeyVersion {
+            id: id.clone(),
+            hash: ContentHash(self.observer.decided_on(&previous)?.0),
+            content: self.writer_of(id)?.payload.replacement.clone(),
+        })
+    }
+
+    fn writer_of(&self, id: &EntryId) -> Option<&SeenTake> {
+        let previous = id.previous()?;
+        Some(self.observer.decided().find(|(id, _)| **id == previous)?.1)
+    }
+}
+
+/// Returns when an operation ended, and the version that its key had reached by then.
+fn proven_version(invocation: &Invocation) -> Option<(Moment, EntryId)> {
+    let KeyCall { id, .. } = invocation.key.as_ref()?;
+    match invocation.ended.as_ref()? {
+        (at, Outcome::Current(current)) => Some((*at, current.id.clone())),
+        (at, Outcome::Replaced(_) | Outcome::None) => Some((*at, id.next())),
+        _ => None,
+    }
+}
+
+/// Returns whether `old` is gone once `new` exists. A value in a log proves that all earlier indexes are written.
+fn supersedes(new: &EntryId, old: &EntryId) -> bool {
+    let name = |id: &EntryId| (id.space().clone(), *id.writer(), id.session());
+    let covers = new.seq() == old.seq() || (is_in_log(new) && new.seq() > old.seq());
+    name(new) == name(old) && covers && new.version() > old.version()
+}
+
+fn is_in_log(id: &EntryId) -> bool {
+    id.session() == key::log_id(id.space(), "", 0).session()
+}
+
+fn takers(version: &KeyVersion) -> Option<&Vec<PublicKey>> {
+    version.content.as_ref()?.access.as_ref()?.take.as_ref()
+}
+
+fn ensure(holds: bool, otherwise: &'static str) -> Result<(), &'static str> {
+    holds.then_some(()).ok_or(otherwise)
+}

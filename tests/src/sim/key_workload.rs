@@ -1,0 +1,174 @@
+//! The operations on keys and the watches of random runs. They run beside the [workload](super::workload) on tuples.
+
+use std::collections::BTreeSet;
+
+use bts_core::client::{Handle, KeyVersion, Op, Outcome};
+use bts_core::content::{Access, NewTuple};
+use bts_core::ids::PublicKey;
+use bts_core::key;
+
+use super::invocation::KeyCall;
+use super::run::Run;
+use super::world::World;
+use crate::kit::constants::shared;
+use crate::kit::keys::{self, LOG, LONG_TTL_MS, NAMES};
+use crate::kit::node::Node;
+use crate::kit::rng::Rng;
+use crate::kit::tuples::anything;
+
+impl Run {
+    /// Plans the operations on keys and the watch of a client, in runs that have them.
+    pub(super) fn plan_keys(&mut self, client: usize) {
+        if !self.swarm.has_keys {
+            return;
+        }
+        let (mut rng, workload) = (self.fork(), &self.swarm.workload);
+        let (space, template) = match rng.below(6) {
+            0 => (shared().keys(), key::template(NAMES[0])),
+            1 => (shared().keys(), anything(3)),
+            _ => (workload.space(&mut rng), workload.template(&mut rng)),
+        };
+        let (with_existing, with_taken) = (rng.chance(500), rng.chance(600));
+        let watch = Op::Watch {
+            space,
+            template,
+            with_existing,
+            with_taken,
+        };
+        let (think_us, consumes_us) = (workload.think_us.max(5_000), rng.below(200_000));
+        self.world.after(rng.below(3 * think_us), move |world| {
+            if may_begin(world, client) {
+                world.invoke(client, watch);
+                world.watch(client).consumes_us = consumes_us;
+            }
+        });
+        let plan = KeyPlan {
+            client,
+            left: rng.between(3, 10),
+            think_us,
+            cancelled_per_mille: workload.cancelled_per_mille,
+            name: NAMES[rng.index(NAMES.len())],
+            index: 0,
+            last: None,
+            rng,
+        };
+        plan.continue_in(&mut self.world);
+    }
+
+    /// Checks that contents with short TTLs expire and that watches are complete. Then `reader` reads all keys that were used.
+    pub(super) fn end_keys(&mut self, reader: usize) {
+        let core = self.core();
+        let stored = self.world.contents.stored.iter();
+        let expiring = stored.filter(|(_, it)| it.ttl_ms().is_some_and(|ttl| ttl < LONG_TTL_MS));
+        let expiring: Vec<_> = expiring.map(|(hash, it)| (it.id.clone(), *hash)).collect();
+        for content in expiring {
+            // The check of convergence shows later that the other replicas remove the content too.
+            let holds = |id| self.world.replicas[id].machine.live().contains(&content);
+            if core.iter().any(holds) {
+                let is_gone = |world: &World| world.contents.removed.contains_key(&content.0);
+                self.demand(&format!("{} expires", content.0), is_gone);
+            }
+        }
+        self.world.end_watches();
+        let calls = self.world.invocations.iter().flat_map(|it| &it.key);
+        for id in calls.map(|it| it.id.at(0)).collect::<BTreeSet<_>>() {
+            self.world.invoke(reader, Op::Get { id });
+        }
+        self.demand("keys can be read", |world| {
+            world.unfinished().next().is_none()
+        });
+    }
+}
+
+/// The remaining operations of a client on keys. The client runs one of them at a time.
+#[derive(Debug)]
+struct KeyPlan {
+    client: usize,
+    left: u64,
+    think_us: u64,
+    cancelled_per_mille: u64,
+    /// The key of the last operation.
+    name: &'static str,
+    /// The first index of the log that may be unwritten.
+    index: u64,
+    last: Option<Handle>,
+    rng: Rng,
+}
+
+impl KeyPlan {
+    fn continue_in(mut self, world: &mut World) {
+        world.after(1 + self.rng.below(self.think_us), move |world| {
+            self.act(world)
+        });
+    }
+
+    fn act(mut self, world: &mut World) {
+        if self.left == 0 || !may_begin(world, self.client) {
+            return;
+        }
+        match self.last.filter(|last| world.outcome(*last).is_none()) {
+            Some(open) if self.rng.chance(self.cancelled_per_mille / 4) => world.cancel(open),
+            Some(_) => {}
+            None => {
+                self.left -= 1;
+                let op = self.next(world);
+                self.last = Some(world.invoke(self.client, op));
+            }
+        }
+        self.continue_in(world);
+    }
+
+    /// Draws a read, or a write that replaces the version which the last operation has read or written.
+    fn next(&mut self, world: &World) -> Op {
+        let mut known = self.last.and_then(|last| {
+            let KeyCall { id, .. } = world.invocation(last).key.as_ref()?;
+            match world.outcome(last)? {
+                Outcome::Current(KeyVersion { id, hash, .. }) => Some((id.clone(), *hash)),
+                Outcome::Replaced(hash) => Some((id.next(), *hash)),
+                _ => None,
+            }
+        });
+        if self.name == LOG && known.as_ref().is_some_and(|(id, _)| id.version() > 0) {
+            self.index += 1;
+            known = Some((keys::id(LOG, self.index), key::UNWRITTEN));
+        }
+        if let Some((id, hash)) = known.filter(|_| self.rng.chance(750)) {
+            let replacement = Some(self.content(world.clients[self.client].identity.key));
+            return Op::CompareAndSwap {
+                id,
+                hash,
+                replacement,
+            };
+        }
+        if self.rng.chance(400) {
+            self.name = NAMES[self.rng.index(NAMES.len())];
+        }
+        Op::Get {
+            id: keys::id(self.name, self.index),
+        }
+    }
+
+    /// Draws a content that is permanent, held by this client for a time, deleted, or plain.
+    fn content(&mut self, me: PublicKey) -> NewTuple {
+        let held = Access {
+            read: None,
+            take: Some(vec![me]),
+            expiry: Some(keys::draw_expiry(&mut self.rng)),
+        };
+        let value = Some(self.rng.below(1 << 40).into());
+        let (value, access) = match (self.name, self.rng.below(12)) {
+            (LOG, _) | (_, 0) => (value, Some(Access::PERMANENT)),
+            (_, 1..=6) => (value, Some(held)),
+            (_, 7) => (None, None),
+            _ => (value, None),
+        };
+        NewTuple {
+            tuple: key::tuple(self.name, value),
+            access,
+        }
+    }
+}
+
+fn may_begin(world: &World, client: usize) -> bool {
+    !world.is_healing() && world.is_alive(Node::Client(client))
+}
