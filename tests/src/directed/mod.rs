@@ -3,6 +3,7 @@
 
 pub mod colluder;
 mod instance;
+mod keys;
 mod progress;
 mod reads;
 pub mod restarts;
@@ -35,6 +36,7 @@ pub fn all() -> impl Iterator<Item = &'static Schedule> {
         progress::ALL,
         sessions::ALL,
         votes::ALL,
+        keys::ALL,
     ];
     all.into_iter().flatten()
 }

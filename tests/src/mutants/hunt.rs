@@ -90,6 +90,9 @@ fn is_about_reconfiguration(mutant: &Mutant) -> bool {
 fn draw(seed: u64, mutant: Option<&Mutant>) -> Swarm {
     let mut swarm = Swarm::draw(seed);
     swarm.reconfigures |= mutant.is_some_and(is_about_reconfiguration);
+    if mutant.is_some_and(|mutant| mutant.rule.starts_with("R-8.")) {
+        swarm.add_keys();
+    }
     swarm
 }
 
