@@ -9,23 +9,21 @@ use bts_core::key;
 use super::Schedule;
 use crate::kit::constants::RESTART_US;
 use crate::kit::node::{Flight, Node, replica};
-use crate::sim::cluster::{Cluster, space, template, tuple};
+use crate::sim::cluster::{Cluster, read, space, template, tuple};
 
 pub(super) const ALL: &[Schedule] = &[
     Schedule::new("r82_index_too_early", r82_index_too_early),
     Schedule::new("r83_get_before_the_decision", r83_get_before_the_decision),
     Schedule::new("r84_restarted_replica_joins", r84_restarted_replica_joins),
     Schedule::new("r84_too_few_to_agree", r84_too_few_to_agree),
-    Schedule::new(
-        "r86_watch_before_the_decision",
-        r86_watch_before_the_decision,
-    ),
+    Schedule::new("r84_restart_after_expired", r84_restart_after_expired),
     Schedule::new("r86_slow_consumer", r86_slow_consumer),
     Schedule::new("r86_shortened_log", r86_shortened_log),
     Schedule::new("r87_late_replica", r87_late_replica),
 ];
 
-const TTL_MS: u64 = 1_000;
+/// Several times the second after which a replica repeats `Expired`.
+const TTL_MS: u64 = 4_000;
 
 /// A write to index 1 of a log waits until index 0 is written.
 fn r82_index_too_early() {
@@ -81,18 +79,16 @@ fn r84_too_few_to_agree() {
     );
 }
 
-/// A take has ended, but no replica knows that. A watch that begins now must report neither the tuple nor its removal.
-fn r86_watch_before_the_decision() {
-    let mut c = Cluster::new(4, 1, &[]);
-    let client = c.client();
-    c.out(client, tuple("old"));
-    let votes = c.world.hold(|flight| flight.is("votes"));
-    c.take(client, template("*"));
-    watch(&mut c, client, 10);
-    c.world.release(votes);
-    c.run_ms(200);
-    c.check_history();
-    assert_eq!(c.world.watch(client).delivered, []);
+/// Only s0 agrees and votes. Then s1 and s2 restart. They must not measure the TTL again, because the vote blocks reads.
+fn r84_restart_after_expired() {
+    let (mut c, client) = expiring_tuple();
+    let lost = c.world.lose(|it| it.is("expired") && it.to != replica(0));
+    c.run_ms(TTL_MS);
+    (1..=2).for_each(|number| c.world.crash_for(ReplicaId(number), RESTART_US));
+    c.world.discard(lost);
+    let read = c.start(client, read(template("*"), false));
+    c.run_ms(TTL_MS - 100);
+    assert_eq!(c.world.outcome(read), Some(&Outcome::None));
 }
 
 /// The watch pauses while the application consumes nothing, and then delivers the rest.
