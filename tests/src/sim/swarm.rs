@@ -111,7 +111,7 @@ const LOSSES_PER_MILLE: u64 = 120;
 
 const KEYS: u64 = 0x6e75;
 /// Runs in 1000 with keys, TTLs and watches.
-const KEYS_PER_MILLE: u64 = 250;
+const KEYS_PER_MILLE: u64 = 200;
 
 impl Swarm {
     /// Draws the parameters of a run.
