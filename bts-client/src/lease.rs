@@ -3,9 +3,6 @@
 
 use std::time::Duration;
 
-use bts_core::codec;
-use bts_core::content::EntryPayload;
-use bts_core::crypto::sign::Kind;
 use bts_core::expiry::CLOCK_SKEW_MAX;
 use bts_core::ids::{ContentHash, EntryId, PublicKey};
 use bts_core::key;
@@ -125,27 +122,14 @@ impl Space {
     /// Watches see each renewal as a swap.
     pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
         let ((space, ttl), sent_at) = (for_leases(self), uptime());
-        let new = space.options.apply(to_tuple(&tuple)?);
-        let id = space.write(new.clone()).await?;
-        let entry = EntryPayload {
-            id,
-            tuple: new.tuple,
-            access: new.access,
-        };
-        let context = space
-            .shared
-            .config
-            .cluster
-            .configuration()
-            .signing_context();
-        let hash =
-            ContentHash(context.leaf(Kind::Entry, entry.id.writer(), &codec::encode(&entry)));
+        let tuple = to_tuple(&tuple)?;
+        let (id, hash) = space.write(tuple.clone()).await?;
         let held = Held {
             space,
             ttl,
-            id: entry.id,
+            id,
             hash,
-            tuple: entry.tuple,
+            tuple,
             sent_at,
             closing: self.shared.closing.subscribe(),
         };
@@ -230,8 +214,7 @@ impl Held {
             }
             held_until.send_replace(self.held_until());
         }
-        let key = key::parse(&self.tuple).filter(|_| self.id.space().holds_keys());
-        let deleted = key.map(|(name, _)| key::tuple(name, None).into());
+        let deleted = key::tombstone(&self.id, &self.tuple).map(Into::into);
         let space = self.space.with_deadline(self.ttl);
         let released = space.compare_and_swap(&self.id, self.hash, deleted).await?;
         released.map(drop).ok_or(Error::LeaseLost)

@@ -122,13 +122,13 @@ impl Space {
     /// # Ok(()) }
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<EntryId, Error> {
-        self.write(self.options.apply(to_tuple(&tuple)?)).await
+        Ok(self.write(to_tuple(&tuple)?).await?.0)
     }
 
-    pub(crate) async fn write(&self, new: NewTuple) -> Result<EntryId, Error> {
-        let space = self.name.clone();
+    pub(crate) async fn write(&self, tuple: Tuple) -> Result<(EntryId, ContentHash), Error> {
+        let (space, new) = (self.name.clone(), self.options.apply(tuple));
         match self.run(Op::Out { space, new }).await {
-            Ended::Outcome(Outcome::Written(id)) => Ok(id),
+            Ended::Outcome(Outcome::Written(id, hash)) => Ok((id, hash)),
             ended => Err(self.error(ended)),
         }
     }

@@ -73,7 +73,7 @@ impl EntryPayload {
         if self.id.writer() != signer {
             return Err(IllFormed::ForeignSigner);
         }
-        if self.id.space().holds_keys() {
+        if self.id.is_key() {
             return Err(IllFormed::TupleAmongKeys);
         }
         check_body(&self.tuple, self.access.as_ref())
@@ -167,7 +167,7 @@ impl TakePayload {
     }
 
     fn check_replacement(&self) -> Result<(), IllFormed> {
-        let is_key = self.id.space().holds_keys();
+        let is_key = self.id.is_key();
         let Some(NewTuple { tuple, access }) = &self.replacement else {
             // Without a next version, nobody could write the key again.
             return if is_key {
@@ -176,24 +176,20 @@ impl TakePayload {
                 Ok(())
             };
         };
-        if is_key {
-            key::check(&self.id, tuple, access.as_ref())?;
-        }
+        key::check(&self.id, tuple, access.as_ref())?;
         check_body(tuple, access.as_ref())
     }
 
     /// Returns the Take that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
     fn expiry(author: PublicKey, id: EntryId, content: ContentHash, tuple: Option<&Tuple>) -> Self {
-        let key = tuple
-            .filter(|_| id.space().holds_keys())
-            .and_then(key::parse);
+        let tombstone = tuple.and_then(|tuple| key::tombstone(&id, tuple));
         Self {
             client: author,
             session: Session(0),
             number: TakeNumber::EXPIRY,
             id,
             content,
-            replacement: key.map(|(name, _)| key::tuple(name, None).into()),
+            replacement: tombstone.map(NewTuple::from),
         }
     }
 }

@@ -14,7 +14,7 @@ use crate::hash::Digest;
 use crate::limits::SPACE_NAME_BYTES_MAX;
 
 pub use entry::EntryId;
-pub(crate) use entry::IdParts;
+pub(crate) use entry::{EntryKind, IdParts, KeyId};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty), $show:literal) => {

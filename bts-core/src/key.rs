@@ -4,25 +4,35 @@
 use crate::configuration::Access;
 use crate::forgery::IllFormed;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{ContentHash, EntryId, PublicKey, Seq, Session, SpaceName};
+use crate::ids::{ContentHash, EntryId, EntryKind, KeyId, SpaceName};
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
 
 /// The hash by which a Take names version 0 of a key, which has no content.
 pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 
-/// No session writes version 0 of a key. So this part of the id says whether the key belongs to a log.
-const PLAIN: Session = Session(0);
-const LOG: Session = Session(1);
-
 /// Returns the id of version 0 of a key. Keys that belong together, such as the permits of a semaphore, differ only in `index`.
 pub fn id(space: &SpaceName, name: &str, index: u64) -> EntryId {
-    EntryId::written(space.keys(), hash_of(name), PLAIN, Seq(index))
+    EntryId::of_key(
+        space,
+        KeyId {
+            name_hash: hash_of(name),
+            is_log: false,
+            index,
+        },
+    )
 }
 
 /// Returns the id of version 0 of the key at this index of a log.
 pub fn log_id(space: &SpaceName, name: &str, index: u64) -> EntryId {
-    EntryId::written(space.keys(), hash_of(name), LOG, Seq(index))
+    EntryId::of_key(
+        space,
+        KeyId {
+            name_hash: hash_of(name),
+            is_log: true,
+            index,
+        },
+    )
 }
 
 /// Returns the tuple that stores a key: `(name, true, value)`, or `(name, false, false)` if the key was deleted.
@@ -40,6 +50,12 @@ pub fn parse(tuple: &Tuple) -> Option<(&str, Option<&Field>)> {
     }
 }
 
+/// Returns the tuple that replaces this one when a key is deleted, or `None` if the entry is not a key.
+pub fn tombstone(id: &EntryId, current: &Tuple) -> Option<Tuple> {
+    let (name, _) = parse(current).filter(|_| id.is_key())?;
+    Some(tuple(name, None))
+}
+
 /// Returns the template that matches all keys with this name.
 pub fn template(name: &str) -> Template {
     Template(vec![
@@ -51,49 +67,38 @@ pub fn template(name: &str) -> Template {
 
 /// Returns whether this is version 0 of a key.
 pub fn is_unwritten(id: &EntryId) -> bool {
-    id.version() == 0 && id.space().holds_keys()
+    id.version() == 0 && id.is_key()
 }
 
 /// Returns version 0 of the key that is `offset` places after this one in its log, or `None` if there is no such place.
 pub(crate) fn neighbor_in_log(id: &EntryId, offset: i64) -> Option<EntryId> {
-    let is_in_log = id.space().holds_keys() && id.session() == LOG;
-    let index = id
-        .seq()
-        .0
-        .checked_add_signed(offset)
-        .filter(|_| is_in_log)?;
-    Some(EntryId::written(
-        id.space().clone(),
-        *id.writer(),
-        LOG,
-        Seq(index),
-    ))
+    let EntryKind::Key(key @ KeyId { is_log: true, .. }) = id.kind() else {
+        return None;
+    };
+    let index = key.index.checked_add_signed(offset)?;
+    Some(EntryId::of_key(id.space(), KeyId { index, ..key }))
 }
 
-/// Checks the content that a swap writes to a key.
+/// Checks the content that a swap writes, if the entry is a key.
 pub(crate) fn check(id: &EntryId, tuple: &Tuple, access: Option<&Access>) -> Result<(), IllFormed> {
+    let EntryKind::Key(key) = id.kind() else {
+        return Ok(());
+    };
     let (name, value) = parse(tuple).ok_or(IllFormed::NotThisKey)?;
-    if hash_of(name) != *id.writer() {
+    if hash_of(name) != key.name_hash || EntryId::of_key(id.space(), key) != id.at(0) {
         return Err(IllFormed::NotThisKey);
     }
     // Readers need the decision as the proof of a version, and the decision contains the value.
     if access.is_some_and(|access| access.read.is_some()) {
         return Err(IllFormed::KeyWithReadList);
     }
-    match id.session() {
-        PLAIN => Ok(()),
-        LOG if value.is_some() && access.is_some_and(Access::is_permanent) => Ok(()),
-        LOG => Err(IllFormed::LogNotPermanent),
-        _ => Err(IllFormed::NotThisKey),
+    let is_permanent = value.is_some() && access.is_some_and(Access::is_permanent);
+    if key.is_log && !is_permanent {
+        return Err(IllFormed::LogNotPermanent);
     }
+    Ok(())
 }
 
-/// Returns the hash of a name, which takes the place of the writer in the id.
-fn hash_of(name: &str) -> PublicKey {
-    PublicKey(
-        Hasher::new(Domain::KeyName)
-            .part(name.as_bytes())
-            .finish()
-            .0,
-    )
+fn hash_of(name: &str) -> Digest {
+    Hasher::new(Domain::KeyName).part(name.as_bytes()).finish()
 }

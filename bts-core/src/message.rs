@@ -29,7 +29,7 @@ pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub use report::Report;
-pub use watch::{Cursor, JournalPage, TupleChange, WatchRequest};
+pub use watch::{Cursor, JournalPage, Position, TupleChange, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -129,7 +129,7 @@ impl Verifier {
         self.checks.get()
     }
 
-    /// Wraps a payload that this process has just signed. Does not check the signature.
+    /// Wraps a payload that this process has just signed, or an expiry Take that it has computed. Does not check the signature.
     pub(crate) fn own<T: codec::Payload>(
         &self,
         kind: Kind,

@@ -103,7 +103,7 @@ impl fmt::Debug for Op {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// `q` replicas have stored the entry.
-    Written(EntryId),
+    Written(EntryId, ContentHash),
     /// The tuple that was read, or taken by `in` or `inp`.
     Found(FoundEntry),
     /// The tuple that a swap has replaced.

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{PublicKey, Seq, Session, SpaceName};
+use crate::hash::Digest;
 
 /// The id of one version of an entry. An `out` writes version 0, and each swap replaces the version that it takes by the
 /// next one. At any time at most one version is present.
@@ -15,11 +16,28 @@ use super::{PublicKey, Seq, Session, SpaceName};
 pub struct EntryId {
     /// The space. Votes name the id, so a vote for an entry of one space does not count in another (E1).
     space: SpaceName,
-    /// The key of the client that wrote version 0.
+    /// The client that wrote version 0. Keys have no such client, and store their [`EntryKind`] in this field and the next two.
     writer: PublicKey,
     session: Session,
     seq: Seq,
     version: u64,
+}
+
+/// The kinds of entries. All ids have the same layout, so consensus, storage and anti-entropy need not tell them apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum EntryKind {
+    /// A tuple that `out` wrote.
+    Tuple,
+    /// A key, or an index of a log.
+    Key(KeyId),
+}
+
+/// The identity of a key within its space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct KeyId {
+    pub(crate) name_hash: Digest,
+    pub(crate) is_log: bool,
+    pub(crate) index: u64,
 }
 
 /// The multiplier of Fibonacci hashing: 2^64 divided by the golden ratio.
@@ -35,6 +53,31 @@ impl EntryId {
             seq,
             version: 0,
         }
+    }
+
+    /// Returns the id of version 0 of a key of this space.
+    pub(crate) fn of_key(space: &SpaceName, key: KeyId) -> Self {
+        Self::written(
+            space.keys(),
+            PublicKey(key.name_hash.0),
+            Session(key.is_log.into()),
+            Seq(key.index),
+        )
+    }
+
+    pub(crate) fn kind(&self) -> EntryKind {
+        if !self.space.holds_keys() {
+            return EntryKind::Tuple;
+        }
+        EntryKind::Key(KeyId {
+            name_hash: Digest(self.writer.0),
+            is_log: self.session != Session(0),
+            index: self.seq.0,
+        })
+    }
+
+    pub fn is_key(&self) -> bool {
+        self.space.holds_keys()
     }
 
     pub(crate) fn parts(&self) -> IdParts<'_> {

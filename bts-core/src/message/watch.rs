@@ -19,29 +19,48 @@ pub struct WatchRequest {
     pub cursor: Option<Cursor>,
 }
 
-/// A place in the journal of one replica. It consists of numbers of log records, so it stays valid when the replica restarts.
+/// The position of a change in the journal of one replica. One record can make several changes, such as the two of a swap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Position {
+    /// The record that made the change.
+    pub changed_at: Lsn,
+    /// The record that wrote the tuple.
+    pub written_at: Lsn,
+}
+
+impl Position {
+    /// Returns the position of the tuple that a record writes. It follows all removals of this record.
+    pub fn end_of(lsn: Lsn) -> Self {
+        Self {
+            changed_at: lsn,
+            written_at: lsn,
+        }
+    }
+}
+
+/// How far a watch has read the journal of one replica. Records keep their numbers, so a cursor survives restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The last change that was read: the record that made the change, and the record that wrote its tuple.
-    pub after: (Lsn, Lsn),
+    /// The last change that was read.
+    pub after: Position,
     /// The watch ignores tuples that this record or an earlier one removed.
     pub since: Lsn,
 }
 
 impl Cursor {
-    /// Returns the place after all changes of this record.
+    /// Returns the cursor after all changes of this record.
     pub fn at(lsn: Lsn) -> Self {
         Self {
-            after: (lsn, lsn),
+            after: Position::end_of(lsn),
             since: lsn,
         }
     }
 
-    /// Returns the place from which a watch also finds the tuples that were present when it began.
+    /// Returns the cursor from which a watch also finds the tuples that were present when it began.
     #[must_use]
     pub fn with_existing(self) -> Self {
         Self {
-            after: (Lsn(0), Lsn(0)),
+            after: Position::end_of(Lsn(0)),
             ..self
         }
     }

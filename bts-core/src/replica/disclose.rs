@@ -9,7 +9,7 @@ impl Context {
     /// Returns whether this is a key that the client may not read. The client must not even learn which versions are removed,
     /// because it can compute the id, and the version may be the value of a counter.
     pub(super) fn hides_key(&self, to: &ClientRef, id: &EntryId) -> bool {
-        id.space().holds_keys()
+        id.is_key()
             && !self
                 .options
                 .configuration

@@ -22,7 +22,7 @@ pub(super) struct Lifetime {
     /// When the replica next tells its peers that the content has expired.
     due: Time,
     /// The replicas that have said so, possibly including this one.
-    pub(super) expired_at: BTreeSet<ReplicaId>,
+    pub(super) announced_by: BTreeSet<ReplicaId>,
     /// Whether `q` replicas have said so. Then the replica may vote to remove the content.
     pub(super) is_agreed: bool,
 }
@@ -33,7 +33,7 @@ impl Lifetimes {
             hash,
             author,
             due,
-            expired_at: BTreeSet::new(),
+            announced_by: BTreeSet::new(),
             is_agreed: false,
         };
         let contents = self.of_entry.entry(id.clone()).or_default();

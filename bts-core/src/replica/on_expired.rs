@@ -73,9 +73,9 @@ impl Replica {
         let Some(lifetime) = self.ctx.lifetimes.get_mut(id, hash) else {
             return;
         };
-        lifetime.expired_at.insert(from);
-        let count = lifetime.expired_at.len();
-        if count >= size.weak_quorum() && !lifetime.expired_at.contains(&me) {
+        lifetime.announced_by.insert(from);
+        let count = lifetime.announced_by.len();
+        if count >= size.weak_quorum() && !lifetime.announced_by.contains(&me) {
             self.announce_expired(id, hash);
         } else if count >= size.ack_quorum() && !lifetime.is_agreed {
             lifetime.is_agreed = true;

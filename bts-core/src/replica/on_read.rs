@@ -24,7 +24,7 @@ impl Replica {
 
     /// Handles the read of a key.
     pub(super) fn on_get(&mut self, from: ClientRef, request: RequestId, id: &EntryId) {
-        if !id.space().holds_keys() || self.ctx.hides_key(&from, id) {
+        if !id.is_key() || self.ctx.hides_key(&from, id) {
             return self.ctx.refuse_key(from, request, id);
         }
         self.reply_current(from, request, &self.ctx.store.current(id));

@@ -167,7 +167,7 @@ impl Harness {
         let request = self.sent()[0].request;
         self.pass_ms(300);
         self.replies(0..4, request, &ReplyBody::Ack);
-        assert!(matches!(self.outcome(), Outcome::Written(_)));
+        assert!(matches!(self.outcome(), Outcome::Written(..)));
         self.sent();
     }
 

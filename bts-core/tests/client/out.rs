@@ -35,7 +35,7 @@ fn out_is_done_at_q_acknowledgements() {
     harness.reply(3, request, ReplyBody::Ack);
     harness.assert_pending();
     harness.reply(1, request, ReplyBody::Ack);
-    assert!(matches!(harness.outcome(), Outcome::Written(_)));
+    assert!(matches!(harness.outcome(), Outcome::Written(..)));
     assert!(harness.client.deadline().is_none(), "nothing is left to do");
 }
 
@@ -65,7 +65,7 @@ fn out_e6_is_repeated_after_a_refusal_by_a_limit() {
     harness.pass_ms(501);
     assert_eq!(harness.sent().len(), 4);
     harness.replies(0..3, request, &ReplyBody::Ack);
-    assert!(matches!(harness.outcome(), Outcome::Written(_)));
+    assert!(matches!(harness.outcome(), Outcome::Written(..)));
 }
 
 #[test]

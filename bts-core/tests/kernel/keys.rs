@@ -8,7 +8,7 @@ use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{EntryId, Lsn, Session, SpaceName, TakeNumber};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, ReplyBody, TupleChange, WatchRequest,
+    ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
 };
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
@@ -26,7 +26,10 @@ const EXPIRING: Access = Access {
     }),
 };
 const CURSOR: Cursor = Cursor {
-    after: (Lsn(300), Lsn(7)),
+    after: Position {
+        changed_at: Lsn(300),
+        written_at: Lsn(7),
+    },
     since: Lsn(5),
 };
 

@@ -5,7 +5,9 @@ use bts_core::content::{Access, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::ids::{EntryId, Lsn, PublicKey, Session, SpaceName, TakeNumber};
-use bts_core::message::{Cursor, Disclosed, JournalPage, ReplyBody, TupleChange, WatchRequest};
+use bts_core::message::{
+    Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
+};
 use bts_core::{codec, key};
 
 use super::words::Speaker;
@@ -25,7 +27,7 @@ impl Speaker<'_, '_> {
 
     /// Returns the replacement in a Take of this entry. For a key, the replacement is usually well-formed.
     pub(super) fn replacement(&mut self, id: &EntryId, author: PublicKey) -> Option<NewTuple> {
-        if !id.space().holds_keys() || self.draw.once_in(8) {
+        if !id.is_key() || self.draw.once_in(8) {
             return self.draw.once_in(2).then(|| NewTuple {
                 tuple: self.tuple(),
                 access: self.draw.once_in(4).then(|| Access {
@@ -46,7 +48,7 @@ impl Speaker<'_, '_> {
 
     /// Returns the expiry Take of the content that this Take names.
     pub(super) fn expiry_of(take: TakePayload) -> SignedBytes {
-        let is_key = take.id.space().holds_keys();
+        let is_key = take.id.is_key();
         SignedBytes::unsigned(codec::encode(&TakePayload {
             session: Session(0),
             number: TakeNumber::EXPIRY,
@@ -121,7 +123,10 @@ impl Speaker<'_, '_> {
 
     pub(super) fn cursor(&mut self) -> Cursor {
         Cursor {
-            after: (Lsn(self.number()), Lsn(self.number())),
+            after: Position {
+                changed_at: Lsn(self.number()),
+                written_at: Lsn(self.number()),
+            },
             since: Lsn(self.number()),
         }
     }

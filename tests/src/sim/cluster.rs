@@ -185,7 +185,7 @@ impl Cluster {
     pub fn out(&mut self, client: usize, tuple: Tuple) -> EntryId {
         let handle = self.start(client, out(tuple));
         match self.finish(handle) {
-            Outcome::Written(id) => id,
+            Outcome::Written(id, _) => id,
             other => panic!("an out ended with {other:?}"),
         }
     }

@@ -49,7 +49,7 @@ impl Contents {
             Record::Entry(signed, ..) => {
                 let EntryPayload { id, tuple, access } =
                     codec::decode_payload(&signed.payload).expect("a logged entry");
-                if id.space().holds_keys() {
+                if id.is_key() {
                     return Err(format!("stores the tuple {id} among keys"));
                 }
                 self.store(

@@ -241,7 +241,7 @@ impl Coverage {
         ballot: Ballot,
     ) {
         let expires = |access: Option<&Access>| access.is_some_and(|it| it.expiry.is_some());
-        self.mark(match (take.is_expiry(), take.id.space().holds_keys()) {
+        self.mark(match (take.is_expiry(), take.id.is_key()) {
             (true, _) if ballot > Ballot::ZERO => "expiry recovered",
             (true, true) => "key expired",
             (true, false) => "tuple expired",

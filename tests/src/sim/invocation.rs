@@ -83,7 +83,7 @@ impl Invocation {
 
     pub(super) fn answer(&self, outcome: &Outcome) -> Answer {
         match outcome {
-            Outcome::Written(id) => Answer::Written(id.clone()),
+            Outcome::Written(id, _) => Answer::Written(id.clone()),
             Outcome::Found(found) => Answer::Found(found.clone()),
             Outcome::Swapped(taken) => {
                 let replacement =

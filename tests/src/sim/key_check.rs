@@ -18,7 +18,7 @@ impl World {
     pub fn check_keys(&mut self) {
         let mut wrong = Vec::new();
         for (id, take) in self.observer.decided() {
-            if id.space().holds_keys()
+            if id.is_key()
                 && let Err(why) = self.check_write(&take.payload)
             {
                 wrong.push(format!("the write of {} {why}", id.next()));

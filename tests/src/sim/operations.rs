@@ -186,7 +186,7 @@ impl World {
         let outcomes = self.invocations.iter().filter_map(|i| i.ended.as_ref());
         outcomes
             .into_iter()
-            .any(|(_, outcome)| *outcome == Outcome::Written(id.clone()))
+            .any(|(_, outcome)| matches!(outcome, Outcome::Written(written, _) if written == id))
     }
 
     /// Returns the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
@@ -235,7 +235,7 @@ impl World {
         let foreign = decided.filter(|(id, take)| {
             let is_foreign =
                 take.payload.is_expiry() || !self.observer.trusts(&take.payload.client);
-            is_foreign && !id.space().holds_keys()
+            is_foreign && !id.is_key()
         });
         let ghosts = foreign.filter_map(|(id, take)| {
             let taken = self.content_of(&take.payload)?;

@@ -213,7 +213,7 @@ impl World {
         let of_keys = kept.filter(|(_, (_, winner))| keys.contains(&winner.key));
         // The decision that wrote the present version of a key is its proof.
         let of_keys = of_keys.filter(|(_, (entry, _))| {
-            !entry.space().holds_keys() || self.observer.decided_on(&entry.next()).is_some()
+            !entry.is_key() || self.observer.decided_on(&entry.next()).is_some()
         });
         let line = |(id, (entry, winner)): (&ReplicaId, (_, ClientRef))| {
             format!("{id} keeps how {entry} was taken by {winner}")

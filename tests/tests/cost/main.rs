@@ -78,7 +78,7 @@ fn swapp(number: u64) -> Op {
 fn write_all(cluster: &mut Counted) {
     for number in 0..OPERATIONS {
         let written = cluster.run(0, out(number));
-        assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+        assert!(matches!(written, Outcome::Written(..)), "{written:?}");
     }
 }
 
@@ -168,7 +168,7 @@ fn cost_of_rdp_that_finds_nothing() {
 #[test]
 fn cost_of_many_outs_at_once() {
     let found = cluster().per_op(OPERATIONS, |cluster| {
-        let written = |outcome: &Outcome| matches!(outcome, Outcome::Written(_));
+        let written = |outcome: &Outcome| matches!(outcome, Outcome::Written(..));
         all_at_once(cluster, 0, out, written);
     });
     demand(
@@ -270,7 +270,7 @@ fn cost_of_hand_off() {
             // Let the `in` reach all replicas before the tuple is written.
             cluster.pass(bts_core::time::Span::from_millis(1));
             let written = cluster.run(0, out(number));
-            assert!(matches!(written, Outcome::Written(_)), "{written:?}");
+            assert!(matches!(written, Outcome::Written(..)), "{written:?}");
             let taken = cluster.end(waiting);
             assert!(matches!(taken, Outcome::Found(_)), "{taken:?}");
         }

@@ -116,16 +116,7 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Tasks(tasks::Command),
     /// Print matching tuples as clients write them
-    Watch {
-        #[arg(value_parser = template)]
-        template: Template,
-        /// First print the tuples that already exist
-        #[arg(long)]
-        existing: bool,
-        /// Also print tuples that are taken, are replaced, or expire
-        #[arg(long)]
-        taken: bool,
-    },
+    Watch(Watch),
     /// Read, write and watch named values
     #[command(subcommand)]
     Key(KeyCommand),
@@ -192,6 +183,18 @@ impl Command {
             ),
         }
     }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Watch {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    /// First print the tuples that already exist
+    #[arg(long)]
+    pub(crate) existing: bool,
+    /// Also print tuples that are taken, are replaced, or expire
+    #[arg(long)]
+    pub(crate) taken: bool,
 }
 
 #[derive(Debug, Subcommand)]

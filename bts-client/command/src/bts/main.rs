@@ -23,7 +23,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use bts_bench::BenchError;
-use bts_client::{Client, Config, Space, WatchOptions};
+use bts_client::{Client, Config, Space};
 use clap::Parser;
 use mimalloc::MiMalloc;
 use tracing_subscriber::filter::Targets;
@@ -129,19 +129,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Load { file } => load::run(&space, file, output).await,
         Command::Dump { template } => dump::run(&space, template.as_ref(), output).await,
         Command::Tasks(command) => tasks::run(&space, command, output).await,
-        &Command::Watch {
-            ref template,
-            existing,
-            taken,
-        } => {
-            watch::run(
-                &space,
-                template.clone(),
-                WatchOptions { existing, taken },
-                output,
-            )
-            .await
-        }
+        Command::Watch(watch) => watch::run(&space, watch, output).await,
         Command::Key(command) => keys::key(&space, command, output).await,
         Command::Counter(command) => keys::counter(&space, command, output).await,
         Command::Log(command) => keys::log(&space, command, output).await,

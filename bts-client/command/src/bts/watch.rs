@@ -1,17 +1,17 @@
 //! `bts watch`: prints the tuples that clients write and take.
 
-use bts_client::{Event, Space, Template, WatchOptions};
+use bts_client::{Event, Space, WatchOptions};
 
+use crate::args::Watch;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-pub(crate) async fn run(
-    space: &Space,
-    template: Template,
-    options: WatchOptions,
-    output: &Output,
-) -> Result<Exit, Failure> {
-    let events = space.watch_with(template, options).await?;
+pub(crate) async fn run(space: &Space, watch: &Watch, output: &Output) -> Result<Exit, Failure> {
+    let options = WatchOptions {
+        existing: watch.existing,
+        taken: watch.taken,
+    };
+    let events = space.watch_with(watch.template.clone(), options).await?;
     let line = |event| {
         let (kind, tuple) = match event {
             Event::Written(tuple) => ("written", output.show(&tuple)),

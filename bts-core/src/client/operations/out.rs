@@ -7,14 +7,16 @@ use crate::client::op::Outcome;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
-use crate::crypto::sign::SignedBytes;
+use crate::crypto::sign::{Kind, SignedBytes};
 use crate::forgery::IllFormed;
-use crate::ids::{EntryId, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
 use crate::message::{ClientBody, ReplyBody};
 
 #[derive(Debug)]
 pub(in crate::client) struct Out {
     id: EntryId,
+    /// The hash of the entry, once it is signed.
+    hash: Option<ContentHash>,
     acknowledged: BTreeSet<ReplicaId>,
     refusals: Refusals,
 }
@@ -28,12 +30,19 @@ impl Out {
     ) -> Result<Self, IllFormed> {
         Ok(Self {
             id: step.sign_entry(space, new)?,
+            hash: None,
             acknowledged: BTreeSet::new(),
             refusals: Refusals::default(),
         })
     }
 
     pub(super) fn on_signed(&mut self, step: &mut Step<'_>, entry: SignedBytes) {
+        let context = step.shared.options.configuration.signing_context();
+        self.hash = Some(ContentHash(context.leaf(
+            Kind::Entry,
+            &entry.signer,
+            &entry.payload,
+        )));
         step.ask_all(ClientBody::Out { entry });
     }
 
@@ -48,7 +57,9 @@ impl Out {
             ReplyBody::Ack => {
                 self.acknowledged.insert(from);
                 let is_done = self.acknowledged.len() >= size.ack_quorum();
-                is_done.then(|| Outcome::Written(self.id.clone()))
+                self.hash
+                    .filter(|_| is_done)
+                    .map(|hash| Outcome::Written(self.id.clone(), hash))
             }
             ReplyBody::Refused(refused) => {
                 let fact = self.refusals.count(from, refused, size);

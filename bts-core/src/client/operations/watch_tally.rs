@@ -16,7 +16,7 @@ use crate::time::{Span, Time};
 /// How long the client expects further reports of a change after the first one.
 const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the writing of their tuple is delivered.
-const HELD_MAX: usize = 1024;
+const DELAYED_REMOVALS_MAX: usize = 1024;
 
 /// Identifies a change: the hash of its id and tuple, and whether the tuple was taken.
 type ChangeId = (Digest, bool);
@@ -31,7 +31,7 @@ pub(super) struct WatchTally {
     /// Delivered changes with the replicas that have reported them, until all have.
     delivered: Recent<ReplicaSet>,
     /// Confirmed removals of tuples whose writing is unconfirmed. A faulty replica could otherwise reverse the two events.
-    held: Recent<TupleChange>,
+    delayed_removals: Recent<TupleChange>,
     /// The replicas that have reported a gap since the last warning.
     gaps: ReplicaSet,
     /// The last warning covers all changes that were reported before this time.
@@ -47,7 +47,7 @@ impl WatchTally {
             events: Vec::new(),
             unconfirmed: BTreeMap::new(),
             delivered: Recent::new(),
-            held: Recent::new(),
+            delayed_removals: Recent::new(),
             gaps: ReplicaSet::default(),
             warned_until: Time::ZERO,
             checked_until: Time::ZERO,
@@ -93,7 +93,7 @@ impl WatchTally {
     /// Stops waiting for overdue reports. The client expects no more changes from before `read_until`.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
-        while let Some(change) = self.held.pop_if(is_overdue) {
+        while let Some(change) = self.delayed_removals.pop_if(is_overdue) {
             self.events.push(WatchEvent::Changed(change));
         }
         if self.gaps.len() == 0 || !is_overdue(self.checked_until) {
@@ -120,10 +120,10 @@ impl WatchTally {
     fn deliver(&mut self, (hash, is_taken): ChangeId, change: TupleChange, now: Time) {
         let due = match is_taken && self.reporters(&(hash, false)).len() > 0 {
             true => {
-                self.held.insert((hash, true), change, now);
-                [self.held.pop_over(HELD_MAX), None]
+                self.delayed_removals.insert((hash, true), change, now);
+                [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
             }
-            false => [Some(change), self.held.remove(&(hash, true))],
+            false => [Some(change), self.delayed_removals.remove(&(hash, true))],
         };
         self.events
             .extend(due.into_iter().flatten().map(WatchEvent::Changed));

@@ -88,7 +88,7 @@ fn read_journal(
         if count >= limits.page_entries || bytes > limits.reply_bytes {
             return page;
         }
-        page.next.after = item.place();
+        page.next.after = item.position();
         let is_taken = item.is_removal();
         if item.removed_at.is_some_and(|at| at <= since) || (is_taken && !watch.with_taken) {
             continue;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::present_content::PresentContent;
 use crate::ids::{Lsn, SpaceName};
 use crate::limits::JOURNAL_BYTES_MAX;
-use crate::message::Cursor;
+use crate::message::{Cursor, Position};
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Journal {
@@ -17,10 +17,10 @@ pub(in crate::replica) struct Journal {
     removals: VecDeque<Removal>,
     removals_max: usize,
     removed_bytes: usize,
-    /// The horizon of the spaces that are not in `spaces`.
-    horizon: Lsn,
-    /// Lower bound on the horizon of every space, after the replay of a compacted log.
-    replay_horizon: Lsn,
+    /// The watermark of the spaces that are not in `spaces`.
+    watermark: Lsn,
+    /// Lower bound on the watermark of every space, after the replay of a compacted log.
+    replay_watermark: Lsn,
     /// Whether a replay is running, and has found that records are missing.
     is_replay_incomplete: bool,
 }
@@ -29,9 +29,9 @@ pub(in crate::replica) struct Journal {
 struct SpaceJournal {
     present: BTreeMap<Lsn, Arc<PresentContent>>,
     /// Each removed content occurs twice: where it was written, and where it was removed.
-    removed: BTreeMap<(Lsn, Lsn), Removal>,
+    removed: BTreeMap<Position, Removal>,
     /// The journal contains all contents that were removed after this record.
-    horizon: Lsn,
+    watermark: Lsn,
 }
 
 #[derive(Clone, Debug)]
@@ -50,8 +50,11 @@ pub(in crate::replica) struct JournalItem<'a> {
 }
 
 impl JournalItem<'_> {
-    pub(in crate::replica) fn place(&self) -> (Lsn, Lsn) {
-        (self.at, self.held.written_at)
+    pub(in crate::replica) fn position(&self) -> Position {
+        Position {
+            changed_at: self.at,
+            written_at: self.held.written_at,
+        }
     }
 
     pub(in crate::replica) fn is_removal(&self) -> bool {
@@ -67,14 +70,17 @@ impl Journal {
         }
     }
 
-    /// Returns the changes of a space after this place, in order.
+    /// Returns the changes of a space after this position, in order.
     pub(in crate::replica) fn after(
         &self,
         space: &SpaceName,
-        place: (Lsn, Lsn),
+        position: Position,
     ) -> impl Iterator<Item = JournalItem<'_>> {
         let journal = self.spaces.get(space);
-        let (at, written_at) = place;
+        let Position {
+            changed_at: at,
+            written_at,
+        } = position;
         let first = if written_at < at {
             Included(at)
         } else {
@@ -86,28 +92,32 @@ impl Journal {
             held,
             removed_at: None,
         });
-        let removed = journal.map(|it| it.removed.range((Excluded(place), Unbounded)));
+        let removed = journal.map(|it| it.removed.range((Excluded(position), Unbounded)));
         let removed = removed
             .into_iter()
             .flatten()
-            .map(|((at, _), removal)| JournalItem {
-                at: *at,
+            .map(|(position, removal)| JournalItem {
+                at: position.changed_at,
                 held: &removal.held,
                 removed_at: Some(removal.at),
             });
         let (mut present, mut removed) = (present.peekable(), removed.peekable());
         std::iter::from_fn(move || {
-            let next = present.peek().map(JournalItem::place);
-            let earlier = removed.next_if(|item| next.is_none_or(|next| item.place() < next));
+            let next = present.peek().map(JournalItem::position);
+            let earlier = removed.next_if(|item| next.is_none_or(|next| item.position() < next));
             earlier.or_else(|| present.next())
         })
     }
 
     /// Returns the record after which the journal is complete, if the journal may lack changes that follow this cursor.
     pub(in crate::replica) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
-        let horizon = self.spaces.get(space).map_or(self.horizon, |it| it.horizon);
-        let horizon = horizon.max(self.replay_horizon);
-        (horizon > cursor.since && (horizon, horizon) > cursor.after).then_some(horizon)
+        let watermark = self
+            .spaces
+            .get(space)
+            .map_or(self.watermark, |it| it.watermark);
+        let watermark = watermark.max(self.replay_watermark);
+        (watermark > cursor.since && Position::end_of(watermark) > cursor.after)
+            .then_some(watermark)
     }
 
     pub(super) fn on_written(&mut self, held: Arc<PresentContent>) {
@@ -119,9 +129,11 @@ impl Journal {
         let removal = Removal { at, held };
         let journal = self.of(removal.held.space());
         journal.present.remove(&removal.held.written_at);
-        journal
-            .removed
-            .extend(removal.places().map(|place| (place, removal.clone())));
+        journal.removed.extend(
+            removal
+                .positions()
+                .map(|position| (position, removal.clone())),
+        );
         self.removals.push_back(removal);
         self.trim();
     }
@@ -133,13 +145,13 @@ impl Journal {
         {
             self.removed_bytes -= oldest.held.bytes();
             let journal = self.of(oldest.held.space());
-            journal.horizon = oldest.at;
-            for place in oldest.places() {
-                journal.removed.remove(&place);
+            journal.watermark = oldest.at;
+            for position in oldest.positions() {
+                journal.removed.remove(&position);
             }
             if journal.present.is_empty() && journal.removed.is_empty() {
                 self.spaces.remove(oldest.held.space());
-                self.horizon = oldest.at;
+                self.watermark = oldest.at;
             }
         }
     }
@@ -147,14 +159,14 @@ impl Journal {
     /// Notes that a replay lacks this record, which was deleted as obsolete.
     pub(in crate::replica) fn on_missing_record(&mut self, lsn: Lsn) {
         self.is_replay_incomplete = true;
-        self.replay_horizon = lsn;
+        self.replay_watermark = lsn;
     }
 
     /// Notes that a record removes something else than the version that its decision names. If earlier records are missing, the
     /// record may have had another effect before the restart.
     pub(super) fn on_irregular_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
-            self.replay_horizon = lsn;
+            self.replay_watermark = lsn;
         }
     }
 
@@ -164,7 +176,7 @@ impl Journal {
 
     fn of(&mut self, space: &SpaceName) -> &mut SpaceJournal {
         let new = || SpaceJournal {
-            horizon: self.horizon,
+            watermark: self.watermark,
             ..SpaceJournal::default()
         };
         self.spaces.entry(space.clone()).or_insert_with(new)
@@ -172,8 +184,11 @@ impl Journal {
 }
 
 impl Removal {
-    fn places(&self) -> [(Lsn, Lsn); 2] {
+    fn positions(&self) -> [Position; 2] {
         let written_at = self.held.written_at;
-        [(written_at, written_at), (self.at, written_at)]
+        [written_at, self.at].map(|changed_at| Position {
+            changed_at,
+            written_at,
+        })
     }
 }
