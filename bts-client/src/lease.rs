@@ -18,8 +18,8 @@ use crate::tuple::to_tuple;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// The part of the TTL on which the holder relies. The rest covers clocks that run at different speeds.
-const RELIABLE_PART: f64 = 0.9;
+/// The tolerated drift between the clocks of the holder and the replicas. The holder does not rely on this part of the TTL.
+const CLOCK_DRIFT_MAX: f64 = 0.1;
 /// Timers stand still while the computer is suspended, so the renewal also looks at the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
@@ -98,7 +98,7 @@ impl Lease {
                 sent_at: uptime(),
                 closing,
             };
-            let has_won = held.renew(&held.space.clone()).await?;
+            let has_won = held.write_next(&held.space.clone()).await?;
             match has_won {
                 true => held.into_lease().await,
                 false => Ok(None),
@@ -162,7 +162,7 @@ impl Held {
     /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
     async fn into_lease(mut self) -> Result<Option<Lease>, Error> {
         let token = self.id.version();
-        if self.until_renewal().is_zero() && !self.renew(&self.space.clone()).await? {
+        if self.until_renewal().is_zero() && !self.write_next(&self.space.clone()).await? {
             return Ok(None);
         }
         if uptime() >= self.held_until() {
@@ -206,10 +206,14 @@ impl Held {
                 .held_until()
                 .checked_sub(uptime())
                 .ok_or(Error::LeaseLost)?;
-            let renewed = self.renew(&self.space.with_deadline(left)).await;
-            let renewed =
-                renewed.inspect_err(|error| tracing::warn!(%error, "cannot renew a lease"));
-            if !renewed.unwrap_or(false) {
+            let renewed = self.write_next(&self.space.with_deadline(left)).await;
+            if !matches!(renewed, Ok(true)) {
+                // The holder must learn of the loss first, because logging may block.
+                drop(held_until);
+                tracing::warn!(
+                    error = renewed.err().map(tracing::field::display),
+                    "cannot renew a lease"
+                );
                 return Err(Error::LeaseLost);
             }
             held_until.send_replace(self.held_until());
@@ -221,7 +225,7 @@ impl Held {
     }
 
     /// Writes the next version, with the deadline of `space`. Returns false if the current version was replaced or removed.
-    async fn renew(&mut self, space: &Space) -> Result<bool, Error> {
+    async fn write_next(&mut self, space: &Space) -> Result<bool, Error> {
         let (sent_at, next) = (uptime(), space.options.apply(self.tuple.clone()));
         let Some(hash) = space
             .compare_and_swap(&self.id, self.hash, Some(next))
@@ -238,6 +242,6 @@ impl Held {
     }
 
     fn held_until(&self) -> Duration {
-        self.sent_at + self.ttl.mul_f64(RELIABLE_PART)
+        self.sent_at + self.ttl.mul_f64(1.0 - CLOCK_DRIFT_MAX)
     }
 }

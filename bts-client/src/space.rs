@@ -96,7 +96,8 @@ impl Space {
     }
 
     /// Returns the same space with a time to live. Tuples and values of keys that are written through this handle expire after this
-    /// time, unless a client replaces them first. [`hold`](Self::hold) renews a tuple in the background.
+    /// time, unless a client replaces them first. `once`, logs and barriers ignore this TTL. Leases use
+    /// [`with_lease_ttl`](Self::with_lease_ttl) instead.
     #[must_use]
     pub fn with_ttl(&self, ttl: Duration) -> Self {
         let mut space = self.clone();

@@ -23,7 +23,7 @@ pub enum Event<T> {
     Written(T),
     /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
     Taken(T),
-    /// The watch may have left out events, because it fell too far behind. The watch continues.
+    /// The watch may have left out events, for example because it fell too far behind. The watch continues.
     Missed,
 }
 

@@ -67,7 +67,7 @@ fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
             "{\"version\":2,\"value\":null}\n",
         ),
         (
-            "bts key once a 0xbeef; bts key once a 1; bts key set a 2",
+            "bts key set a 0; bts key once a 0xbeef; bts key once a 1; bts key set a 2",
             4,
             "0xbeef\n0xbeef\n",
         ),
@@ -98,7 +98,7 @@ fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
             "(2)\n",
         ),
         ("bts lock m -- sh -c 'echo $BTS_TOKEN; exit 9'", 9, "1\n"),
-        ("bts lock m --ttl 600 -- /no/program", 2, ""),
+        ("bts lock m --lease-ttl 600 -- /no/program", 2, ""),
         (
             "bts lock m --shared --timeout 60 -- bts lock m --shared -- true",
             0,
@@ -135,9 +135,25 @@ fn shell_lock_stops_the_children_of_its_program() {
             129,
             "",
         ),
-        ("bts lock m --ttl 3 -- sh job STOP", 6, ""),
+        ("bts lock m --lease-ttl 3 -- sh job STOP", 6, ""),
+        // The next holder waits for a child that cleans up.
+        (
+            "echo '(trap \"\" TERM; kill $PPID; sleep 1; echo first); sleep 60' > slow",
+            0,
+            "",
+        ),
+        (
+            "bts lock t -- sh slow; bts lock t -- echo second",
+            0,
+            "first\nsecond\n",
+        ),
+        (
+            "bts lock t -- bts semaphore t 1 -- printenv BTS_TOKEN",
+            1,
+            "",
+        ),
         // The standard input is a terminal.
-        ("bts lock m --ttl 3 -- sh job STOP < /dev/ptmx", 6, ""),
+        ("bts lock m --lease-ttl 3 -- sh job STOP < /dev/ptmx", 6, ""),
     ]);
 }
 

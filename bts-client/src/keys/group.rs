@@ -1,7 +1,7 @@
 //! The keys behind one handle. They share a name and differ in an index, so one watch covers all of them.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bts_core::client::{KeyVersion, Op, Outcome};
@@ -19,15 +19,16 @@ use crate::space::Space;
 use crate::value::{from_field, to_field};
 use crate::watch::{Watch, WatchOptions};
 
-/// The pause after a lost attempt is at most this many times as long as the attempt.
-const BACKOFF_FACTOR_MAX: u32 = 8;
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Maximum length of the contention window.
+const WINDOW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct KeyGroup {
     pub(super) space: Space,
     /// The kind of tool and the user's name, such as `lock/deploy`.
     name: Arc<str>,
+    /// The contention window of [`Backoff`], and when the last attempt began.
+    contention: Arc<Mutex<(Duration, Instant)>>,
 }
 
 impl KeyGroup {
@@ -35,6 +36,7 @@ impl KeyGroup {
         Self {
             space: space.clone(),
             name: format!("{kind}/{name}").into(),
+            contention: Arc::new(Mutex::new((Duration::ZERO, Instant::now()))),
         }
     }
 
@@ -66,22 +68,23 @@ impl KeyGroup {
         Ok(replaced.await?.is_some())
     }
 
-    /// Gives a value to the first of these keys that has none, as a lease. Returns `None` if all have values.
+    /// Gives a value to the first of these keys that has none, as a lease. Returns `None` if all have values, or if
+    /// other clients were faster.
     pub(super) async fn try_hold(
         &self,
         indexes: Range<u64>,
         value: &Field,
     ) -> Result<Option<Lease>, Error> {
         for index in indexes {
-            let mut retry = self.retry();
-            while let current = self.get(self.id(index)).await?
+            if let current = self.get(self.id(index)).await?
                 && current.value().is_none()
             {
                 self.check_writable(&current)?;
                 let tuple = self.tuple(Some(value.clone()));
-                match Lease::acquire(&self.space, current.id, current.hash, tuple).await? {
-                    Some(lease) => return Ok(Some(lease)),
-                    None => retry.pause().await?,
+                if let Some(lease) =
+                    Lease::acquire(&self.space, current.id, current.hash, tuple).await?
+                {
+                    return Ok(Some(lease));
                 }
             }
         }
@@ -117,14 +120,29 @@ impl KeyGroup {
         }
     }
 
-    pub(super) fn retry(&self) -> Retry<'_> {
-        let now = Instant::now();
-        Retry {
+    /// Begins a write. If earlier writes through this handle met contention, the client first gives others their turn.
+    pub(super) async fn backoff(&self) -> Backoff<'_> {
+        let began = Instant::now();
+        let pause = {
+            let (window, last) = &mut *self.contention();
+            *window = *window * 7 / 8;
+            window
+                .mul_f64(rand::random())
+                .saturating_sub(last.elapsed())
+        };
+        let mut backoff = Backoff {
             keys: self,
-            began: now,
-            attempt_began: now,
-            factor: 1,
-        }
+            began,
+            attempt_began: began,
+        };
+        backoff.sleep(pause).await;
+        backoff
+    }
+
+    fn contention(&self) -> MutexGuard<'_, (Duration, Instant)> {
+        self.contention
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn encode(&self, value: &impl Serialize) -> Result<Field, Error> {
@@ -194,15 +212,17 @@ impl Changes {
     }
 }
 
-/// Random, growing pauses between attempts to write a key. Without them, competing clients would split the votes each time.
-pub(super) struct Retry<'a> {
+/// Random pauses between attempts to write a key. Without them, competing clients would split the votes each time.
+///
+/// Each pause lies within a contention window, which grows with each lost attempt, and shrinks by an eighth with each write.
+/// Winners pause too, as in Wi-Fi. With exponential backoff, a client that writes in a loop would starve the others.
+pub(super) struct Backoff<'a> {
     keys: &'a KeyGroup,
     began: Instant,
     attempt_began: Instant,
-    factor: u32,
 }
 
-impl Retry<'_> {
+impl Backoff<'_> {
     /// Pauses after a lost attempt. Fails if the time for the operation is over.
     pub(super) async fn pause(&mut self) -> Result<(), Error> {
         let space = &self.keys.space;
@@ -216,10 +236,20 @@ impl Retry<'_> {
                 after,
             });
         }
-        self.factor = (self.factor * 2).min(BACKOFF_FACTOR_MAX);
-        let longest = (self.attempt_began.elapsed() * self.factor).min(BACKOFF_MAX);
-        space.shared.sleep(longest.mul_f64(rand::random())).await;
-        self.attempt_began = Instant::now();
+        let window = {
+            let (window, _) = &mut *self.keys.contention();
+            *window = (*window + self.attempt_began.elapsed() * 2).min(WINDOW_MAX);
+            *window
+        };
+        self.sleep(window.mul_f64(rand::random())).await;
         Ok(())
+    }
+
+    async fn sleep(&mut self, pause: Duration) {
+        if !pause.is_zero() {
+            self.keys.space.shared.sleep(pause).await;
+        }
+        self.attempt_began = Instant::now();
+        self.keys.contention().1 = self.attempt_began;
     }
 }

@@ -86,15 +86,17 @@ impl Key {
         )
     }
 
-    /// Sets the value unless the key has one, and makes the key permanent. Returns the permanent value, which is the same for
+    /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent value, which is the same for
     /// all clients. Nobody can change or delete it, and it does not expire.
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
-            let first = current.value().unwrap_or(&own).clone();
-            let is_done = current.is_permanent() && current.value().is_some();
-            let (tuple, access) = (self.0.tuple(Some(first.clone())), Some(Access::PERMANENT));
-            Ok(((!is_done).then_some(NewTuple { tuple, access }), first))
+            // The client never adopts another value, because a permanent value uses its writer's quota forever.
+            if let Some(first) = current.value().filter(|_| current.is_permanent()) {
+                return Ok((None, first.clone()));
+            }
+            let (tuple, access) = (self.0.tuple(Some(own.clone())), Some(Access::PERMANENT));
+            Ok((Some(NewTuple { tuple, access }), own.clone()))
         });
         self.0.decode(&first.await?)
     }
@@ -114,7 +116,7 @@ impl Key {
         self.0.hold(0..1, &value, &mut self.0.changes()).await
     }
 
-    /// Returns a stream of the present version and all later ones, in order.
+    /// Returns a stream of versions in order, starting with the current one. [`KeyChange::missed`] counts skipped versions.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
         let watch = self.0.watch().await?;
         let current = self.current().await?;
@@ -150,7 +152,7 @@ impl Key {
         &self,
         change: impl Fn(&KeyVersion) -> Result<(Option<NewTuple>, R), Error>,
     ) -> Result<R, Error> {
-        let mut retry = self.0.retry();
+        let mut backoff = self.0.backoff().await;
         loop {
             let current = self.current().await?;
             let (new, result) = change(&current)?;
@@ -160,7 +162,7 @@ impl Key {
             if self.0.replace(&current, new).await? {
                 return Ok(result);
             }
-            retry.pause().await?;
+            backoff.pause().await?;
         }
     }
 

@@ -1,7 +1,7 @@
 //! Mutexes, read-write locks and semaphores. Each holder has a lease on one key of the lock.
 //!
 //! A writer holds the writer's key, and then waits until all readers have left. A reader holds the writer's key only while it
-//! acquires its own key. So no reader can enter while a writer holds the lock or waits for it.
+//! acquires its own key. So no reader can enter while a writer holds the writer's key.
 
 use std::ops::Range;
 

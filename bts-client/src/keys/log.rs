@@ -45,7 +45,7 @@ impl Log {
             tuple,
             access: Some(Access::PERMANENT),
         };
-        let mut retry = self.keys.retry();
+        let mut backoff = self.keys.backoff().await;
         loop {
             let index = self.next_index().await?;
             let unwritten = KeyVersion::unwritten(&self.keys.log_id(index));
@@ -54,7 +54,7 @@ impl Log {
             if has_won {
                 return Ok(index);
             }
-            retry.pause().await?;
+            backoff.pause().await?;
         }
     }
 

@@ -25,7 +25,7 @@ impl Replica {
         };
         let ctx = &mut self.ctx;
         let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
-        let due = match ctx.store.has_expired(&content.id, &content.hash) {
+        let due = match ctx.store.has_announced_expiry(&content.id, &content.hash) {
             true => ctx.now,
             false => ctx.now + expiry.remaining(wall_clock),
         };
@@ -85,7 +85,7 @@ impl Replica {
 
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
         // A peer may vote because of this message, and then depends on this replica to agree, also after a restart.
-        if !self.ctx.store.has_expired(id, &hash) {
+        if !self.ctx.store.has_announced_expiry(id, &hash) {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }
         let again = self.ctx.now + REPEAT_AFTER;

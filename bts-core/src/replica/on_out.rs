@@ -206,7 +206,7 @@ impl Replica {
         self.instances.advance(&mut self.ctx, &content.id);
     }
 
-    /// Tells the components of a content that an `out` or a swap has made present.
+    /// Notifies the replica's components that an `out` or a swap has stored a content.
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.announce(&mut self.ctx, content);
         self.start_lifetime(content);

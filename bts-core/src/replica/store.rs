@@ -203,7 +203,7 @@ impl Store {
     }
 
     /// Returns whether this replica has announced that a present content has expired.
-    pub(super) fn has_expired(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(super) fn has_announced_expiry(&self, id: &EntryId, hash: &ContentHash) -> bool {
         self.expired
             .get(id)
             .is_some_and(|hashes| hashes.contains_key(hash))

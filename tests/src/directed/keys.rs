@@ -22,7 +22,7 @@ pub(super) const ALL: &[Schedule] = &[
     Schedule::new("r87_late_replica", r87_late_replica),
 ];
 
-/// Several times the second after which a replica repeats `Expired`.
+/// Long enough for several repetitions of `Expired`.
 const TTL_MS: u64 = 4_000;
 
 /// A write to index 1 of a log waits until index 0 is written.

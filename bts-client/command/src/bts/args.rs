@@ -39,7 +39,8 @@ Exit codes:
   5  no quorum: too few replicas answer
   6  another failure
   130  interrupted; a tuple that was being taken is written again
-  lock, semaphore, hold and elect return the exit code of their program if it ran"#;
+  lock, semaphore, hold and elect return their program's exit code, or 6 if the
+  lease is lost"#;
 
 /// A Byzantine fault-tolerant tuple space, from the shell.
 #[derive(Debug, Parser)]

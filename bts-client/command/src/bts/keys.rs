@@ -24,7 +24,7 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         ttl: Ttl,
     },
-    /// Set the value unless the key has one, make the key permanent, and print its value
+    /// Set a permanent value, unless the key already has a permanent one, and print the permanent value
     Once(NamedValue),
     /// Delete the value
     Delete { name: String },

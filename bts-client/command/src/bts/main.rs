@@ -12,6 +12,7 @@ mod manual;
 mod out;
 mod output;
 mod pipe;
+mod process_tree;
 mod progress;
 mod status;
 mod swap;

@@ -18,7 +18,7 @@ pub(crate) async fn run(space: &Space, watch: &Watch, output: &Output) -> Result
             Event::Taken(tuple) => ("taken", output.show(&tuple)),
             Event::Missed if output.json => return r#"{"event":"missed"}"#.into(),
             Event::Missed => {
-                return "missed: the watch fell behind, and may have left out events".into();
+                return "missed: some events may be missing".into();
             }
         };
         match output.json {

@@ -171,7 +171,7 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // A replica that is far ahead waits only while a correct one catches up. Its reports may never be confirmed.
+        // Throttles a replica that is far ahead only while `f+1` others catch up. Waiting for confirmation could take forever.
         let behind = self
             .journals
             .iter()

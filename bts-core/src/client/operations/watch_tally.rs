@@ -1,6 +1,4 @@
-//! Merges the journals of all replicas into the events of one watch. At least `f+1` correct replicas store each tuple,
-//! and each of them reports the tuple once, or reports a gap. So the client delivers a change that `f+1` replicas report. It
-//! warns the caller if gaps may be the reason why a change has fewer reports.
+//! Merges the journals of all replicas into the events of one watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +34,7 @@ pub(super) struct WatchTally {
     gaps: ReplicaSet,
     /// The last warning covers all changes that were reported before this time.
     warned_until: Time,
-    /// The time up to which the last search for overdue changes had read.
+    /// The value of `read_until` at the last check for overdue changes.
     checked_until: Time,
 }
 
@@ -59,9 +57,11 @@ impl WatchTally {
         let hasher =
             Hasher::new(Domain::Watched).part(&codec::encode(&(&change.id, &change.tuple)));
         let id = (hasher.finish(), change.is_taken);
-        if let Some(mut reporters) = self.delivered.remove(&id) {
+        if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
-            return self.remember(id, reporters, now);
+            self.delivered.remove(&id);
+            // The change keeps its age. Otherwise a faulty replica could choose which change is evicted next.
+            return self.remember(id, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(Recent::new);
         own.insert(id, (), now);
@@ -130,9 +130,9 @@ impl WatchTally {
     }
 
     /// Remembers a delivered change while a correct replica may still report it.
-    fn remember(&mut self, id: ChangeId, reporters: ReplicaSet, now: Time) {
+    fn remember(&mut self, id: ChangeId, reporters: ReplicaSet, delivered_at: Time) {
         if reporters.len() < self.size.replicas() {
-            self.delivered.insert(id, reporters, now);
+            self.delivered.insert(id, reporters, delivered_at);
             self.delivered.pop_over(WATCH_CHANGES_MAX);
         }
     }
@@ -191,5 +191,36 @@ impl<V> Recent<V> {
     fn pop_over(&mut self, max: usize) -> Option<V> {
         let is_over = self.order.len() > max;
         self.pop_if(|_| is_over)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::SpaceName;
+    use crate::key;
+
+    #[test]
+    fn r87_further_reports_do_not_change_the_order_of_eviction() {
+        let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
+        let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
+        let change = TupleChange {
+            id,
+            tuple: key::tuple("k", None),
+            is_taken: false,
+        };
+        for replica in 0..3 {
+            tally.on_change(
+                ReplicaId(replica),
+                change.clone(),
+                Time::from_micros(replica.into()),
+            );
+        }
+        assert!(
+            tally
+                .delivered
+                .pop_if(|at| at == Time::from_micros(1))
+                .is_some()
+        );
     }
 }

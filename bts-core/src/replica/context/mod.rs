@@ -279,8 +279,8 @@ impl Context {
         )
     }
 
-    /// Returns whether this replica holds the content that the Take names (A2). An expiry names a content only once the
-    /// replicas agree that the content has expired. Until then, messages about it wait like those about a missing content.
+    /// Returns whether this replica holds the content that the Take names (A2). Returns false for an expiry Take until `q`
+    /// replicas have announced the expiry, so that messages about the Take wait like those about a missing content.
     pub(super) fn holds(&self, take: &TakePayload) -> bool {
         self.store.holds(&take.id, &take.content) && !self.is_premature(take)
     }

@@ -1,5 +1,5 @@
 //! The journal: the contents that were written and removed in each space, in the order of the log. It contains all present
-//! contents, and the latest removed ones. Watches and absence checks search it, so they cost the writers of entries nothing.
+//! contents, and the latest removed ones. Watches and absence checks search it, so writes buffer nothing for each reader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};

@@ -1,0 +1,148 @@
+//! A program with its descendants. Signals must reach all of them, because the program is often only a shell script.
+
+#[cfg(not(unix))]
+pub(crate) use other::ProcessTree;
+#[cfg(unix)]
+pub(crate) use unix::ProcessTree;
+
+#[cfg(unix)]
+mod unix {
+    use std::fs::File;
+    use std::io::{self, IsTerminal};
+    use std::os::unix::process::ExitStatusExt;
+    use std::time::{Duration, Instant};
+
+    use rustix::process::{
+        Pid, Signal, kill_process, kill_process_group, test_kill_process, test_kill_process_group,
+    };
+    use tokio::process::{Child, Command};
+    use tokio::signal::unix::signal;
+
+    /// How long descendants may clean up after a signal has ended the program.
+    const GRACE: Duration = Duration::from_secs(10);
+    const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+    pub(crate) struct ProcessTree {
+        child: Child,
+        root: Pid,
+        /// The processes and groups that got a signal. Once the program has ended, no search would find them.
+        signalled: Vec<Pid>,
+    }
+
+    impl ProcessTree {
+        pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
+            // A process group also contains orphans. But only the foreground group may read a terminal, and gets Ctrl-Z.
+            if !io::stdin().is_terminal() && File::open("/dev/tty").is_err() {
+                command.process_group(0);
+            }
+            let child = command.spawn()?;
+            let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+            Ok(Self {
+                child,
+                root: root.expect("a new process has an id"),
+                signalled: Vec::new(),
+            })
+        }
+
+        /// Waits for the program, and returns the exit code that a shell would show. Forwards signals that would otherwise end
+        /// `bts` alone, and then also waits for the descendants.
+        pub(crate) async fn wait(
+            &mut self,
+            mut interrupted: impl Future + Unpin,
+        ) -> io::Result<u8> {
+            let listen = |kind: Signal| signal(kind.as_raw().into());
+            let (mut hangups, mut quits) = (listen(Signal::HUP)?, listen(Signal::QUIT)?);
+            let mut is_interrupted = false;
+            let status = loop {
+                let received = tokio::select! {
+                    status = self.child.wait() => break status?,
+                    _ = &mut interrupted, if !is_interrupted => Signal::TERM,
+                    _ = hangups.recv() => Signal::HUP,
+                    _ = quits.recv() => Signal::QUIT,
+                };
+                is_interrupted |= received == Signal::TERM;
+                self.signal(self.root, received);
+            };
+            let ended = Instant::now();
+            while self.has_survivors() && ended.elapsed() < GRACE {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            self.kill();
+            let code = status.code().or_else(|| Some(128 + status.signal()?));
+            Ok(code
+                .and_then(|code| code.try_into().ok())
+                .unwrap_or(u8::MAX))
+        }
+
+        /// Kills the program if it still runs, its descendants, and those that have survived a signal.
+        pub(crate) fn kill(&mut self) {
+            let running = self.child.id().map(|_| self.root);
+            for pid in running
+                .into_iter()
+                .chain(std::mem::take(&mut self.signalled))
+            {
+                self.signal(pid, Signal::KILL);
+            }
+        }
+
+        fn has_survivors(&mut self) -> bool {
+            self.signalled.retain(|pid| {
+                test_kill_process_group(*pid)
+                    .or_else(|_| test_kill_process(*pid))
+                    .is_ok()
+            });
+            !self.signalled.is_empty()
+        }
+
+        /// Sends a signal to the group that a process leads, or else to the process and its descendants.
+        fn signal(&mut self, pid: Pid, signal: Signal) {
+            self.signalled.push(pid);
+            if kill_process_group(pid, signal).is_ok() {
+                return;
+            }
+            // A stopped process starts no further children. Signals fail if the process has ended, or belongs to another user.
+            let _ = kill_process(pid, Signal::STOP);
+            let parent = pid.as_raw_nonzero().to_string();
+            let children = std::process::Command::new("pgrep")
+                .args(["-P", &parent])
+                .output();
+            let children = children.map(|output| output.stdout).unwrap_or_default();
+            for child in String::from_utf8_lossy(&children)
+                .lines()
+                .flat_map(str::parse)
+                .filter_map(Pid::from_raw)
+            {
+                self.signal(child, signal);
+            }
+            let _ = kill_process(pid, signal);
+            let _ = kill_process(pid, Signal::CONT);
+        }
+    }
+}
+
+/// Other systems have no signals, so `bts` can only kill the program itself.
+#[cfg(not(unix))]
+mod other {
+    use std::io;
+
+    use tokio::process::{Child, Command};
+
+    pub(crate) struct ProcessTree(Child);
+
+    impl ProcessTree {
+        pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
+            command.spawn().map(Self)
+        }
+
+        pub(crate) async fn wait(&mut self, _interrupted: impl Future) -> io::Result<u8> {
+            let code = self.0.wait().await?.code();
+            Ok(code
+                .and_then(|code| code.try_into().ok())
+                .unwrap_or(u8::MAX))
+        }
+
+        pub(crate) fn kill(&mut self) {
+            let _ = self.0.start_kill();
+        }
+    }
+}
