@@ -236,13 +236,21 @@ impl Backoff<'_> {
                 after,
             });
         }
-        let window = {
-            let (window, _) = &mut *self.keys.contention();
-            *window = (*window + self.attempt_began.elapsed() * 2).min(WINDOW_MAX);
-            *window
-        };
-        self.sleep(window.mul_f64(rand::random())).await;
+        self.on_lost();
+        self.jitter().await;
         Ok(())
+    }
+
+    /// Widens the window after a lost attempt.
+    pub(super) fn on_lost(&self) {
+        let (window, _) = &mut *self.keys.contention();
+        *window = (*window + self.attempt_began.elapsed() * 2).min(WINDOW_MAX);
+    }
+
+    /// Sleeps for a random part of the window.
+    pub(super) async fn jitter(&mut self) {
+        let (window, _) = *self.keys.contention();
+        self.sleep(window.mul_f64(rand::random())).await;
     }
 
     async fn sleep(&mut self, pause: Duration) {

@@ -109,12 +109,22 @@ async fn hold_in_turn(
     indexes: Range<u64>,
     changes: &mut Changes,
 ) -> Result<Lease, Error> {
-    let holder = holder(keys);
+    let (holder, mut backoff) = (holder(keys), keys.backoff().await);
     let nobody_waits = keys.get(keys.id(TURNSTILE)).await?.value().is_none();
     if nobody_waits && let Some(lease) = keys.try_hold(indexes.clone(), &holder).await? {
         return Ok(lease);
     }
-    let _turnstile = keys.hold(TURNSTILE..WRITER, &holder, changes).await?;
+    let _turnstile = loop {
+        if let Some(turnstile) = keys.try_hold(TURNSTILE..WRITER, &holder).await? {
+            break turnstile;
+        }
+        backoff.on_lost();
+        changes
+            .wait(|index, has_value| index == TURNSTILE && !has_value)
+            .await?;
+        // All waiting clients wake up together. Without the pause, the same ones would always be first.
+        backoff.jitter().await;
+    };
     keys.hold(indexes, &holder, changes).await
 }
 

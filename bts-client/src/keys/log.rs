@@ -17,6 +17,9 @@ use crate::stream::ResultStream;
 
 /// Number of values that a reader requests at the same time.
 const READ_AHEAD: usize = 32;
+/// Number of indexes that an append tries after one search for the end. Others append during the search, so a client that
+/// searched again after each loss would never catch up with one that appends in a loop.
+const INDEXES_PER_ATTEMPT: u64 = 4;
 
 /// A list of values that only grows, returned by [`Space::log`]. Its indexes start at 0 and have no gaps. Nobody can change or
 /// remove a value, and all readers see the same order.
@@ -47,12 +50,17 @@ impl Log {
         };
         let mut backoff = self.keys.backoff().await;
         loop {
-            let index = self.next_index().await?;
-            let unwritten = KeyVersion::unwritten(&self.keys.log_id(index));
-            let has_won = self.keys.replace(&unwritten, new.clone()).await?;
-            self.known_len.fetch_max(index + 1, Ordering::Relaxed);
-            if has_won {
-                return Ok(index);
+            let end = self.next_index().await?;
+            for index in end..end + INDEXES_PER_ATTEMPT {
+                let unwritten = KeyVersion::unwritten(&self.keys.log_id(index));
+                let has_won = self.keys.replace(&unwritten, new.clone()).await?;
+                self.known_len.fetch_max(index + 1, Ordering::Relaxed);
+                if has_won {
+                    if index > end {
+                        backoff.on_lost();
+                    }
+                    return Ok(index);
+                }
             }
             backoff.pause().await?;
         }
@@ -61,24 +69,19 @@ impl Log {
     /// Returns the index of the next value, which is the length of the log.
     pub async fn next_index(&self) -> Result<u64, Error> {
         let mut len = self.known_len.load(Ordering::Relaxed);
-        // The search doubles its step until it passes the end, and then halves the step. It ends with a read of the returned
-        // index, so that an append seldom tries an index that others have written during the search.
-        let (mut step, mut has_passed_end) = (1_u64, false);
-        loop {
+        // An exponential search. It does not follow appends after it has passed the end, so writers cannot starve it.
+        let mut step = 1;
+        while self.value(len + step - 1).await?.is_some() {
+            (len, step) = (len + step, step * 2);
+        }
+        while step > 1 {
+            step /= 2;
             if self.value(len + step - 1).await?.is_some() {
                 len += step;
-                step = if has_passed_end {
-                    step.div_ceil(2)
-                } else {
-                    step * 2
-                };
-            } else if step > 1 {
-                (step, has_passed_end) = (step / 2, true);
-            } else {
-                self.known_len.fetch_max(len, Ordering::Relaxed);
-                return Ok(len);
             }
         }
+        self.known_len.fetch_max(len, Ordering::Relaxed);
+        Ok(len)
     }
 
     /// Returns a stream of the values from this index to the present end of the log, each with its index.
