@@ -115,7 +115,7 @@ fn bench_measures_all_that_it_is_asked_for() {
     assert_eq!(left, 0, "the cluster is gone");
     let figures: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let workloads = figures["workloads"].as_array().expect("a list");
-    assert_eq!(workloads.len(), 12, "{figures}");
+    assert_eq!(workloads.len(), 15, "{figures}");
     let has_name = |name: &str| workloads.iter().any(|one| one["name"] == name);
     assert!(has_name("hand-off"), "reports use the names of arguments");
     let drawn = std::fs::read_to_string(plot).expect("it was asked for");
