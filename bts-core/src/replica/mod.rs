@@ -290,7 +290,7 @@ impl Replica {
             PeerMessage::Relay { entry } => self.on_relay(from, entry),
             PeerMessage::Fetch(key) => self.on_peer_fetch(from, key),
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
-            PeerMessage::NotHeld(key) => self.anti_entropy.on_not_held(from, key),
+            PeerMessage::NotHeld(key) => self.on_not_held(from, key),
             PeerMessage::Forgotten { id, until } => self.on_forgotten(from, &id, until),
             PeerMessage::EndSession(end) => self.on_session_ended(from, end),
             PeerMessage::Expired(id, hash) => self.on_expired(from, &id, hash),

@@ -75,6 +75,17 @@ impl Replica {
         }
     }
 
+    /// Sends a kept decision to a peer that lacks it. A restart can bring back a forgotten decision that the stream to this peer
+    /// has passed. If another peer is down, the replica could never forget the decision again.
+    pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchKey) {
+        if let FetchKey::Decision(id) = &key
+            && self.ctx.store.kept(id).is_some()
+        {
+            self.ctx.tell_removed(from, id);
+        }
+        self.anti_entropy.on_not_held(from, key);
+    }
+
     /// Handles a Take that was fetched because votes name it.
     fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
         let key = FetchKey::Take(take.id.clone(), take.hash());

@@ -417,3 +417,14 @@ fn forget_h6_invented_versions_leave_no_records() {
     world.pass(A_WHILE);
     assert_eq!(world.log_of(2).len(), before);
 }
+
+/// The stream does not repeat a decision that was forgotten, and that a restart has brought back.
+#[test]
+fn forget_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
+    let (mut world, client, target) = World::with_entry(&[1]);
+    swap(&mut world, &client, &[1], &target, 1);
+    let sent = |world: &World| world.sent(|message| matches!(message, PeerMessage::Decide(_)));
+    let before = sent(&world);
+    world.peer(3, 1, PeerMessage::NotHeld(FetchKey::Decision(target.id)));
+    assert_eq!(sent(&world), before + 1);
+}
