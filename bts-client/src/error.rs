@@ -84,12 +84,15 @@ pub enum Error {
     /// Only other clients may change the present value of the key. The operation had no effect.
     #[error("only other clients may change {name}: wait until the value is deleted or expires")]
     WriteProtected { name: String },
+    /// The deadline passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
+    #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
+    WaitedTooLong { name: String, after: Duration },
     /// Other clients won all attempts to write the key or log. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
     /// A [`Lease`](crate::Lease) was not renewed in time, so another client may have got it.
     #[error(
-        "the lease was not renewed in time, so another client may have got it: check the connection, or use a longer TTL"
+        "the lease is lost: it was not renewed in time, or a process with the same certificate replaced it"
     )]
     LeaseLost,
     /// The client was closed before the operation had ended.

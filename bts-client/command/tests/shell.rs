@@ -55,7 +55,7 @@ fn shell_commands_return_tuples_and_exit_codes() {
 }
 
 #[test]
-fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
+fn shell_keys_logs_and_watches_print_values_and_exit_codes() {
     expect_script(&[
         ("bts key get leader", 1, ""),
         ("bts key set leader alice; bts key get leader", 0, "alice\n"),
@@ -97,6 +97,12 @@ fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
             1,
             "(2)\n",
         ),
+    ]);
+}
+
+#[test]
+fn shell_locks_elections_and_barriers_print_values_and_exit_codes() {
+    expect_script(&[
         ("bts lock m -- sh -c 'echo $BTS_TOKEN; exit 9'", 9, "1\n"),
         ("bts lock m --lease-ttl 600 -- /no/program", 2, ""),
         (
@@ -105,6 +111,8 @@ fn shell_keys_logs_and_locks_print_values_and_exit_codes() {
             "",
         ),
         ("bts elect e me -- bts leader e; bts leader e", 1, "me\n"),
+        ("bts barrier b 2 --timeout 5", 3, ""),
+        ("bts barrier b 2 --timeout 5", 3, ""),
         ("bts barrier b 2 & bts barrier b 2; wait", 0, "0\n0\n"),
         (
             "bts completions bash | grep -q barrier && bts man man && test -s man/bts-key-set.1",

@@ -4,7 +4,7 @@ use super::counter::Counter;
 use super::group::KeyGroup;
 use super::key::Key;
 use crate::access::WriteOptions;
-use crate::error::Error;
+use crate::error::{Effect, Error};
 use crate::space::Space;
 
 /// A point at which a number of processes wait for each other, returned by [`Space::barrier`]. It can be used again and again.
@@ -33,15 +33,51 @@ impl Space {
 }
 
 impl Barrier {
-    /// Waits until all parties have arrived. Returns the number of the round, which starts at 0. An arrival counts even if its
-    /// process stops waiting or dies.
+    /// Waits until all parties have arrived. Returns the number of the round, which starts at 0.
+    ///
+    /// If the wait fails, the client withdraws its arrival, so it can try again. If that fails too, the error has
+    /// [`Effect::Possible`]. The arrival also stays if the caller drops the future, or if the process dies.
     pub async fn wait(&self) -> Result<u64, Error> {
-        let rounds_of = |arrivals: i64| u64::try_from(arrivals).unwrap_or(0) / self.parties;
-        let round = rounds_of(self.arrivals.add(1).await? - 1);
+        let round = self.rounds_of(self.arrivals.add(1).await? - 1);
+        let Err(error) = self.wait_for_end(round).await else {
+            return Ok(round);
+        };
+        match self.withdraw(round).await {
+            Ok(true) => Err(error),
+            Ok(false) => Ok(round),
+            Err(mut error) => {
+                if let Error::NoQuorum { effect, .. } | Error::Timeout { effect, .. } = &mut error {
+                    *effect = Effect::Possible;
+                }
+                Err(error)
+            }
+        }
+    }
+
+    async fn wait_for_end(&self, round: u64) -> Result<(), Error> {
         let mut changes = self.keys.changes();
-        while rounds_of(self.arrivals.get().await?) <= round {
+        while self.rounds_of(self.arrivals.get().await?) <= round {
             changes.wait(|_, _| true).await?;
         }
-        Ok(round)
+        Ok(())
+    }
+
+    /// Withdraws an arrival. Returns false if the round has ended meanwhile.
+    async fn withdraw(&self, round: u64) -> Result<bool, Error> {
+        let Counter(key) = &self.arrivals;
+        key.update(|current| {
+            let arrivals: i64 = current.value().map_or(Ok(0), |it| self.keys.decode(it))?;
+            let is_open = self.rounds_of(arrivals) <= round;
+            Ok((
+                is_open.then(|| key.content(arrivals.saturating_sub(1).into())),
+                is_open,
+            ))
+        })
+        .await
+    }
+
+    /// Returns how many rounds these arrivals complete.
+    fn rounds_of(&self, arrivals: i64) -> u64 {
+        u64::try_from(arrivals).unwrap_or(0) / self.parties
     }
 }

@@ -25,7 +25,10 @@ impl Counter {
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         let Self(key @ Key(keys)) = self;
         key.update(|current| {
-            let count: i64 = current.value().map_or(Ok(0), |it| keys.decode(it))?;
+            let count: i64 = current
+                .value()
+                .map_or(Ok(0), |it| keys.decode(it))
+                .map_err(|_| keys.bad_value("a counter must be an integer".into()))?;
             let overflow =
                 || keys.bad_value(format!("{count} + {amount} does not fit into 64 bits"));
             let sum = count.checked_add(amount).ok_or_else(overflow)?;

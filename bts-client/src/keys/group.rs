@@ -200,7 +200,16 @@ impl Changes {
         };
         let mut has_changed = false;
         while !has_changed || watch.has_event() {
-            has_changed |= match watch.next().await? {
+            let change = watch.next().await.map_err(|error| match error {
+                Error::Timeout { after, answers, .. } if answers.refused.is_empty() => {
+                    Error::WaitedTooLong {
+                        name: self.keys.describe(),
+                        after,
+                    }
+                }
+                other => other,
+            });
+            has_changed |= match change? {
                 Some(change) => {
                     let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
                     matters(change.id.seq().0, has_value)

@@ -118,7 +118,9 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let exit = match error {
             Error::NoQuorum { .. } => Exit::NoQuorum,
-            Error::Timeout { .. } | Error::Contended { .. } => Exit::Timeout,
+            Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
+                Exit::Timeout
+            }
             Error::Refused { .. } | Error::Permanent { .. } | Error::WriteProtected { .. } => {
                 Exit::Refused
             }

@@ -29,11 +29,11 @@ pub(crate) struct Lock {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Program {
-    /// Time after which the lease expires if this process dies
+    /// Time after which the lease expires if this process dies, in whole seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
-    /// The program and its arguments. It is killed if the lease is lost. With an exclusive lock, an election or a key, it gets
-    /// the fencing token in BTS_TOKEN
+    /// The program and its arguments, after `--`. It is killed if the lease is lost. With an exclusive lock, an election or a
+    /// key, it gets the fencing token in BTS_TOKEN
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     words: Vec<String>,
 }

@@ -220,7 +220,7 @@ fn damage_is_not_what_another_version_wrote() {
     fs::write(dir.path().join("store.redb"), "redb").expect("written");
     let error = open(dir.path()).expect_err("an old store").to_string();
     assert!(error.contains("\"bts store 1\""), "{error}");
-    assert!(error.contains("\"bts log 5\""), "{error}");
+    assert!(error.contains("\"bts log 6\""), "{error}");
     let dir = directory();
     drop(open(dir.path()).expect("a new store"));
     let mut changed = files(dir.path());
