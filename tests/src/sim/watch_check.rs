@@ -1,4 +1,4 @@
-//! Checks the events of one watch against the [contents](super::contents) that correct replicas have logged.
+//! Checks the events of one watch against the contents that correct replicas have logged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
