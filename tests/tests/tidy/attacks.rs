@@ -8,7 +8,7 @@ use crate::tree::{self, Source};
 const DOCUMENT: &str = "docs/attacks.md";
 
 /// Attacks that no test repeats, and why.
-const WITHOUT_TEST: &[(&str, &str)] = &[("A13", "entries do not expire in this version")];
+const WITHOUT_TEST: &[(&str, &str)] = &[("A13", "the tests of R-8.5 cover expiry")];
 
 #[test]
 fn attacks_have_tests_named_by_their_mark() {
