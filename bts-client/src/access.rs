@@ -7,7 +7,7 @@ use bts_core::expiry::Expiry;
 use bts_core::ids::PublicKey;
 use bts_core::tuple::Tuple;
 
-/// The clients that may read and take a tuple. `None` excludes nobody. Clients also need the rights for the space.
+/// The clients that may read and take a tuple. `None` allows all clients. Clients also need the rights for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// The clients that may read the tuple. A [`Key`](crate::keys::Key) cannot have this list.
@@ -35,8 +35,8 @@ impl WriteOptions {
             ),
         });
         let Access { read, take } = self.access.clone();
-        let access = content::Access { read, take, expiry };
-        let access = (access != content::Access::default()).then_some(access);
-        NewTuple { tuple, access }
+        let attributes = content::Attributes { read, take, expiry };
+        let attributes = (attributes != content::Attributes::default()).then_some(attributes);
+        NewTuple { tuple, attributes }
     }
 }

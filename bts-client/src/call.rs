@@ -8,7 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FoundEntry, Refused};
 use tokio::sync::{mpsc, oneshot};
@@ -19,11 +19,11 @@ use crate::error::{ConnectError, Effect, Forked};
 /// A command from a caller to the driver.
 pub(crate) enum Command {
     Invoke(Invocation),
-    /// Cancels an operation, because its caller has left.
+    /// Cancels an operation, because its caller has dropped the future.
     Cancel(Handle),
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
-    /// Writes a tuple again, because its caller left before receiving it.
+    /// Writes a tuple again, because the caller dropped the future before it received the tuple.
     PutBack(Op),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
@@ -46,8 +46,8 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 /// How an operation ended.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// A tuple was taken, with these access lists. If the caller has left, the tuple is written again.
-    Taken(FoundEntry, Option<Access>),
+    /// A tuple was taken, with these access lists. If the caller has dropped the future, the tuple is written again.
+    Taken(FoundEntry, Option<Attributes>),
     /// Any other outcome.
     Outcome(Outcome),
     Expired {
@@ -115,7 +115,7 @@ impl Commands {
 
 impl Drop for Commands {
     fn drop(&mut self) {
-        // Dropping the last sender wakes the driver. In a forked process, this could wait forever for a lock.
+        // Dropping the last sender wakes the driver. In a forked process, this could wait forever for a mutex inside the runtime.
         if self.check_process().is_err() {
             std::mem::forget(self.sender.take());
         }
@@ -180,10 +180,11 @@ impl Call {
     }
 }
 
-/// Returns an operation that writes a taken tuple again.
-pub(crate) fn put_back(found: FoundEntry, access: Option<Access>) -> Op {
+/// Returns an operation that writes a taken tuple again, for a take that was dropped after it had completed. The state machine
+/// handles takes that are cancelled earlier.
+pub(crate) fn put_back(found: FoundEntry, attributes: Option<Attributes>) -> Op {
     let (space, tuple) = (found.id.space().clone(), found.tuple);
-    let new = NewTuple { tuple, access };
+    let new = NewTuple { tuple, attributes };
     Op::Out { space, new }
 }
 
@@ -192,10 +193,10 @@ impl Drop for Call {
         if self.ended {
             return;
         }
-        // From here on, the driver notices that the caller has left. An answer that it sent earlier is received now.
+        // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Taken(found, access)) => Command::PutBack(put_back(found, access)),
+            Ok(Ended::Taken(found, attributes)) => Command::PutBack(put_back(found, attributes)),
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -232,11 +233,11 @@ mod tests {
         let space = SpaceName::new("jobs").expect("a good name");
         let id = EntryId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
-        Ended::Taken(FoundEntry { id, tuple }, Some(access()))
+        Ended::Taken(FoundEntry { id, tuple }, Some(attributes()))
     }
 
-    fn access() -> Access {
-        Access {
+    fn attributes() -> Attributes {
+        Attributes {
             read: None,
             take: Some(vec![PublicKey([1; 32])]),
             expiry: None,
@@ -277,7 +278,11 @@ mod tests {
         match commands.try_recv() {
             Ok(Command::PutBack(Op::Out { space, new })) => {
                 assert_eq!((space.as_str(), new.tuple.arity()), ("jobs", 1));
-                assert_eq!(new.access, Some(access()), "for nobody else than before");
+                assert_eq!(
+                    new.attributes,
+                    Some(attributes()),
+                    "the access lists are unchanged"
+                );
             }
             _ => panic!("the tuple must go back"),
         }

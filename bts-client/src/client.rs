@@ -212,10 +212,9 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::GivenUp`], and new
     /// ones fail.
     ///
-    /// Returns when the background work is done, after at most about 8 seconds. The client releases dropped leases, and
-    /// writes tuples again that cancelled
-    /// takes have won. It also lets the replicas delete what they store for this client, and for crashed processes with the same
-    /// key.
+    /// Returns when the background work is done, after at most about 8 seconds. The client releases dropped leases, and puts back
+    /// tuples that cancelled takes have won. The client also ends its session and those of crashed processes with the same client
+    /// key, so that the replicas can delete their state.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
         let releasing = self.shared.spawn(async move {
@@ -248,7 +247,7 @@ impl Shared {
         Call::start(&self.commands, handle, op, timeout, events)
     }
 
-    /// Runs a task beside the driver, where a busy program cannot delay it.
+    /// Runs a task on the driver's thread, where a busy program cannot delay it.
     pub(crate) fn spawn<T: Send + 'static>(
         &self,
         task: impl Future<Output = T> + Send + 'static,
@@ -310,19 +309,19 @@ fn error_of_outcome(outcome: Outcome) -> Error {
         Outcome::Refused(refused @ (Refused::IllFormed(_) | Refused::Forged(_))) => {
             Error::Malformed(printable(&refused.to_string()))
         }
-        // Other refusals are temporary, so they end no operation.
+        // Other refusals are temporary, so they never end an operation.
         Outcome::Refused(refused) => Error::Refused {
             reason: printable(&refused.to_string()),
         },
         Outcome::Malformed(reason) => Error::Malformed(reason),
         Outcome::Cancelled => Error::GivenUp(Effect::None),
         Outcome::Unknown => Error::GivenUp(Effect::Possible),
-        other => unreachable!("{other:?} is no outcome of this operation"),
+        other => unreachable!("{other:?} is not an outcome of this operation"),
     }
 }
 
-/// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a key have greater
-/// numbers.
+/// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a client key have
+/// greater numbers.
 fn new_session() -> Session {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let micros = u64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);

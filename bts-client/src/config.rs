@@ -60,7 +60,7 @@ pub enum ConfigError {
     /// The settings file or the cluster file cannot be read, or is invalid.
     #[error(transparent)]
     File(#[from] FileError),
-    /// The certificate, the key or the authority's certificate cannot be used.
+    /// The certificate, the private key or the authority's certificate cannot be used.
     #[error(transparent)]
     Identity(#[from] LoadError),
     /// The certificate belongs to a replica, not to a client.
@@ -89,18 +89,18 @@ impl Config {
 
     /// Reads the settings from a loaded file, and the files that it names.
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
-        let said: ConfigFile = file.parse()?;
-        let cluster = Cluster::load(&file.resolve(&said.cluster))?;
+        let settings: ConfigFile = file.parse()?;
+        let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
         let identity = LocalIdentity::load(
-            &file.resolve(&said.certificate),
-            &file.resolve(&said.key),
-            &file.resolve(&said.ca),
+            &file.resolve(&settings.certificate),
+            &file.resolve(&settings.key),
+            &file.resolve(&settings.ca),
         )?;
         let mut config = Self::new(cluster, identity)?;
-        if let Some(ms) = said.timeouts.operation_ms {
+        if let Some(ms) = settings.timeouts.operation_ms {
             config.timeout = Timeout::ExceptWaiting(Duration::from_millis(ms));
         }
-        if let Some(ms) = said.timeouts.connect_ms {
+        if let Some(ms) = settings.timeouts.connect_ms {
             config.connect_timeout = Duration::from_millis(ms);
         }
         Ok(config)

@@ -1,4 +1,4 @@
-//! The connection to one replica. When it ends, the client connects again, after pauses that grow and are partly random.
+//! The connection to one replica. The client reconnects with exponential backoff and jitter.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use crate::replicas::ConnectionTable;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first pause before another attempt.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause. After a connection that lasted longer than this, the next pause is the shortest one.
+/// The longest pause. A connection that lasts longer than this resets the backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Replies are passed to the driver in batches of about this size.
 const BATCH_BYTES: usize = 64 << 10;
-/// Minimum size that a reply counts in a batch, because small replies grow when they are decoded.
+/// Each reply counts as at least this many bytes of a batch, because small replies grow when they are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
-/// Maximum length of a replica's reason in errors and logs.
+/// Maximum length of a replica's reason in errors and log lines.
 const REASON_CHARS_MAX: usize = 300;
 
 /// An event for the driver.
@@ -85,15 +85,15 @@ impl Connection {
             {
                 return;
             }
-            pause = self.rest(pause).await;
+            pause = self.back_off(pause).await;
         }
     }
 
     /// Waits for this pause, or until another replica accepts the client. Returns the next pause.
-    async fn rest(&self, pause: Duration) -> Duration {
+    async fn back_off(&self, pause: Duration) -> Duration {
         tokio::select! {
             () = sleep(pause.mul_f64(rand::random_range(0.5..1.5))) => (pause * 2).min(PAUSE_MAX),
-            () = self.connections.somebody_comes_up() => PAUSE_MIN,
+            () = self.connections.any_reconnects() => PAUSE_MIN,
         }
     }
 
@@ -114,26 +114,26 @@ impl Connection {
             .ok_or_else(|| {
                 LinkState::Unreachable("it closed the connection without an answer".into())
             })?;
-        self.welcome(&answer)?;
+        self.check_hello_reply(&answer)?;
         Ok((reader, writer, closer))
     }
 
-    fn welcome(&self, answer: &[u8]) -> Result<(), LinkState> {
-        let strange = |what: String| Err(LinkState::NotTrusted(what));
+    fn check_hello_reply(&self, answer: &[u8]) -> Result<(), LinkState> {
+        let untrusted = |what: String| Err(LinkState::NotTrusted(what));
         match codec::decode_client(answer) {
             Ok(HelloReply::Ack {
                 version, replica, ..
             }) => match (version, replica) {
                 (PROTOCOL_VERSION, replica) if replica == self.replica => Ok(()),
-                (PROTOCOL_VERSION, other) => strange(format!("it claims to be {other}")),
-                (other, _) => strange(format!(
+                (PROTOCOL_VERSION, other) => untrusted(format!("it claims to be {other}")),
+                (other, _) => untrusted(format!(
                     "it uses version {other} of the protocol, and this client version {PROTOCOL_VERSION}"
                 )),
             },
             Ok(HelloReply::Refused(reason) | HelloReply::LogRejected(reason)) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
-            Err(error) => strange(format!("its answer is invalid: {error}")),
+            Err(error) => untrusted(format!("its answer is invalid: {error}")),
         }
     }
 
@@ -185,7 +185,7 @@ fn take_arrived(reader: &mut FrameReader, replies: &mut Vec<Reply>) -> Result<Ar
     Ok(Arrived::Some)
 }
 
-/// Shortens a replica's text, and escapes characters that could manipulate a terminal or a log.
+/// Shortens a replica's text, and escapes characters that could manipulate a terminal or a log file.
 pub(crate) fn printable(text: &str) -> String {
     let shown = |c: char| match c {
         '"' | '\'' | '\\' => c.to_string(),

@@ -29,7 +29,7 @@ impl Declined {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(failure);
     }
 
-    /// Returns the error of the conversion, or continues the panic of the caller's code.
+    /// Returns the error of the conversion, or resumes the panic of the caller's code.
     pub(crate) fn check(&self) -> Result<(), Error> {
         match self.taken() {
             None => Ok(()),
@@ -39,7 +39,7 @@ impl Declined {
         }
     }
 
-    /// Continues the panic of the caller's code. An error does not matter, because the operation ended with another tuple.
+    /// Resumes a panic of the caller's code. Ignores a conversion error, which concerns an earlier attempt.
     pub(crate) fn check_panic(&self) {
         if let Some(Failure::Panicked(panic)) = self.taken() {
             resume_unwind(panic);

@@ -32,13 +32,13 @@ pub(crate) const EVENTS_MAX: usize = 64;
 const BATCH_MAX: usize = 64;
 /// How long the background work may take after the client was closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Minimum time between two log lines about faults of one replica, because a faulty replica could fill the log.
+/// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
 const FAULTS_PAUSE: Duration = Duration::from_secs(10);
 /// How long the replicas may take to end the session.
 const END_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the replicas may take to end their side of the connections.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The reason that replicas are told.
+/// The reason that the client sends when it closes a connection.
 const GOODBYE: &str = "the client was closed";
 
 /// An operation whose caller waits.
@@ -70,7 +70,7 @@ impl Encoded {
     }
 }
 
-type Welcomed = oneshot::Sender<Result<(), ConnectError>>;
+type QuorumWaiter = oneshot::Sender<Result<(), ConnectError>>;
 
 pub(crate) struct Driver {
     pub(crate) config: Arc<Config>,
@@ -86,7 +86,7 @@ pub(crate) struct Driver {
     calls: BTreeMap<Handle, Waiting>,
     deadlines: BTreeSet<(Time, Handle)>,
     inspections: BTreeSet<Handle>,
-    welcomed: Vec<(Time, Welcomed)>,
+    quorum_waiters: Vec<(Time, QuorumWaiter)>,
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
     /// Whether the client has told the replicas that its session ends.
     ending: bool,
@@ -113,7 +113,7 @@ impl Driver {
             calls: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             inspections: BTreeSet::new(),
-            welcomed: Vec::new(),
+            quorum_waiters: Vec::new(),
             closing: None,
             ending: false,
             own: BTreeSet::new(),
@@ -135,7 +135,7 @@ impl Driver {
         }
         let mut listening = true;
         let mut timer = pin!(sleep_until(self.wake()));
-        while !self.is_over() {
+        while !self.is_finished() {
             // Sets the timer again only if it must fire earlier, or has fired. If it fires too early, nothing happens.
             let wake = self.wake();
             if wake < timer.deadline() || timer.is_elapsed() {
@@ -187,9 +187,10 @@ impl Driver {
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
             Command::PutBack(out) => self.invoke_own(out),
-            Command::Ready(within, welcomed) => {
-                self.welcomed.push((self.in_time(within), welcomed));
-                self.check_welcome();
+            Command::Ready(within, waiter) => {
+                self.quorum_waiters
+                    .push((self.deadline_after(within), waiter));
+                self.answer_quorum_waiters();
             }
             Command::Close(closed) => self.close(Some(closed)),
         }
@@ -199,9 +200,9 @@ impl Driver {
         match event {
             Event::Connected(replica, writer) => {
                 self.writers.insert(replica, writer);
-                self.look_for_quorum();
+                self.track_quorum();
                 self.input(Input::Connected(replica));
-                self.check_welcome();
+                self.answer_quorum_waiters();
             }
             Event::Replies(replica, replies) => {
                 for reply in replies {
@@ -210,10 +211,10 @@ impl Driver {
             }
             Event::Disconnected(replica) => {
                 if self.writers.remove(&replica).is_some() {
-                    self.look_for_quorum();
+                    self.track_quorum();
                     self.input(Input::Disconnected(replica));
                 }
-                self.check_welcome();
+                self.answer_quorum_waiters();
             }
         }
     }
@@ -238,7 +239,9 @@ impl Driver {
             Timeout::ExceptWaiting(duration) if !waits => Timeout::Total(duration),
             timeout => timeout,
         };
-        let deadline = timeout.duration().map(|duration| self.in_time(duration));
+        let deadline = timeout
+            .duration()
+            .map(|duration| self.deadline_after(duration));
         self.deadlines.extend(deadline.map(|at| (at, handle)));
         let waiting = Waiting {
             answer,
@@ -274,7 +277,7 @@ impl Driver {
                 self.answer(handle, ended.unwrap_or(Ended::Closed(Effect::Possible)));
             }
         }
-        let until = self.in_time(CLOSE_TIMEOUT);
+        let until = self.deadline_after(CLOSE_TIMEOUT);
         let (_, waiting) = self.closing.get_or_insert((until, Vec::new()));
         waiting.extend(closed);
     }
@@ -287,7 +290,7 @@ impl Driver {
         if !is_wanted || !self.is_idle() || !self.has_quorum() {
             return;
         }
-        let at_most = self.in_time(END_TIMEOUT);
+        let at_most = self.deadline_after(END_TIMEOUT);
         let Some((until, _)) = self.closing.as_mut().filter(|(until, _)| *until > now) else {
             return;
         };
@@ -309,7 +312,7 @@ impl Driver {
         self.machine.accept(now, input, &mut self.outputs);
         for (handle, event) in self.outputs.watched.drain(..) {
             if let Some(events) = self.calls.get(&handle).and_then(|it| it.events.as_ref()) {
-                // If the caller has left, its command to cancel the watch follows.
+                // If the caller has dropped the watch, a `Cancel` command follows.
                 let _ = events.send(event);
             }
         }
@@ -317,7 +320,7 @@ impl Driver {
 
     /// Tells callers how their operations ended.
     fn deliver(&mut self) {
-        // If a caller has left, its tuple is written again, which can add outcomes.
+        // Putting back the tuple of a dropped take can add outcomes.
         while !self.outputs.done.is_empty() {
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
                 self.own.remove(&handle);
@@ -330,11 +333,11 @@ impl Driver {
     fn ended(&mut self, handle: Handle, outcome: Outcome) -> Ended {
         let waiting = self.calls.get(&handle);
         let is_take = waiting.is_some_and(|waiting| waiting.is_take);
-        let lists = &mut self.outputs.won_access;
+        let lists = &mut self.outputs.won_attributes;
         let position = lists.iter().position(|(other, _)| *other == handle);
-        let access = position.map(|position| lists.swap_remove(position).1);
+        let attributes = position.map(|position| lists.swap_remove(position).1);
         match outcome {
-            Outcome::Found(found) if is_take => Ended::Taken(found, access),
+            Outcome::Found(found) if is_take => Ended::Taken(found, attributes),
             other => Ended::Outcome(other),
         }
     }
@@ -352,7 +355,7 @@ impl Driver {
     fn send(&mut self) {
         self.machine.sign(self.now(), &mut self.outputs);
         while !self.outputs.done.is_empty() {
-            // If callers have left, their tuples are written again, which needs a signature too.
+            // Delivery may put back the tuples of dropped takes, and these writes need a signature too.
             self.deliver();
             self.machine.sign(self.now(), &mut self.outputs);
         }
@@ -381,8 +384,8 @@ impl Driver {
         let Some(waiting) = self.forget(handle) else {
             return;
         };
-        if let Err(Ended::Taken(found, access)) = waiting.answer.send(ended) {
-            self.invoke_own(put_back(found, access));
+        if let Err(Ended::Taken(found, attributes)) = waiting.answer.send(ended) {
+            self.invoke_own(put_back(found, attributes));
         }
     }
 
@@ -399,7 +402,7 @@ impl Driver {
         self.own.is_empty() && self.machine.is_idle()
     }
 
-    fn is_over(&self) -> bool {
+    fn is_finished(&self) -> bool {
         let closing = self.closing.as_ref();
         closing.is_some_and(|(until, _)| self.is_idle() || *until <= self.now())
     }
@@ -419,7 +422,7 @@ impl Driver {
             };
         }
         dialer.close(GOODBYE);
-        // Lets the tasks run that send the last packets. They are queued before this one on the same thread.
+        // Yields to the tasks that send the last packets. They are queued before this one on the same thread.
         yield_now().await;
         for closed in self.closing.into_iter().flat_map(|(_, waiting)| waiting) {
             let _ = closed.send(());

@@ -54,10 +54,10 @@ pub enum Error {
     /// The policy of the space forbids the operation.
     #[error("refused by the policy of the space: {reason}")]
     Refused { reason: String },
-    /// Another client with the same key ended the session of this one, because the replicas had not seen it for a minute. Create
+    /// The replicas had not seen this client for a minute, so another process with the same client key ended its session. Create
     /// a new client. Operations that had begun may still take effect.
     #[error(
-        "another client with the same key ended this session, because the replicas had not seen this one for a \
+        "another process with the same client key ended this session, because the replicas had not seen this client for a \
          minute: create a new client; operations that had begun may still take effect"
     )]
     SessionEnded,
@@ -81,7 +81,7 @@ pub enum Error {
     /// A client has made the key permanent with [`once`](crate::keys::Key::once). The operation had no effect.
     #[error("{name} is permanent, so nobody can change it: use another name")]
     Permanent { name: String },
-    /// Only other clients may change the present value of the key. The operation had no effect.
+    /// Only other clients may change the current value of the key. The operation had no effect.
     #[error("only other clients may change {name}: wait until the value is deleted or expires")]
     WriteProtected { name: String },
     /// The deadline passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
@@ -90,7 +90,7 @@ pub enum Error {
     /// Other clients won all attempts to write the key or log. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
-    /// A [`Lease`](crate::Lease) was not renewed in time, so another client may have got it.
+    /// A [`Lease`](crate::Lease) was not renewed in time, so another client may hold it now.
     #[error(
         "the lease is lost: it was not renewed in time, or a process with the same certificate replaced it"
     )]
@@ -106,7 +106,7 @@ pub enum Error {
     Forked(#[from] Forked),
 }
 
-/// A client was used in another process than the one that created it.
+/// A client was used in a process other than the one that created it.
 #[allow(missing_docs)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("this client was created by process {created_by}; create a client in this process")]

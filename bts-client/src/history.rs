@@ -51,7 +51,7 @@ pub struct OperationLine {
     pub op: Op,
     pub arg: Argument,
     /// The tuples that a swap wrote. `None` if the swap declined the tuple that it found, if its effect is unknown, or if the
-    /// operation is no swap.
+    /// operation is not a swap.
     pub puts: Option<Vec<Tuple>>,
     /// When the operation was called, in nanoseconds. All lines of a history use the same clock.
     pub start_ns: u64,
@@ -143,7 +143,7 @@ pub struct Effect {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum InvalidLine {
-    /// The line is no JSON, or does not have the right fields.
+    /// The line is not JSON, or does not have the right fields.
     #[error("invalid line in a history: {0}")]
     Json(#[from] serde_json::Error),
     /// A tuple or a template is invalid.
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn history_lines_without_sense_are_refused() {
+    fn history_rejects_invalid_lines() {
         let line = |change: (&str, &str)| {
             let good = r#"{"client":"c","session":1,"space":"s","op":"out","arg":["a"],"start_ns":5,"end_ns":null,"outcome":"unknown"}"#;
             HistoryLine::parse(&good.replace(change.0, change.1)).map_err(|error| error.to_string())

@@ -1,5 +1,7 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for an
 //! equal one. The replicas start the TTL when they store a version, so a version lives for at least one TTL after it is sent.
+//!
+//! Claimed tasks must not expire, so they use `tasks::heartbeat` instead.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use crate::tuple::to_tuple;
 const RENEWALS: u32 = 4;
 /// The tolerated drift between the clocks of the holder and the replicas. The holder does not rely on this part of the TTL.
 const CLOCK_DRIFT_MAX: f64 = 0.1;
-/// Timers stand still while the computer is suspended, so the renewal also looks at the clock at this interval.
+/// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
 /// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another certificate
@@ -31,7 +33,7 @@ const CLOCK_CHECK: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
 pub struct Lease {
-    token: u64,
+    token: Option<u64>,
     /// The uptime until which the lease is certainly held. The channel closes when the lease is lost.
     held_until: watch::Receiver<Duration>,
     release: oneshot::Sender<()>,
@@ -47,11 +49,11 @@ impl Lease {
     pub const TTL_MAX: Duration = Duration::from_micros(CLOCK_SKEW_MAX.as_micros());
 
     /// Returns the fencing token. It is greater than that of all earlier holders of this mutex, write lock, election or key.
-    /// Read locks, permits and tuples exclude no other holders, so their token is 0.
+    /// Returns `None` for read locks, permits and tuples, which do not exclude other holders.
     ///
     /// A process can be suspended just after it has checked its lease. So send the token to the resource that the lock protects,
     /// and let the resource refuse tokens below the highest that it has seen.
-    pub fn token(&self) -> u64 {
+    pub fn token(&self) -> Option<u64> {
         self.token
     }
 
@@ -75,7 +77,10 @@ impl Lease {
     }
 
     pub(crate) fn without_token(self) -> Self {
-        Self { token: 0, ..self }
+        Self {
+            token: None,
+            ..self
+        }
     }
 
     /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
@@ -86,7 +91,7 @@ impl Lease {
         tuple: Tuple,
     ) -> Result<Option<Self>, Error> {
         let (holder, ttl) = for_leases(space);
-        // If the caller leaves, the task drops the lease that it may still win.
+        // If the caller drops the future, the task drops the lease that it may still win.
         let closing = space.shared.closing.subscribe();
         let acquiring = space.shared.spawn(async move {
             let mut held = Held {
@@ -133,11 +138,12 @@ impl Space {
             sent_at,
             closing: self.shared.closing.subscribe(),
         };
-        held.into_lease().await?.ok_or(Error::LeaseLost)
+        let lease = held.into_lease().await?.ok_or(Error::LeaseLost)?;
+        Ok(lease.without_token())
     }
 }
 
-/// Returns a handle that writes entries which expire and which only this client may take, and their TTL.
+/// Returns a handle for writing leases, and their TTL. Only this client may take the entries that the handle writes.
 fn for_leases(space: &Space) -> (Space, Duration) {
     let ttl = space.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
     let mut space = space.with_ttl(ttl);
@@ -154,14 +160,14 @@ struct Held {
     tuple: Tuple,
     /// The uptime at which the client began to write this version.
     sent_at: Duration,
-    /// Tells that the client closes. The client then waits until this receiver is dropped.
+    /// Becomes true when the client closes. The client then waits until this receiver is dropped.
     closing: watch::Receiver<bool>,
 }
 
 impl Held {
     /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
     async fn into_lease(mut self) -> Result<Option<Lease>, Error> {
-        let token = self.id.version();
+        let token = Some(self.id.version());
         if self.until_renewal().is_zero() && !self.write_next(&self.space.clone()).await? {
             return Ok(None);
         }

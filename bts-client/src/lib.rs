@@ -18,7 +18,7 @@
 //!
 //! - [`Client`] connects to a cluster, with the settings in a [`Config`].
 //! - [`tasks`] has task queues, which lose no task if workers crash.
-//! - [`Space`] has the operations on tuples. They continue when a lost connection returns.
+//! - [`Space`] has the operations on tuples. Operations resume after a reconnect.
 //! - [`keys`] has keys, counters, logs, locks, barriers and elections.
 //! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn network_client_that_panics_ends_alone_and_leaves_its_place() {
+    fn network_panic_ends_one_client_and_frees_its_slot() {
         static THREADS: Threads = Threads::new();
         let (one, other) = (slot(&THREADS, 1), slot(&THREADS, 1));
         one.run(async { panic!("this is meant to happen") });

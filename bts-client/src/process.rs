@@ -16,7 +16,7 @@ pub(crate) struct Process {
     pub(crate) threads: Threads,
     /// Signatures that this process has checked or made.
     pub(crate) verified: VerifiedRoots,
-    /// The process that was forked from this one. Only the copy of the memory in that process contains it.
+    /// The process that was forked from this one. Set only in the child's copy of the memory.
     forked: Next,
 }
 

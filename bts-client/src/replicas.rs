@@ -78,7 +78,7 @@ impl ConnectionTable {
     }
 
     /// Waits until a replica accepts the client. Then others may be reachable again as well, for example after a power cut.
-    pub(crate) async fn somebody_comes_up(&self) {
+    pub(crate) async fn any_reconnects(&self) {
         self.came_up.notified().await;
     }
 
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_one_refusal_is_not_believed_two_in_a_row_are() {
+    fn replicas_refusal_counts_after_two_in_a_row() {
         let (connections, replica) = (ConnectionTable::new(2), ReplicaId(1));
         let refusal = || LinkState::RefusesUs("not ready".into());
         connections.set(replica, refusal());
@@ -166,17 +166,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn replicas_one_that_comes_up_wakes_who_waits_for_others() {
+    async fn replicas_reconnect_wakes_the_other_connections() {
         let connections = ConnectionTable::new(2);
         let (one, other) = (ReplicaId(0), ReplicaId(1));
-        let mut waiting = pin!(connections.somebody_comes_up());
+        let mut waiting = pin!(connections.any_reconnects());
         let moment = Duration::from_millis(1);
         assert!(timeout(moment, &mut waiting).await.is_err());
         connections.set(one, LinkState::Unreachable("gone".into()));
         assert!(timeout(moment, &mut waiting).await.is_err());
         connections.set(other, LinkState::Connected);
         waiting.await;
-        let mut waiting = pin!(connections.somebody_comes_up());
+        let mut waiting = pin!(connections.any_reconnects());
         assert!(timeout(moment, &mut waiting).await.is_err());
         connections.set(other, LinkState::Connected);
         assert!(timeout(moment, &mut waiting).await.is_err(), "it was up");

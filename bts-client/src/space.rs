@@ -32,7 +32,7 @@ use crate::tuple::{Tuple, to_tuple};
 /// | [`rd_all`](Self::rd_all) | | reads all matching tuples |
 /// | [`watch`](Self::watch) | | returns a stream of new matching tuples |
 ///
-/// `take` has another name than in Linda because `in` is a keyword in Rust.
+/// Linda's `in` is called `take`, because `in` is a keyword in Rust.
 ///
 /// **Waiting.** [`rd`](Self::rd), [`take`](Self::take) and [`swap`](Self::swap) wait for a match for as long as it takes. They
 /// end with [`Error::NoQuorum`] if too few replicas can be reached for 30 seconds. Every other operation that is not done within

@@ -14,8 +14,8 @@
 //!   matches all integers from 0 to `u64::MAX`, and `?i64` those from `i64::MIN` to `i64::MAX`.
 //! - `_` matches anything.
 //!
-//! The template determines the Rust type of its matches, here `(String, u64, u64, Field)`. If no field can have a type, the
-//! program does not compile:
+//! The template determines the Rust type of its matches, here `(String, u64, u64, Field)`. An unsupported field type is a compile
+//! error:
 //!
 //! ```compile_fail
 //! bts_client::template!["task", ?Option<u64>]; // no field is an Option

@@ -1,4 +1,4 @@
-//! Tasks, results, messages and the values of keys as fields of a tuple.
+//! Stores tasks, results and the values of keys as fields of a tuple.
 //!
 //! A value that can be a field is stored as that field: text, numbers, bytes. Any other value is stored as JSON
 //! text. So programs in other languages and the command `bts` can read and write tasks of all types.

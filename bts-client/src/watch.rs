@@ -13,7 +13,8 @@ use crate::space::{Space, read};
 use crate::stream::ResultStream;
 use crate::template::Query;
 
-/// The caller acknowledges events to the driver in batches of this size. A watch pauses only at a higher number of unacknowledged ones.
+/// The caller acknowledges events to the driver in batches of this size. The size must be below the number of unacknowledged
+/// events at which a watch pauses.
 const ACKNOWLEDGED_AT_ONCE: usize = 64;
 
 /// An event of [`Space::watch`].
@@ -60,14 +61,21 @@ impl Space {
             watch,
             |mut watch| async {
                 let event = watch.next().await.and_then(|event| match event {
-                    Some(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
-                    Some(it) => read::<Q>(it.tuple).map(Event::Written),
-                    None => Ok(Event::Missed),
+                    Observed::Change(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
+                    Observed::Change(it) => read::<Q>(it.tuple).map(Event::Written),
+                    Observed::Missed => Ok(Event::Missed),
                 });
                 Some((event, watch))
             },
         )))
     }
+}
+
+/// An event of a [`Watch`].
+pub(crate) enum Observed {
+    Change(TupleChange),
+    /// The watch may have missed changes.
+    Missed,
 }
 
 /// The caller's side of a watch that has started.
@@ -112,12 +120,12 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Waits for the next change. Returns `None` if the watch may have missed changes. Cancel-safe. The caller must not call this
+    /// Waits for the next event. Cancel-safe. The caller must not call this
     /// again after an error.
-    pub(crate) async fn next(&mut self) -> Result<Option<TupleChange>, Error> {
+    pub(crate) async fn next(&mut self) -> Result<Observed, Error> {
         match self.next_event().await? {
-            WatchEvent::Changed(change) => Ok(Some(change)),
-            WatchEvent::Missed => Ok(None),
+            WatchEvent::Changed(change) => Ok(Observed::Change(change)),
+            WatchEvent::Missed => Ok(Observed::Missed),
             WatchEvent::Started => unreachable!("a watch starts once"),
         }
     }

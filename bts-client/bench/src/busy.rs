@@ -1,4 +1,4 @@
-//! Processes that use a processor all the time, as other programs on the machine of a replica may do.
+//! Processes that keep a CPU busy, to simulate other programs on a replica's machine.
 
 use std::env;
 use std::hint::spin_loop;
@@ -11,14 +11,14 @@ use crate::node::Process;
 /// Name of the subcommand for which the program must call [`run`].
 pub const COMMAND: &str = "busy";
 
-/// Starts such a process. It ends when its stdin is closed, so it also ends if the benchmark is killed.
+/// Starts a busy process. It ends when its stdin is closed, so it also ends if the benchmark is killed.
 pub(crate) fn start() -> io::Result<Process> {
     let mut command = Command::new(env::current_exe()?);
     command.arg(COMMAND).stdin(Stdio::piped());
     command.spawn().map(Process)
 }
 
-/// Computes until stdin is closed.
+/// Spins until stdin is closed.
 pub fn run() {
     let waits = thread::spawn(|| io::stdin().read_to_end(&mut Vec::new()));
     while !waits.is_finished() {

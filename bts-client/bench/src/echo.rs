@@ -79,7 +79,7 @@ impl Echo {
     pub(crate) async fn measure(&self, load: Load) -> Result<Echoed, BenchError> {
         let counts = Arc::new(Counts::default());
         let addresses: Vec<_> = self.servers.iter().map(|server| server.address).collect();
-        let clients = (0..load.clients).map(|_| Asker {
+        let clients = (0..load.clients).map(|_| EchoClient {
             local: self.client.clone(),
             addresses: addresses.clone(),
             quorum: self.size.ack_quorum(),
@@ -87,7 +87,7 @@ impl Echo {
             counts: Arc::clone(&counts),
         });
         let clients: Vec<_> = clients.collect();
-        let asking = Worker::start("bts-ask", async move {
+        let asking = TaskThread::start("bts-ask", async move {
             let mut asking = JoinSet::new();
             clients.into_iter().for_each(|client| {
                 asking.spawn(client.ask());
@@ -137,7 +137,7 @@ impl Counts {
     }
 }
 
-struct Asker {
+struct EchoClient {
     local: LocalIdentity,
     addresses: Vec<SocketAddr>,
     quorum: usize,
@@ -145,7 +145,7 @@ struct Asker {
     counts: Arc<Counts>,
 }
 
-impl Asker {
+impl EchoClient {
     /// Sends requests until it is dropped, `in_flight` at a time.
     async fn ask(self) -> Result<(), BenchError> {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -172,9 +172,9 @@ impl Asker {
         self.counts.ready.fetch_add(1, Ordering::Relaxed);
         let (mut open, mut next) = (BTreeMap::new(), 0_u64..);
         let mut ask = |open: &mut BTreeMap<_, _>| {
-            let question = next.next().unwrap_or_default().to_le_bytes();
-            open.insert(question, (Instant::now(), 0));
-            to_all(&writers, question)
+            let request = next.next().unwrap_or_default().to_le_bytes();
+            open.insert(request, (Instant::now(), 0));
+            to_all(&writers, request)
         };
         loop {
             while open.len() < self.in_flight {
@@ -184,10 +184,10 @@ impl Asker {
                 return Ok(());
             };
             let mut answer = Some(first);
-            while let Some(question) = answer {
+            while let Some(request) = answer {
                 self.counts.answers.fetch_add(1, Ordering::Relaxed);
                 answer = answers.try_recv().ok();
-                let Some((began, answered)) = open.get_mut(&question) else {
+                let Some((began, answered)) = open.get_mut(&request) else {
                     continue;
                 };
                 *answered += 1;
@@ -195,7 +195,7 @@ impl Asker {
                     let took = self.counts.took.lock();
                     took.unwrap_or_else(PoisonError::into_inner)
                         .add(began.elapsed());
-                    open.remove(&question);
+                    open.remove(&request);
                 }
             }
         }
@@ -210,9 +210,9 @@ pub(crate) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, Bench
     load_member(folder, name).map_err(|error| failed(&error))
 }
 
-fn to_all(writers: &[FrameWriter], question: [u8; 8]) -> Result<(), BenchError> {
+fn to_all(writers: &[FrameWriter], request: [u8; 8]) -> Result<(), BenchError> {
     let mut frame = [0; BYTES];
-    frame[..question.len()].copy_from_slice(&question);
+    frame[..request.len()].copy_from_slice(&request);
     writers
         .iter()
         .try_for_each(|writer| writer.try_send(frame))
@@ -220,14 +220,14 @@ fn to_all(writers: &[FrameWriter], question: [u8; 8]) -> Result<(), BenchError> 
 }
 
 /// A task with its own thread. It stops when this handle is dropped.
-struct Worker {
+struct TaskThread {
     stop: Option<oneshot::Sender<()>>,
     ended: oneshot::Receiver<String>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Worker {
-    /// Starts a task. If it ends by itself, it returns the reason.
+impl TaskThread {
+    /// Starts a task. If `work` ends early, its output is the reason.
     fn start(name: &str, work: impl Future<Output = String> + Send + 'static) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel::<()>();
         let (say, ended) = oneshot::channel();
@@ -255,7 +255,7 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl Drop for TaskThread {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
@@ -268,13 +268,13 @@ impl Drop for Worker {
 /// A server that sends back each request.
 struct Server {
     address: SocketAddr,
-    _serving: Worker,
+    _serving: TaskThread,
 }
 
 impl Server {
     fn start(local: LocalIdentity) -> io::Result<Self> {
         let (told, address) = std::sync::mpsc::channel();
-        let serving = Worker::start("bts-echo", async move {
+        let serving = TaskThread::start("bts-echo", async move {
             let any = SocketAddr::from(([127, 0, 0, 1], 0));
             let bound = Listener::bind(any, &local, LinkLimits::default())
                 .and_then(|listener| Ok((listener.local_addr()?, listener)));

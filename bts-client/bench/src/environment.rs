@@ -35,7 +35,7 @@ const CLIENTS: usize = 4;
 
 pub(crate) struct Environment {
     own: Option<TemporaryCluster>,
-    /// The settings of all clients, if the cluster is given.
+    /// The settings of all clients, if `--cluster` selects a running cluster.
     given: Option<Config>,
     context: Context,
     options: Bench,
@@ -46,7 +46,7 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Starts a cluster, or loads the settings of the given one.
+    /// Starts a cluster, or loads the settings of the running cluster.
     pub(crate) fn prepare(options: &Bench, context: Context) -> Result<Self, BenchError> {
         let given = options.cluster.then(|| Config::load(&context.config));
         let given = given.transpose().map_err(BenchError::Config)?;
@@ -66,7 +66,7 @@ impl Environment {
             common: Arc::new(Common {
                 numbers: AtomicU64::new(0),
                 size: options.size,
-                is_limited: context.is_limited,
+                has_timeout: context.has_timeout,
                 recorder,
             }),
             context,
@@ -88,7 +88,7 @@ impl Environment {
                 }
                 let links = self.clients[0].links();
                 let is_up = |(replica, link): &(ReplicaId, LinkState)| {
-                    *link == LinkState::Connected || !self.options.is_usual(replica.0)
+                    *link == LinkState::Connected || !self.options.must_answer(replica.0)
                 };
                 if links.iter().all(is_up) {
                     return Ok::<(), BenchError>(());
@@ -107,7 +107,7 @@ impl Environment {
                     .filter(|(_, link)| *link != LinkState::Connected);
                 let missing = missing.map(|(replica, link)| {
                     let log = own.end_of_log(replica).unwrap_or_default();
-                    format!("\n{replica}: {link}; its log:\n{log}")
+                    format!("\n{replica}: {link}; its log file:\n{log}")
                 });
                 let why = format!(
                     "not all replicas have started:{}",
@@ -177,7 +177,7 @@ impl Environment {
         Ok(())
     }
 
-    /// Removes the benchmark's tuples from a given cluster.
+    /// Removes the benchmark's tuples from a running cluster (`--cluster`).
     pub(crate) async fn clear(&mut self) -> Result<(), BenchError> {
         if self.given.is_none() {
             return Ok(());
@@ -269,7 +269,7 @@ impl Environment {
     }
 
     /// Returns the settings of the first client, which describe the cluster.
-    pub(crate) fn config_of_all(&self) -> Result<Config, BenchError> {
+    pub(crate) fn cluster_config(&self) -> Result<Config, BenchError> {
         self.config(0)
     }
 
@@ -277,7 +277,7 @@ impl Environment {
         let config = match (&self.given, &self.own) {
             (Some(given), _) => given.clone(),
             (None, Some(own)) => own.config(client)?,
-            (None, None) => unreachable!("the cluster is an own one or given"),
+            (None, None) => unreachable!("the cluster is either temporary or running"),
         };
         Ok((self.context.limit)(config))
     }

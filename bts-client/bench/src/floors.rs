@@ -79,6 +79,12 @@ impl Floors {
 
     /// Returns the minimum latency of an operation of a workload, without other load.
     pub(crate) fn of(&self, workload: Workload) -> Option<Duration> {
+        Some(self.cost(workload)?.0)
+    }
+
+    /// Returns the minimum latency of an operation, and an estimate of its number of messages.
+    fn cost(&self, workload: Workload) -> Option<(Duration, usize)> {
+        let (n, q) = (self.size.replicas(), self.size.ack_quorum());
         let sync = self.sync.unwrap_or_default();
         // The writer signs the entry. A replica checks the signature, and stores the entry.
         let out = self.echo + self.sign + self.verify + sync;
@@ -89,12 +95,12 @@ impl Floors {
         let votes = u32::try_from(self.size.fast_quorum() - 1).unwrap_or(u32::MAX);
         let swap = take + self.echo / 2 + self.sign + self.verify * votes;
         match workload {
-            Workload::RdpHit | Workload::RdpMiss => Some(self.echo),
-            Workload::Out => Some(out),
-            Workload::Inp => Some(take),
-            Workload::Swap => Some(swap),
+            Workload::RdpHit | Workload::RdpMiss => Some((self.echo, 2 * q)),
+            Workload::Out => Some((out, 2 * n)),
+            Workload::Inp => Some((take, 3 * n)),
+            Workload::Swap => Some((swap, 4 * n)),
             // An `out` and a take, one after the other.
-            Workload::HandOff | Workload::Hot => Some(out + take),
+            Workload::HandOff | Workload::Hot => Some((out + take, 5 * n)),
             // These workloads wait for other workers, or mix several operations.
             Workload::Queue
             | Workload::Queues
@@ -107,29 +113,10 @@ impl Floors {
         }
     }
 
-    /// Returns the CPU time that all processes together need for the messages of an operation, under this load. The numbers of
-    /// messages are estimates.
+    /// Returns the CPU time that all processes together need for the messages of an operation, under this load.
     pub(crate) fn cpu_of(&self, workload: Workload, load: Load) -> Option<Duration> {
         let echoed = self.loaded.iter().find(|echoed| echoed.load == load)?;
-        let (n, q) = (self.size.replicas(), self.size.ack_quorum());
-        let messages = match workload {
-            Workload::RdpHit | Workload::RdpMiss => 2 * q,
-            Workload::Out => 2 * n,
-            Workload::Inp => 3 * n,
-            // A swap has one more round of messages, because its new tuple must be present at the end.
-            Workload::Swap => 4 * n,
-            Workload::HandOff | Workload::Hot => 5 * n,
-            Workload::Queue
-            | Workload::Queues
-            | Workload::Tasks
-            | Workload::Counter
-            | Workload::Log
-            | Workload::Mutex
-            | Workload::Mixed
-            | Workload::Connect => {
-                return None;
-            }
-        };
+        let (_, messages) = self.cost(workload)?;
         Some(echoed.cpu? * u32::try_from(messages).unwrap_or(u32::MAX))
     }
 

@@ -1,11 +1,11 @@
-//! A histogram of latencies. Its classes are less than one percent wide, and its memory does not grow with the number of
+//! A histogram of latencies. Its buckets are less than one percent wide, and its memory does not grow with the number of
 //! operations.
 
 use std::time::Duration;
 
-/// Number of classes between a value and its double.
-const CLASSES: u64 = 128;
-const CLASSES_BITS: u32 = CLASSES.ilog2();
+/// Number of buckets for each power of two.
+const BUCKETS: u64 = 128;
+const BUCKET_BITS: u32 = BUCKETS.ilog2();
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Histogram {
@@ -15,11 +15,11 @@ pub(crate) struct Histogram {
 
 impl Histogram {
     pub(crate) fn add(&mut self, took: Duration) {
-        let class = class_of(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
-        if self.counts.len() <= class {
-            self.counts.resize(class + 1, 0);
+        let bucket = bucket_of(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX));
+        if self.counts.len() <= bucket {
+            self.counts.resize(bucket + 1, 0);
         }
-        self.counts[class] += 1;
+        self.counts[bucket] += 1;
         self.total += 1;
     }
 
@@ -50,31 +50,31 @@ impl Histogram {
     fn of_rank(&self, rank: u64) -> Option<Duration> {
         let rank = rank.max(1);
         let mut seen = 0;
-        let class = self.counts.iter().position(|count| {
+        let bucket = self.counts.iter().position(|count| {
             seen += count;
             seen >= rank
         });
-        class.map(|class| Duration::from_nanos(middle_of(class)))
+        bucket.map(|bucket| Duration::from_nanos(middle_of(bucket)))
     }
 }
 
-/// Returns the class of a value. Each value below [`CLASSES`] has its own class.
-fn class_of(nanos: u64) -> usize {
-    let class = match nanos.checked_ilog2() {
-        Some(log) if log >= CLASSES_BITS => {
-            let shift = log - CLASSES_BITS;
-            (u64::from(shift) + 1) * CLASSES + (nanos >> shift) - CLASSES
+/// Returns the bucket of a value. Each value below [`BUCKETS`] has its own bucket.
+fn bucket_of(nanos: u64) -> usize {
+    let bucket = match nanos.checked_ilog2() {
+        Some(log) if log >= BUCKET_BITS => {
+            let shift = log - BUCKET_BITS;
+            (u64::from(shift) + 1) * BUCKETS + (nanos >> shift) - BUCKETS
         }
         _ => nanos,
     };
-    class as usize
+    bucket as usize
 }
 
-fn middle_of(class: usize) -> u64 {
-    let class = class as u64;
-    match (class / CLASSES).checked_sub(1) {
-        Some(shift) => ((CLASSES + class % CLASSES) << shift) + ((1 << shift) / 2),
-        None => class,
+fn middle_of(bucket: usize) -> u64 {
+    let bucket = bucket as u64;
+    match (bucket / BUCKETS).checked_sub(1) {
+        Some(shift) => ((BUCKETS + bucket % BUCKETS) << shift) + ((1 << shift) / 2),
+        None => bucket,
     }
 }
 
@@ -85,13 +85,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn histogram_of_nothing_says_nothing() {
+    fn histogram_without_samples_has_no_quantiles() {
         assert_eq!(Histogram::default().per_mille(500), None);
     }
 
     proptest! {
         #[test]
-        fn histogram_is_as_exact_as_it_says(
+        fn histogram_has_the_documented_precision(
             nanos in prop::collection::vec(0..1u64 << 50, 1..300),
             cut in 0..300usize,
             per_mille in 0..=1000u64,

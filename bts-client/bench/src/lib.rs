@@ -46,13 +46,13 @@ pub struct Context {
     /// Applies the timeout of the command line to settings.
     pub limit: Box<dyn Fn(Config) -> Config>,
     /// Whether the command line has a timeout.
-    pub is_limited: bool,
+    pub has_timeout: bool,
     /// Whether to print one JSON object instead of a table.
     pub json: bool,
 }
 
-/// Measures the workloads, and prints the figures of each when it has ended. After an interrupt, removes the tuples from a given
-/// cluster. A second interrupt leaves them there.
+/// Measures the workloads, and prints the figures of each when it has ended. After an interrupt, removes the tuples from a
+/// running cluster (`--cluster`). A second interrupt leaves them there.
 ///
 /// `print` prints a line, and `interrupted` waits for the next interrupt.
 pub async fn run(
@@ -65,7 +65,7 @@ pub async fn run(
     options.check()?;
     let mut environment = Environment::prepare(options, context)?;
     until(interrupted(), environment.open()).await?;
-    let cluster = environment.config_of_all()?;
+    let cluster = environment.cluster_config()?;
     let size = cluster.cluster().configuration().size();
     let floors = match environment.own() {
         Some(own) => {

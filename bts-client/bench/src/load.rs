@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-/// Maximum number of clients in a load. By default, a replica accepts this many sessions of one key.
+/// Maximum number of clients in a load. By default, a replica accepts this many sessions for each client key.
 const CLIENTS_MAX: usize = 256;
 /// Maximum number of concurrent operations of a client.
 const IN_FLIGHT_MAX: usize = 1024;
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn load_is_clients_and_what_each_does_at_a_time() {
+    fn load_parses_clients_and_concurrency() {
         let of = |clients, in_flight| Ok(Load { clients, in_flight });
         assert_eq!(Load::from_str("4"), of(4, 1));
         assert_eq!(Load::from_str("32x8"), of(32, 8));

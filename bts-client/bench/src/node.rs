@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-/// Lines of a log that are shown when a replica ends by itself.
+/// Number of log lines that are shown when a replica exits unexpectedly.
 pub(crate) const LOG_LINES_SHOWN: usize = 10;
 /// How long a slow replica is suspended, and how long it then runs.
-const STANDS: Duration = Duration::from_millis(45);
-const RUNS: Duration = Duration::from_millis(5);
+const SUSPENDED_FOR: Duration = Duration::from_millis(45);
+const RUNNING_FOR: Duration = Duration::from_millis(5);
 
 /// A process that is killed when this handle is dropped.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl Drop for Process {
     }
 }
 
-/// A process with settings and a log. Dropping the handle kills the process.
+/// A process with settings and a log file. Dropping the handle kills the process.
 #[derive(Debug)]
 pub struct Node {
     process: Process,
@@ -34,7 +34,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a program with these settings. Its log is a file in the same folder.
+    /// Starts a program with these settings. The log file is in the same folder.
     pub fn start(command: &mut Command, settings: &Path) -> io::Result<Self> {
         let log = settings.with_extension("log");
         let child = command
@@ -57,13 +57,13 @@ impl Node {
         self.process.0.id()
     }
 
-    /// Returns the exit status and the end of the log, if the process has ended.
+    /// Returns the exit status and the end of the log file, if the process has ended.
     pub(crate) fn exit_report(&mut self) -> Option<String> {
         let status = self.process.0.try_wait().ok()??;
         Some(format!("{status}\n{}", self.end_of_log(LOG_LINES_SHOWN)))
     }
 
-    /// Returns the last `count` lines of the log.
+    /// Returns the last `count` lines of the log file.
     pub fn end_of_log(&self, count: usize) -> String {
         let log = self.log();
         let lines: Vec<&str> = log.lines().collect();
@@ -75,9 +75,9 @@ impl Node {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Deletes the log so far. Otherwise a long run could fill the disk.
+    /// Truncates the log file. Otherwise a long run could fill the disk.
     pub fn clear_log(&self) {
-        // This fails only if there is no log yet.
+        // This fails only if there is no log file yet.
         let _ = File::options().write(true).truncate(true).open(&self.log);
     }
 }
@@ -85,11 +85,11 @@ impl Node {
 /// Suspends a process most of the time, until it has ended.
 pub(crate) async fn pulse(pid: u32) {
     while signal(pid, Pulse::Stop) {
-        sleep(STANDS).await;
+        sleep(SUSPENDED_FOR).await;
         if !signal(pid, Pulse::Go) {
             break;
         }
-        sleep(RUNS).await;
+        sleep(RUNNING_FOR).await;
     }
 }
 

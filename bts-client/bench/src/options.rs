@@ -108,7 +108,7 @@ impl Bench {
     pub(crate) fn workloads(&self) -> Vec<Workload> {
         let all = Workload::value_variants().iter().copied();
         let is_wanted = |one: &Workload| match self.workloads.is_empty() {
-            true => self.all || one.is_usual(),
+            true => self.all || one.is_default(),
             false => self.workloads.contains(one),
         };
         all.filter(is_wanted).collect()
@@ -124,7 +124,7 @@ impl Bench {
     }
 
     /// Returns whether this replica must start and answer. Dead replicas need not, nor do those with their own program.
-    pub(crate) fn is_usual(&self, replica: u16) -> bool {
+    pub(crate) fn must_answer(&self, replica: u16) -> bool {
         let mut others = self.replica_program.iter().filter_map(|one| one.replica);
         !self.dead.contains(&replica) && others.all(|other| other != replica)
     }
@@ -196,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_program_is_of_one_seat_or_of_all() {
+    fn options_program_applies_to_one_replica_or_all() {
         let of = |replica, command: &[&str]| ReplicaProgram {
             replica,
             command: command.iter().map(|part| (*part).into()).collect(),
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn options_seconds_are_neither_too_few_nor_no_number() {
+    fn options_reject_invalid_seconds() {
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         for wrong in ["", "0", "-1", "nan", "inf", "1e9"] {
             assert!(seconds(wrong).is_err(), "{wrong}");

@@ -30,7 +30,7 @@ pub(crate) struct Note {
     pub(crate) op: Op,
     pub(crate) arg: Argument,
     pub(crate) began: Instant,
-    pub(crate) told: Answered,
+    pub(crate) answer: Answered,
 }
 
 #[derive(Clone, Debug)]
@@ -72,13 +72,13 @@ impl HistoryRecorder {
     }
 
     fn line(&self, index: &Index<'_>, note: &Note, ended: Instant) -> OperationLine {
-        let (outcome, entry) = match (&note.told, &note.arg) {
+        let (outcome, entry) = match (&note.answer, &note.arg) {
             (Answered::Written(_), Argument::Tuple(tuple)) => (Outcome::Ok, Some(tuple)),
             (Answered::Found(tuple) | Answered::Swapped(tuple, _), _) => (Outcome::Ok, Some(tuple)),
             (Answered::Nothing, _) => (Outcome::None, None),
             (Answered::Written(_) | Answered::Unknown, _) => (Outcome::Unknown, None),
         };
-        let replacement = match &note.told {
+        let replacement = match &note.answer {
             Answered::Swapped(_, replacement) => Some(replacement),
             _ => None,
         };
@@ -126,7 +126,7 @@ impl<'a> Index<'a> {
         let (mut ids, mut written, mut taken) = (HashMap::new(), Vec::new(), HashSet::new());
         let mut origins = HashMap::new();
         for note in notes {
-            match (&note.told, &note.arg) {
+            match (&note.answer, &note.arg) {
                 (Answered::Written(id), Argument::Tuple(tuple)) => {
                     ids.insert(number(tuple), id.clone());
                     written.push(tuple);
@@ -179,11 +179,11 @@ impl<'a> Index<'a> {
 
     fn id_of_number(&self, number: u64) -> EntryId {
         let known = self.ids.get(&number).cloned();
-        known.unwrap_or_else(|| self.made_up(number))
+        known.unwrap_or_else(|| self.placeholder_id(number))
     }
 
     /// Returns an invented id for an entry whose `out` has failed, so that its real id is unknown.
-    fn made_up(&self, number: u64) -> EntryId {
+    fn placeholder_id(&self, number: u64) -> EntryId {
         EntryId::written(
             self.space.clone(),
             PublicKey([0; 32]),
@@ -227,18 +227,18 @@ mod tests {
     use super::*;
     use crate::tuples::{Tag, any_of, tuple};
 
-    fn note(op: Op, arg: Argument, told: Answered) -> Note {
+    fn note(op: Op, arg: Argument, answer: Answered) -> Note {
         Note {
             client: 1,
             op,
             arg,
             began: Instant::now(),
-            told,
+            answer,
         }
     }
 
     #[test]
-    fn diary_names_entries_by_their_numbers_and_suspects_what_failed() {
+    fn recorder_resolves_ids_and_lists_possible_effects() {
         let space = SpaceName::new("bench").expect("a good name");
         let recorder = HistoryRecorder::new(space.clone());
         let job = |number| tuple(Tag::Job, 0, number, 64);

@@ -11,7 +11,7 @@ use crate::setting::Setting;
 #[derive(Debug)]
 pub(crate) struct Report {
     setting: Setting,
-    /// `None` for a given cluster, which may run on other machines.
+    /// `None` for a running cluster (`--cluster`), which may run on other machines.
     floors: Option<Floors>,
     /// Bytes of memory that a replica needs for each live tuple, if known.
     pub(crate) bytes_per_tuple: Option<f64>,

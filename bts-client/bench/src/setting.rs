@@ -13,7 +13,7 @@ pub(crate) struct Setting {
     machine: Machine,
     replicas: usize,
     faults: usize,
-    /// `None` for a given cluster, because its replicas do not report it.
+    /// `None` with `--cluster`, because replicas do not report their durability.
     durability: Option<Durability>,
     size: u32,
     live: u64,

@@ -21,7 +21,7 @@ pub(crate) enum Tag {
     /// Replaced again and again.
     Count,
     /// The single tuple for which all workers compete.
-    Lock,
+    Hot,
     /// Written by producers, and taken by other workers.
     Work,
     /// Written, taken and replaced by the workload `mixed`.
@@ -35,7 +35,7 @@ impl Tag {
             Self::Job => "bench-job",
             Self::Worker => "bench-worker",
             Self::Count => "bench-count",
-            Self::Lock => "bench-lock",
+            Self::Hot => "bench-lock",
             Self::Work => "bench-work",
             Self::Mixed => "bench-mixed",
         }
@@ -71,7 +71,7 @@ pub(crate) fn number_of(tuple: &Tuple) -> Option<u64> {
 }
 
 /// Returns a template for the tuple with this number.
-pub(crate) fn the_one(tag: Tag, queue: usize, number: u64) -> Template {
+pub(crate) fn with_number(tag: Tag, queue: usize, number: u64) -> Template {
     Template(vec![
         Pattern::Exact(tag.name().into()),
         Pattern::Exact((queue as u64).into()),
@@ -116,7 +116,7 @@ mod tests {
                 let (found, size) = (codec::encoded_len(&tuple), size as usize);
                 // Some sizes are impossible, because one more byte of padding may also make its encoded length longer.
                 assert!(found <= size && found + 2 >= size, "{found} is not {size}");
-                assert!(the_one(Tag::Live, queue, number).matches(&tuple));
+                assert!(with_number(Tag::Live, queue, number).matches(&tuple));
                 assert!(any_of(Tag::Live, queue).matches(&tuple));
                 assert!(exactly(&tuple).matches(&tuple) && everything().matches(&tuple));
                 assert!(is_ours(&tuple));

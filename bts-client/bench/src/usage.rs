@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn process_is_read_behind_the_name() {
+    fn usage_parses_fields_after_the_program_name() {
         let stat = "17 (a) b) S 1 17 17 0 -1 4194304 1 2 3 4 120 30 7 8 20 0 1 0 5 6";
         assert_eq!(of_stat(stat), Some(Duration::from_millis(1500)));
         assert_eq!(of_stat("17 (a"), None);
@@ -78,7 +78,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn process_of_who_is_not_there_is_not_known() {
+    fn usage_of_a_missing_process_is_unknown() {
         assert!(cpu_of_this().is_some());
         assert_eq!(cpu_of_all(&[]), None);
         assert_eq!(cpu_of_all(&[std::process::id(), u32::MAX]), None);

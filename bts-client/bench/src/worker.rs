@@ -71,7 +71,7 @@ pub(crate) struct Common {
     pub(crate) numbers: AtomicU64,
     pub(crate) size: u32,
     /// Whether the command line has a timeout.
-    pub(crate) is_limited: bool,
+    pub(crate) has_timeout: bool,
     pub(crate) recorder: Option<HistoryRecorder>,
 }
 
@@ -127,7 +127,7 @@ impl Worker {
     pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
         let began = Instant::now();
         // Other workers may have to write a tuple first.
-        let taken = match self.common.is_limited {
+        let taken = match self.common.has_timeout {
             true => self.space.take(template).await,
             false => self.space.with_deadline(TAKE_TIMEOUT).take(template).await,
         };
@@ -176,14 +176,14 @@ impl Worker {
         });
     }
 
-    fn note(&self, op: Op, arg: Argument, began: Instant, told: impl FnOnce() -> Answered) {
+    fn note(&self, op: Op, arg: Argument, began: Instant, answer: impl FnOnce() -> Answered) {
         if let Some(recorder) = &self.common.recorder {
             recorder.note(Note {
                 client: self.client,
                 op,
                 arg,
                 began,
-                told: told(),
+                answer: answer(),
             });
         }
     }

@@ -6,7 +6,7 @@ use bts_core::client::{Handle, Input};
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
-use super::{Driver, Welcomed};
+use super::{Driver, QuorumWaiter};
 use crate::call::Ended;
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
@@ -19,15 +19,15 @@ impl Driver {
         }
         while let Some(&(at, handle)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(at, handle));
-            if !self.may_wait_on(handle) {
+            if !self.extend_deadline(handle) {
                 self.expire(handle);
             }
         }
-        self.check_welcome();
+        self.answer_quorum_waiters();
     }
 
-    /// Updates the time since which the connections to a quorum are missing.
-    pub(super) fn look_for_quorum(&mut self) {
+    /// Records when the client lost its connections to a quorum.
+    pub(super) fn track_quorum(&mut self) {
         self.no_quorum_since = match self.has_quorum() {
             true => None,
             false => self.no_quorum_since.or(Some(self.now())),
@@ -39,9 +39,9 @@ impl Driver {
         self.writers.len() >= size.ack_quorum()
     }
 
-    /// Gives an operation more time if all that it lacks is a match. Returns false if a quorum did not
+    /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not
     /// answer the operation, or could not be reached for the whole timeout.
-    fn may_wait_on(&mut self, handle: Handle) -> bool {
+    fn extend_deadline(&mut self, handle: Handle) -> bool {
         let size = self.config.cluster.configuration().size();
         let is_answered = self.machine.answered(handle).len() >= size.ack_quorum();
         let now = self.now();
@@ -98,8 +98,8 @@ impl Driver {
     }
 
     /// Answers callers that wait for a quorum if it is connected, if too many replicas refuse the client, or after the timeout.
-    pub(super) fn check_welcome(&mut self) {
-        if self.welcomed.is_empty() {
+    pub(super) fn answer_quorum_waiters(&mut self) {
+        if self.quorum_waiters.is_empty() {
             return;
         }
         let (now, size) = (self.now(), self.config.cluster.configuration().size());
@@ -108,12 +108,12 @@ impl Driver {
             .replicas()
             .saturating_sub(self.connections.firm_refusals());
         let refused = open < size.ack_quorum();
-        let (over, waiting) = std::mem::take(&mut self.welcomed)
+        let (over, waiting) = std::mem::take(&mut self.quorum_waiters)
             .into_iter()
             .partition(|(at, _)| connected || refused || *at <= now);
-        self.welcomed = waiting;
-        let over: Vec<(Time, Welcomed)> = over;
-        for (_, welcomed) in over {
+        self.quorum_waiters = waiting;
+        let over: Vec<(Time, QuorumWaiter)> = over;
+        for (_, waiter) in over {
             let answers = || {
                 self.connections
                     .answers(&self.config.cluster, self.writers.keys().copied().collect())
@@ -123,7 +123,7 @@ impl Driver {
                 (false, true) => Err(ConnectError::Refused(answers())),
                 (false, false) => Err(ConnectError::NoQuorum(answers())),
             };
-            let _ = welcomed.send(result);
+            let _ = waiter.send(result);
         }
     }
 
@@ -132,14 +132,14 @@ impl Driver {
         let due = self.machine.deadline().map(|(at, _)| at).into_iter();
         let due = due.chain(self.machine.batch_until());
         let due = due.chain(self.deadlines.first().map(|(at, _)| *at));
-        let due = due.chain(self.welcomed.iter().map(|(at, _)| *at));
+        let due = due.chain(self.quorum_waiters.iter().map(|(at, _)| *at));
         let due = due.chain(self.closing.iter().map(|(at, _)| *at));
         let now = self.now();
         let wait_us = due.map(|at| at.since(now).as_micros()).min();
         Instant::now() + Duration::from_micros(wait_us.unwrap_or(60_000_000).min(60_000_000))
     }
 
-    pub(super) fn in_time(&self, duration: Duration) -> Time {
+    pub(super) fn deadline_after(&self, duration: Duration) -> Time {
         self.now() + span(duration)
     }
 }

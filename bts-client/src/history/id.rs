@@ -1,10 +1,10 @@
-//! Ids of entries as text, such as `jobs:<hexadecimal key>/5.17+3`. This is version 3 of entry 17, which the client with this key
-//! wrote to the space `jobs` in session 5.
+//! Ids of entries as text, such as `jobs:<client key in hex>/5.17+3`. This is version 3 of entry 17, which that client wrote to
+//! the space `jobs` in session 5.
 
 use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
 use thiserror::Error;
 
-/// A text that is no id of an entry.
+/// A text that is not a valid entry id.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0:?} is not the id of an entry, such as jobs:0707...07/5.17+1")]
 pub struct BadId(String);
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn history_identity_reads_back() {
+    fn history_id_round_trips() {
         let space = SpaceName::new("a:b/c+d").expect("a good name");
         let written = EntryId::written(space, PublicKey([7; 32]), Session(5), Seq(17));
         for id in [written.clone(), written.next(), written.at(u64::MAX)] {
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn history_text_that_is_no_identity_is_refused() {
+    fn history_rejects_invalid_ids() {
         let key = "07".repeat(32);
         for bad in [
             String::new(),

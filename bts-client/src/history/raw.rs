@@ -150,14 +150,14 @@ fn line(members: Members) -> Result<OperationLine, InvalidLine> {
         })?,
         hidden: all(members.hidden, entry)?,
     };
-    match objection(&line) {
+    match violation(&line) {
         Some(why) => Err(InvalidLine::Contradiction(why)),
         None => Ok(line),
     }
 }
 
 /// Returns the reason if the line contradicts itself.
-fn objection(line: &OperationLine) -> Option<&'static str> {
+fn violation(line: &OperationLine) -> Option<&'static str> {
     let names_entry = line.id.is_some() && line.tuple.is_some();
     let puts = line.puts.as_ref().map_or(0, Vec::len);
     let is_single = !matches!(line.op, Op::List | Op::Ghost);

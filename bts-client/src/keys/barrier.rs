@@ -7,7 +7,7 @@ use crate::access::WriteOptions;
 use crate::error::{Effect, Error};
 use crate::space::Space;
 
-/// A point at which a number of processes wait for each other, returned by [`Space::barrier`]. It can be used again and again.
+/// A point at which a number of processes wait for each other, returned by [`Space::barrier`]. A barrier is reusable.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     keys: KeyGroup,

@@ -36,7 +36,7 @@ impl Election {
         Ok(self.0.get().await?.value)
     }
 
-    /// Returns a stream of the present result of [`leader`](Self::leader), and of its changes. A slow reader may miss leaders,
+    /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader may miss leaders,
     /// but always gets the latest one.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);

@@ -17,7 +17,7 @@ use crate::error::Error;
 use crate::lease::Lease;
 use crate::space::Space;
 use crate::value::{from_field, to_field};
-use crate::watch::{Watch, WatchOptions};
+use crate::watch::{Observed, Watch, WatchOptions};
 
 /// Maximum length of the contention window.
 const WINDOW_MAX: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub(super) struct KeyGroup {
     pub(super) space: Space,
-    /// The kind of tool and the user's name, such as `lock/deploy`.
+    /// The kind of primitive and the name that the user chose, such as `lock/deploy`.
     name: Arc<str>,
     /// The contention window of [`Backoff`], and when the last attempt began.
     contention: Arc<Mutex<(Duration, Instant)>>,
@@ -68,7 +68,7 @@ impl KeyGroup {
         Ok(replaced.await?.is_some())
     }
 
-    /// Gives a value to the first of these keys that has none, as a lease. Returns `None` if all have values, or if
+    /// Acquires a lease on the first of these keys that has no value. Returns `None` if all have values, or if
     /// other clients were faster.
     pub(super) async fn try_hold(
         &self,
@@ -160,11 +160,14 @@ impl KeyGroup {
         }
     }
 
-    /// Fails if the replicas would refuse to replace this version. Their error could not name the key.
+    /// Fails if the replicas would refuse to replace this version. Unlike their refusal, this error names the key.
     fn check_writable(&self, current: &KeyVersion) -> Result<(), Error> {
         let me = PublicKey(self.space.shared.config.identity().key);
-        let access = current.content.as_ref().and_then(|it| it.access.as_ref());
-        match access.and_then(|access| access.take.as_ref()) {
+        let attributes = current
+            .content
+            .as_ref()
+            .and_then(|it| it.attributes.as_ref());
+        match attributes.and_then(|attributes| attributes.take.as_ref()) {
             _ if current.is_permanent() => Err(Error::Permanent {
                 name: self.describe(),
             }),
@@ -210,11 +213,11 @@ impl Changes {
                 other => other,
             });
             has_changed |= match change? {
-                Some(change) => {
+                Observed::Change(change) => {
                     let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
                     matters(change.id.seq().0, has_value)
                 }
-                None => true,
+                Observed::Missed => true,
             };
         }
         Ok(())
@@ -223,8 +226,8 @@ impl Changes {
 
 /// Random pauses between attempts to write a key. Without them, competing clients would split the votes each time.
 ///
-/// Each pause lies within a contention window, which grows with each lost attempt, and shrinks by an eighth with each write.
-/// Winners pause too, as in Wi-Fi. With exponential backoff, a client that writes in a loop would starve the others.
+/// Each pause lies within a contention window, which grows with each lost attempt, and shrinks by an eighth with each write. A
+/// client also pauses after a successful write. With exponential backoff, a client that writes in a loop would starve the others.
 pub(super) struct Backoff<'a> {
     keys: &'a KeyGroup,
     began: Instant,

@@ -5,9 +5,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bts_core::client::KeyVersion;
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::key;
-use bts_core::message::TupleChange;
 use bts_core::tuple::Field;
 use futures_util::stream;
 use serde::Serialize;
@@ -18,9 +17,9 @@ use crate::error::Error;
 use crate::lease::Lease;
 use crate::space::Space;
 use crate::stream::ResultStream;
-use crate::watch::Watch;
+use crate::watch::{Observed, Watch};
 
-/// How long a watch waits for a version after a later one has arrived.
+/// How long a watch waits for a missing version after a later one has arrived.
 const REORDER_WAIT: Duration = Duration::from_secs(2);
 
 /// A named value, returned by [`Space::key`]. All operations are linearizable.
@@ -32,7 +31,7 @@ pub struct Key(pub(super) KeyGroup);
 pub struct Versioned<T> {
     /// The value, unless the key was never set, was deleted, or has expired.
     pub value: Option<T>,
-    /// The number of changes so far, including deletions. A version never returns.
+    /// The number of changes so far, including deletions. Versions are never reused.
     pub version: u64,
 }
 
@@ -91,12 +90,13 @@ impl Key {
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
-            // The client never adopts another value, because a permanent value uses its writer's quota forever.
+            // The client makes only its own value permanent, because a permanent value uses its writer's quota forever.
             if let Some(first) = current.value().filter(|_| current.is_permanent()) {
                 return Ok((None, first.clone()));
             }
-            let (tuple, access) = (self.0.tuple(Some(own.clone())), Some(Access::PERMANENT));
-            Ok((Some(NewTuple { tuple, access }), own.clone()))
+            let (tuple, attributes) =
+                (self.0.tuple(Some(own.clone())), Some(Attributes::PERMANENT));
+            Ok((Some(NewTuple { tuple, attributes }), own.clone()))
         });
         self.0.decode(&first.await?)
     }
@@ -175,7 +175,7 @@ impl Key {
     }
 }
 
-/// Puts the versions of a key in order. A faulty replica can make a watch confirm them in another order.
+/// Puts the versions of a key in order. A faulty replica can make a watch confirm them out of order.
 struct Versions {
     key: Key,
     watch: Watch,
@@ -186,7 +186,7 @@ struct Versions {
 impl Versions {
     async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
         let space = self.key.0.space.clone();
-        // The time begins when `select!` first polls it.
+        // The timer starts when `select!` first polls it.
         let mut overdue = pin!(space.shared.sleep(REORDER_WAIT));
         while !self.arrived.contains_key(&self.next) {
             tokio::select! {
@@ -206,13 +206,13 @@ impl Versions {
         })
     }
 
-    async fn on_event(&mut self, event: Option<TupleChange>) -> Result<(), Error> {
+    async fn on_event(&mut self, event: Observed) -> Result<(), Error> {
         let (id, value) = match event {
-            Some(change) => (
+            Observed::Change(change) => (
                 change.id,
                 key::parse(&change.tuple).and_then(|(_, it)| it.cloned()),
             ),
-            None => {
+            Observed::Missed => {
                 let current = self.key.current().await?;
                 (current.id.clone(), current.value().cloned())
             }

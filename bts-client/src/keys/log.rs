@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::client::KeyVersion;
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::tuple::Field;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -46,7 +46,7 @@ impl Log {
         let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));
         let new = NewTuple {
             tuple,
-            access: Some(Access::PERMANENT),
+            attributes: Some(Attributes::PERMANENT),
         };
         let mut backoff = self.keys.backoff().await;
         loop {
@@ -84,7 +84,7 @@ impl Log {
         Ok(len)
     }
 
-    /// Returns a stream of the values from this index to the present end of the log, each with its index.
+    /// Returns a stream of the values from this index to the current end of the log, each with its index.
     pub fn read_from<T: DeserializeOwned>(&self, index: u64) -> ResultStream<(u64, T)> {
         let log = self.clone();
         self.read(stream::once(

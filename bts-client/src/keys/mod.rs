@@ -1,9 +1,9 @@
-//! Keys, and the tools that are built on them: counters, logs, locks, barriers and elections.
+//! Keys, and the coordination primitives that are built on them: counters, logs, locks, barriers and elections.
 //!
 //! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and [`mutex`](crate::Space::mutex), return the handles.
 //! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert and take in the space.
 //!
-//! `docs/guide/` in the repository has examples, and says what holds against malicious replicas and clients.
+//! `docs/guide/` in the repository has examples, and lists the guarantees against malicious replicas and clients.
 
 mod barrier;
 mod counter;

@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 
 use super::error::TaskError;
 use super::find;
-use super::lease::{HeldTask, Signals};
+use super::heartbeat::{HeldTask, TaskChannels};
 use super::push::Priority;
 use super::queue::Queue;
 use super::task_tuple::{Holder, State, TaskTuple};
@@ -29,27 +29,27 @@ const CHOICE: usize = 8;
 /// How many remembered tasks a worker tries to claim before it waits for any task.
 const OLDEST_TRIES: usize = 64;
 
-/// A task that this process works on. The lease is renewed as long as this value lives. If it is dropped, the task
-/// returns to the queue when the lease ends.
+/// A task that this process works on. Heartbeats renew the task's lease until the claim is dropped. The task of a dropped claim
+/// returns to the queue when the lease expires.
 ///
-/// [`Tasks::work`] does all this. Claim tasks yourself only if your program needs its own loop.
+/// [`Tasks::work`] claims and completes tasks for you. Claim tasks yourself only if your program needs its own loop.
 #[derive(Debug)]
 pub struct Claim<T, R> {
     id: String,
     task: T,
-    ending: Ending,
+    completion: Completion,
     result: PhantomData<fn(R)>,
 }
 
 impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
     /// Claims a task, waiting for one.
     ///
-    /// If the future is dropped just when it claims a task, this task returns to the queue only after its lease. So do not
+    /// If the future is dropped just when it claims a task, this task returns to the queue only when its lease expires. So do not
     /// call this with short timeouts.
     pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
         let holder = self.new_holder();
         let claimer = Claimer::new(self.queue.clone(), State::Waiting, holder, self.order);
-        self.watching.begin(&self.queue, self.lease / 2);
+        self.reaper.begin(&self.queue, self.lease / 2);
         self.claim_by(&claimer).await
     }
 
@@ -60,7 +60,7 @@ impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
             let held = HeldTask::new(&self.queue, tuple);
             match task {
                 Ok(task) => {
-                    let ending = Ending {
+                    let completion = Completion {
                         held,
                         attempts: self.attempts,
                         keeps_result: self.keeps_results,
@@ -68,7 +68,7 @@ impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
                     return Ok(Claim {
                         id,
                         task,
-                        ending,
+                        completion,
                         result: PhantomData,
                     });
                 }
@@ -101,7 +101,7 @@ impl<T, R: Serialize> Claim<T, R> {
             what: "result",
             reason,
         })?;
-        match self.ending.end(Ok(output)).await? {
+        match self.completion.end(Ok(output)).await? {
             true => Ok(()),
             false => Err(TaskError::Unstorable {
                 what: "result",
@@ -112,29 +112,29 @@ impl<T, R: Serialize> Claim<T, R> {
 
     /// Reports that the task could not be done. It is tried again, unless it has failed too often.
     pub async fn fail(self, error: &str) -> Result<(), TaskError> {
-        self.ending.end(Err(error.into())).await.map(drop)
+        self.completion.end(Err(error.into())).await.map(drop)
     }
 
-    pub(super) fn signals(&self) -> Signals {
-        self.ending.held.signals()
+    pub(super) fn channels(&self) -> TaskChannels {
+        self.completion.held.channels()
     }
 
     /// Returns the task, and what is needed to end it.
-    pub(super) fn into_parts(self) -> (T, Ending) {
-        (self.task, self.ending)
+    pub(super) fn into_parts(self) -> (T, Completion) {
+        (self.task, self.completion)
     }
 }
 
-/// The data that ends a task.
+/// The part of a claim that records the outcome of the task.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct Completion {
     held: HeldTask,
     attempts: u32,
     keeps_result: bool,
 }
 
-impl Ending {
-    /// Delivers a result or an error. Returns whether it was a result that could be stored.
+impl Completion {
+    /// Delivers a result or an error. Returns whether the task succeeded. A result that is too large counts as a failure.
     pub(super) async fn end(self, result: Result<Field, String>) -> Result<bool, TaskError> {
         let (attempts, keeps_result) = (self.attempts, self.keeps_result);
         let mut is_done = false;
@@ -170,8 +170,7 @@ pub(super) struct Claimer {
     state: State,
     holder: Holder,
     order: Order,
-    /// Locked by the claim that waits for a new task. Other claims of this worker wait for the lock, so that replicas offer a new
-    /// task to each worker only once.
+    /// Lets only one claim of this worker wait at a time, so that replicas offer a new task to each worker only once.
     waiting: Mutex<()>,
     /// The oldest tasks that this worker knows.
     oldest: Mutex<VecDeque<TaskTuple>>,
@@ -228,7 +227,7 @@ impl Claimer {
             Order::Oldest => {
                 // Skips tasks that another worker has claimed meanwhile, or that this worker may not take.
                 for _ in 0..OLDEST_TRIES {
-                    let Some(tuple) = self.an_old_one().await? else {
+                    let Some(tuple) = self.pick_among_oldest().await? else {
                         break;
                     };
                     let template = find::version(tuple.version, &tuple.id, queue);
@@ -242,7 +241,7 @@ impl Claimer {
         }
     }
 
-    async fn an_old_one(&self) -> Result<Option<TaskTuple>, Error> {
+    async fn pick_among_oldest(&self) -> Result<Option<TaskTuple>, Error> {
         let mut oldest = self.oldest.lock().await;
         if oldest.is_empty() {
             let template = find::in_state(self.state, &self.queue.name);

@@ -1,7 +1,7 @@
 //! Tasks that wait for other tasks.
 //!
 //! A blocked task names one unfinished task for which it waits. The process that ends a task looks for the tasks
-//! that wait for it. A task stays one tuple until its result was used, so a task without a tuple has finished.
+//! that wait for it. A task's tuple exists until a reader confirms the result, so a task without a tuple has finished.
 
 use super::find;
 use super::queue::Queue;
@@ -19,7 +19,7 @@ impl Queue {
             match other.state {
                 _ if other.notes.has_failed => {
                     let error = format!("task {id} has failed, on which this one depends");
-                    return Ok(task.failed_for_good(&error));
+                    return Ok(task.failed_permanently(&error));
                 }
                 State::Blocked | State::Waiting | State::Running => {
                     let id = id.clone();
@@ -31,16 +31,16 @@ impl Queue {
         Ok(task.returned())
     }
 
-    /// Checks whether a blocked task can start.
-    pub(crate) async fn release(&self, blocked: TaskTuple) -> Result<(), Error> {
-        match self.release_one(blocked).await? {
-            Some(released) => self.release_after(&released).await,
+    /// Unblocks a task if its dependencies have finished.
+    pub(crate) async fn unblock(&self, blocked: TaskTuple) -> Result<(), Error> {
+        match self.unblock_one(blocked).await? {
+            Some(released) => self.unblock_dependents(&released).await,
             None => Ok(()),
         }
     }
 
-    /// If this task has finished, checks all tasks that wait for it. If one of them fails, checks those that wait for it as well.
-    pub(crate) async fn release_after(&self, task: &TaskTuple) -> Result<(), Error> {
+    /// Unblocks the dependents of this task if it has finished. A failure propagates to all direct and indirect dependents.
+    pub(crate) async fn unblock_dependents(&self, task: &TaskTuple) -> Result<(), Error> {
         let mut finished = vec![task.clone()];
         while let Some(task) = finished.pop() {
             if task.state != State::Finished {
@@ -48,9 +48,9 @@ impl Queue {
             }
             let waiting = find::held_by(&task.id, State::Blocked, &self.name);
             while let Some(blocked) = self.read(waiting.clone()).await? {
-                match self.release_one(blocked).await? {
+                match self.unblock_one(blocked).await? {
                     Some(released) => finished.push(released),
-                    // Somebody has changed one of the two tasks meanwhile. A watcher tries again later.
+                    // Somebody has changed one of the two tasks meanwhile. A reaper tries again later.
                     None => break,
                 }
             }
@@ -59,7 +59,7 @@ impl Queue {
     }
 
     /// Checks a blocked task. Returns it if it no longer waits for the same task.
-    async fn release_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
+    async fn unblock_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
         let next = self.resolve(blocked.clone()).await?;
         let is_released =
             next.holder != blocked.holder && self.replace(&blocked, Some(&next)).await?;

@@ -27,7 +27,7 @@ pub enum TaskError {
         what: &'static str,
         reason: String,
     },
-    /// The task or its result has another type than the program expects. It stays in the queue, among the failed
+    /// The task or its result does not have the type that the program expects. It stays in the queue, among the failed
     /// tasks.
     #[error("task {id} or its result cannot be read: {reason}")]
     Unreadable { id: String, reason: String },

@@ -11,7 +11,7 @@ use super::task_tuple::{FAILED, KINDS, RESULT, State, TaskTuple};
 use crate::error::Error;
 use crate::tuple::Field;
 
-/// How often to try to cancel a task that changes at the same time.
+/// Maximum number of attempts to cancel a task that keeps changing.
 const CANCEL_TRIES: u32 = 16;
 
 /// A task, as [`Tasks::list`] shows it.
@@ -33,23 +33,23 @@ pub struct TaskInfo {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskState {
-    /// It waits for another task.
+    /// The task waits for another task.
     Blocked { by: String },
-    /// It waits for a worker.
+    /// The task waits for a worker.
     Waiting,
-    /// A worker executes it.
+    /// A worker is executing the task.
     Running {
         /// The worker: identity, host, process.
         worker: String,
-        /// When it began, by the clock of the worker.
+        /// When the attempt began, by the clock of the worker.
         since: SystemTime,
         /// When the worker sent its last heartbeat, by its own clock. It sends four of them in each lease.
         heartbeat: SystemTime,
         progress: String,
     },
-    /// It has a result, which no reader has used yet.
+    /// The task has a result that no reader has confirmed yet.
     Finished,
-    /// It has failed for good. [`Tasks::retry`] lets workers try again.
+    /// The task has failed permanently. [`Tasks::retry`] lets workers try again.
     Failed,
 }
 
@@ -87,10 +87,10 @@ fn time(unix_ms: u64) -> SystemTime {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Returns all tasks in the queue, the oldest first. Tasks whose result was used are no longer in the queue.
+    /// Returns all tasks in the queue, the oldest first. Tasks whose result was confirmed are no longer in the queue.
     pub async fn list(&self) -> Result<Vec<TaskInfo>, TaskError> {
-        // One listing can miss a task that changes meanwhile. So there are two, and a task that only the first one has is
-        // read by itself.
+        // One listing can miss a task that changes meanwhile. So the client lists twice, and looks up each task that is missing
+        // from the second listing.
         let (one, mut tasks) = (self.list_once().await?, self.list_once().await?);
         for id in one.into_keys() {
             if !tasks.contains_key(&id)
@@ -149,9 +149,9 @@ impl<T, R> Tasks<T, R> {
             let Some(tuple) = found.filter(TaskTuple::is_unfinished) else {
                 return Ok(false);
             };
-            let next = tuple.clone().failed_for_good("cancelled");
+            let next = tuple.clone().failed_permanently("cancelled");
             if self.queue.replace(&tuple, Some(&next)).await? {
-                self.queue.release_after(&next).await?;
+                self.queue.unblock_dependents(&next).await?;
                 return Ok(true);
             }
         }
@@ -176,7 +176,7 @@ impl Queue {
         let is_retried = self.replace(&failed, Some(&next)).await?;
         if is_retried && next.state == State::Blocked {
             // The other task may have finished before this one was in the space.
-            self.release(next).await?;
+            self.unblock(next).await?;
         }
         Ok(is_retried)
     }

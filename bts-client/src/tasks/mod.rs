@@ -58,7 +58,7 @@ mod claim;
 mod depend;
 mod error;
 mod find;
-mod lease;
+mod heartbeat;
 mod manage;
 mod push;
 mod queue;
@@ -79,7 +79,7 @@ pub use push::{Priority, Push};
 pub use results::{Failed, Finished, Results};
 pub use work::{Progress, TaskOutput, Worked};
 
-use lease::Watching;
+use heartbeat::LazyReaper;
 use queue::Queue;
 use task_tuple::Holder;
 
@@ -90,7 +90,7 @@ const ATTEMPTS: u32 = 3;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
-/// Text, numbers and bytes are stored as such, everything else as JSON. A task may have about 55 KiB, and a task
+/// Text, numbers and bytes are stored as such, everything else as JSON. A task may be up to about 55 KiB, and a task
 /// and its result together about 63 KiB.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
@@ -101,7 +101,7 @@ pub struct Tasks<T, R> {
     order: Order,
     keeps_results: bool,
     /// Returns lost tasks to the queue, for programs that use [`Tasks::claim`].
-    watching: Watching,
+    reaper: LazyReaper,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -127,7 +127,7 @@ impl Space {
             attempts: ATTEMPTS,
             order: Order::Any,
             keeps_results: true,
-            watching: Watching::default(),
+            reaper: LazyReaper::default(),
             types: PhantomData,
         }
     }
@@ -135,8 +135,8 @@ impl Space {
 
 impl<T, R> Tasks<T, R> {
     /// Sets the lease. The default is 30 seconds. If a worker or reader sends no heartbeat, others get its task after one to
-    /// about two leases. If most of many workers stop at once, it can take ten leases more. Heartbeats renew the lease while a
-    /// task runs, so long tasks need no long lease.
+    /// about two leases. If most workers of a large queue stop at once, this can take up to twelve leases. Heartbeats renew the
+    /// lease while a task runs, so long tasks need no long lease.
     #[must_use]
     pub fn lease(self, lease: Duration) -> Self {
         Self { lease, ..self }
@@ -191,7 +191,7 @@ impl<T, R> Clone for Tasks<T, R> {
         Self {
             queue: self.queue.clone(),
             space: self.space.clone(),
-            watching: self.watching.clone(),
+            reaper: self.reaper.clone(),
             ..*self
         }
     }

@@ -46,7 +46,7 @@ impl Push {
         Self { priority, ..self }
     }
 
-    /// Lets the task wait until these tasks of the same queue have finished. If one of them fails for good, this one
+    /// Lets the task wait until these tasks of the same queue have finished. If one of them fails permanently, this one
     /// fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished, because
     /// finished tasks leave the queue. A text that cannot be an id causes [`TaskError::InvalidId`].
     #[must_use]
@@ -106,7 +106,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         self.queue.withdraw_if_closed(&ids).await?;
         for tuple in blocked {
             // The other task may have finished before this one was in the space.
-            self.queue.release(tuple).await?;
+            self.queue.unblock(tuple).await?;
         }
         Ok(ids)
     }

@@ -80,16 +80,16 @@ impl Queue {
         Ok(found.and_then(TaskTuple::from_row))
     }
 
-    /// Returns whether no unfinished task is left and, if `of_results_too`, no result either. A closed queue stays
-    /// empty, unless somebody retries a failed task.
-    pub(crate) async fn is_empty(&self, of_results_too: bool) -> Result<bool, Error> {
+    /// Returns whether the queue has no unfinished tasks. With `including_results`, unconfirmed results also count. A closed
+    /// queue stays empty, unless somebody retries a failed task.
+    pub(crate) async fn is_empty(&self, including_results: bool) -> Result<bool, Error> {
         let has = async |kind| {
             let template = find::of_kind(kind, &self.name);
             self.space.rdp(template).await.map(|found| found.is_some())
         };
         // A result may have become a task again between the two reads.
         let is_used =
-            has(TASK).await? || (of_results_too && (has(RESULT).await? || has(TASK).await?));
+            has(TASK).await? || (including_results && (has(RESULT).await? || has(TASK).await?));
         Ok(!is_used)
     }
 
@@ -183,8 +183,8 @@ impl Queue {
     }
 }
 
-/// Returns the function that claims a task. The time in it is for people only, so it does not matter that it differs between
-/// two calls with the same tuple.
+/// Returns the function that claims a task. The timestamp of the claim is only for display, so it may differ between two calls
+/// with the same tuple.
 fn claiming(holder: &Holder) -> impl Fn(Row) -> Row + Send + use<> {
     let holder = holder.clone();
     move |row| changed(row, |task| task.claimed(&holder, now_ms()))

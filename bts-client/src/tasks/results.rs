@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 
 use super::claim::Claimer;
 use super::error::TaskError;
-use super::lease::{HeldTask, Watcher};
+use super::heartbeat::{HeldTask, Reaper};
 use super::queue::Queue;
 use super::task_tuple::{State, TaskTuple};
 use super::work::until_done;
@@ -44,7 +44,7 @@ pub struct Failed {
     pub errors: Vec<String>,
 }
 
-/// The results of a queue, as a stream. Ends when the queue is closed and all results were used.
+/// The results of a queue, as a stream. Ends when the queue is closed and all results are confirmed.
 ///
 /// Asking for the next result confirms the previous one. **Call [`finish`](Self::finish) if you stop before the end of the
 /// stream**; otherwise the last result is delivered again, as after a crash.
@@ -57,7 +57,7 @@ pub struct Results<T, R> {
     types: PhantomData<fn(T) -> R>,
 }
 
-/// A result that is no longer needed, or cannot be read for this reason.
+/// A result that the caller has confirmed, or could not decode. The error is the reason.
 type Used = (HeldTask, Result<(), String>);
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
@@ -78,8 +78,8 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
             )),
             claims,
         };
-        let watcher = Watcher::new(&self.queue);
-        tokio::spawn(reader.run(uses, watcher, self.lease));
+        let reaper = Reaper::new(&self.queue);
+        tokio::spawn(reader.run(uses, reaper, self.lease));
         Results {
             claimed,
             used,
@@ -91,7 +91,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
     /// Returns the next result, waiting for one, and confirms the previous one. `None` means that the queue is closed and all
-    /// results were used.
+    /// results are confirmed.
     pub async fn next(&mut self) -> Option<Result<Finished<T, R>, TaskError>> {
         poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -163,7 +163,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Stream for Results<T, R> {
     }
 }
 
-/// The background part of [`Results`]. It claims results, and removes those that were used.
+/// The background part of [`Results`]. It claims results, and removes the confirmed ones.
 struct Reader {
     name: String,
     queue: Queue,
@@ -172,14 +172,14 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, mut uses: mpsc::UnboundedReceiver<Used>, watcher: Watcher, lease: Duration) {
+    async fn run(self, mut uses: mpsc::UnboundedReceiver<Used>, reaper: Reaper, lease: Duration) {
         let mut removing = JoinSet::new();
         let mut claiming = JoinSet::new();
         for _ in 0..AHEAD {
             let (queue, claims) = (self.queue.clone(), self.claims.clone());
             claiming.spawn(claim_all(queue, Arc::clone(&self.claimer), claims));
         }
-        claiming.spawn(async move { match watcher.run(lease / 2).await {} });
+        claiming.spawn(async move { match reaper.run(lease / 2).await {} });
         let mut done = pin!(until_done(&self.queue, true));
         let ended = loop {
             tokio::select! {
@@ -215,7 +215,7 @@ async fn claim_all(
         let tuple = claimer.next().await?;
         let held = HeldTask::new(&queue, tuple.clone());
         if claims.send(Ok((tuple, held))).await.is_err() {
-            // Nobody reads any more. The reader will soon end this task.
+            // The stream was dropped, so `Reader::run` is about to abort this future.
             std::future::pending::<()>().await;
         }
     }

@@ -1,7 +1,7 @@
 //! Ctrl-C and SIGTERM, which let a worker give its tasks back.
 //!
-//! Once a process has listened to a signal, the signal no longer ends the process by itself. So when no worker listens
-//! any more, this module ends the process, as the system would.
+//! A signal handler permanently replaces the default action, which is to end the process. So this module exits the process if a
+//! signal arrives while no worker is running.
 
 use std::sync::Once;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ impl Listening {
             // If the thread cannot start, signals are ignored while no worker is running.
             let _ = std::thread::Builder::new()
                 .name("bts-signals".into())
-                .spawn(end_unless_somebody_listens);
+                .spawn(exit_on_unhandled_signal);
         });
         Self(())
     }
@@ -40,7 +40,7 @@ impl Drop for Listening {
     }
 }
 
-fn end_unless_somebody_listens() {
+fn exit_on_unhandled_signal() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     if let Ok(runtime) = runtime.enable_all().build() {
         runtime.block_on(async {

@@ -1,4 +1,4 @@
-//! The tuple that represents a task in the space, from the push to the use of the result.
+//! The tuple that represents a task in the space, from the push until a reader confirms the result.
 //!
 //! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version
 //! that it replaces. If two processes replace the same version, only one succeeds (optimistic concurrency control). So a
@@ -41,7 +41,7 @@ pub(crate) enum State {
     Finished,
     /// The reader `holder` uses the result.
     Reading,
-    /// Has failed for good, and a reader has been told.
+    /// Has failed permanently, and a reader has confirmed the failure.
     Failed,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct TaskTuple {
 pub(crate) struct Notes {
     #[serde(skip_serializing_if = "is_default")]
     lease_ms: u64,
-    /// When the holder got the task, in Unix milliseconds by its own clock. For people only.
+    /// When the holder got the task, in Unix milliseconds by its own clock. Only for display.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) since_ms: u64,
     /// When the holder last renewed its lease. 0 if it has only claimed the task.
@@ -131,7 +131,7 @@ pub(crate) struct Notes {
     pub(crate) failures: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) errors: Vec<String>,
-    /// Whether the task has failed for good, so that the errors are its result.
+    /// Whether the task has failed permanently, so that the errors are its result.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) has_failed: bool,
     /// The last progress report of the worker.
@@ -175,7 +175,7 @@ impl TaskTuple {
     }
 
     /// Reads a task from its tuple. Returns `None` if the tuple contains no task. Notes that cannot be read are ignored, so that
-    /// a malicious tuple stops no worker.
+    /// a malicious tuple cannot stop a worker.
     pub(crate) fn from_row(row: Row) -> Option<Self> {
         let (_, queue, state, priority, id, version, holder, input, output, notes) = row;
         let state = State::ALL.into_iter().find(|one| one.name() == state)?;
@@ -260,7 +260,7 @@ impl TaskTuple {
         self.notes.lost_leases = self.notes.lost_leases.saturating_add(1);
         let lost = self.notes.lost_leases;
         match lost >= LOST_LEASES_MAX {
-            true => self.failed_for_good(&format!(
+            true => self.failed_permanently(&format!(
                 "{lost} workers stopped responding while they worked on this task"
             )),
             false => self.returned().fitted(),
@@ -285,7 +285,7 @@ impl TaskTuple {
     pub(crate) fn failed(mut self, error: &str, attempts: u32) -> Self {
         self.notes.failures = self.notes.failures.saturating_add(1);
         match self.notes.failures >= attempts {
-            true => self.failed_for_good(error),
+            true => self.failed_permanently(error),
             false => {
                 self.add_error(error);
                 self.returned().fitted()
@@ -293,8 +293,8 @@ impl TaskTuple {
         }
     }
 
-    /// Ends a task without a result. Its errors are what readers get.
-    pub(crate) fn failed_for_good(mut self, error: &str) -> Self {
+    /// Ends a task without a result. Readers get the errors instead.
+    pub(crate) fn failed_permanently(mut self, error: &str) -> Self {
         self.add_error(error);
         let mut next = self.returned();
         next.state = State::Finished;
@@ -302,7 +302,7 @@ impl TaskTuple {
         next.fitted()
     }
 
-    /// Removes a task whose result was used. A failed task stays, so that it can be retried.
+    /// Removes a task whose result was confirmed. A failed task stays, so that it can be retried.
     pub(crate) fn used(self) -> Option<Self> {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }
@@ -330,7 +330,7 @@ impl TaskTuple {
         self.next(State::Blocked, id)
     }
 
-    /// Returns whether a worker has to do something for the task.
+    /// Returns whether the task is blocked, waiting or running.
     pub(crate) fn is_unfinished(&self) -> bool {
         self.state.kind() == TASK
     }
@@ -343,7 +343,7 @@ impl TaskTuple {
     fn next(mut self, state: State, holder: &str) -> Self {
         self.state = state;
         self.holder = holder.into();
-        // A malicious client can write any version. It wraps, because replicas only compare versions.
+        // A malicious client can write any version. Wrapping is safe, because versions are only compared for equality.
         self.version = self.version.wrapping_add(1);
         self
     }
@@ -439,7 +439,7 @@ mod tests {
     }
 
     #[test]
-    fn task_tuple_fails_for_good_after_so_many_failures_but_not_for_lost_leases() {
+    fn task_tuple_counts_failures_as_attempts_but_not_lost_leases() {
         let again = |tuple: TaskTuple| tuple.claimed(&worker(), 0);
         let once = again(task()).failed("first", 2);
         assert_eq!((once.state, once.notes.failures), (State::Waiting, 1));

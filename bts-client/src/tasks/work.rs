@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::Tasks;
 use super::claim::Claimer;
 use super::error::TaskError;
-use super::lease::{Signals, Watcher};
+use super::heartbeat::{Reaper, TaskChannels};
 use super::queue::Queue;
 use super::signals::Listening;
 use super::task_tuple::State;
@@ -25,7 +25,7 @@ use crate::tuple::Field;
 use crate::value::to_field;
 
 /// How long a worker that stops may take to return its tasks. After this time, they return when their leases expire.
-const RETURNING_MAX: Duration = Duration::from_secs(3);
+const REQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a worker waits before it reports a failure. The time doubles with each further failure in a row.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
 const FAILED_PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -90,10 +90,10 @@ impl Counts {
 
 /// Lets a running task report its progress, and learn that it is no longer wanted.
 #[derive(Clone, Debug)]
-pub struct Progress(Signals);
+pub struct Progress(TaskChannels);
 
 impl Progress {
-    /// Reports how far the task is. `bts tasks ls` shows the text.
+    /// Reports the progress of the task. `bts tasks ls` shows the text.
     pub fn report(&self, text: impl Into<String>) {
         self.0.progress.send_replace(text.into());
     }
@@ -128,7 +128,7 @@ where
         self.work_with(at_once, move |task, _| run(task)).await
     }
 
-    /// Works like [`work`](Self::work). The function also gets a [`Progress`], to report how far it is.
+    /// Works like [`work`](Self::work). The function also gets a [`Progress`] handle.
     pub async fn work_with<F, Fut>(&self, at_once: usize, run: F) -> Result<Worked, TaskError>
     where
         F: Fn(T, Progress) -> Fut + Send + Sync + 'static,
@@ -136,8 +136,8 @@ where
     {
         let (run, counts) = (Arc::new(run), Arc::new(Counts::default()));
         let mut is_interrupted = false;
-        // If a task was added while the queue was closed, a slot may have claimed it just before it stopped. Then nobody
-        // withdraws the task, so the worker continues.
+        // A push can race with `close`. If a slot claims that task just before the slot stops, the pusher cannot withdraw the
+        // task. So the worker checks the queue again.
         while !is_interrupted && !self.is_done().await? {
             is_interrupted = self.work_until_done(at_once, &run, &counts).await?;
         }
@@ -177,8 +177,8 @@ where
             let (claimer, run) = (Arc::clone(&claimer), Arc::clone(run));
             slots.spawn(slot(self.clone(), claimer, run, Arc::clone(counts)));
         }
-        let (watcher, pause) = (Watcher::new(&self.queue), self.lease / 2);
-        slots.spawn(async move { match watcher.run(pause).await {} });
+        let (reaper, pause) = (Reaper::new(&self.queue), self.lease / 2);
+        slots.spawn(async move { match reaper.run(pause).await {} });
         let listening = Listening::begin();
         let ended = tokio::select! {
             ended = slots.join_next() => match ended {
@@ -192,11 +192,11 @@ where
         };
         if matches!(ended, Ok(false)) {
             // Waits until the slots have counted the last tasks.
-            let _ = tokio::time::timeout(RETURNING_MAX, counts.busy.write()).await;
+            let _ = tokio::time::timeout(REQUEUE_TIMEOUT, counts.busy.write()).await;
         }
         slots.shutdown().await;
         let returned = self.queue.return_all(&name, State::Running);
-        let returned = tokio::time::timeout(RETURNING_MAX, returned).await;
+        let returned = tokio::time::timeout(REQUEUE_TIMEOUT, returned).await;
         let is_interrupted = ended?;
         if let Ok(returned) = returned {
             returned?;
@@ -205,11 +205,11 @@ where
     }
 }
 
-/// Waits until the queue is closed and no task is left and, if `of_results_too`, no result either.
-pub(super) async fn until_done(queue: &Queue, of_results_too: bool) -> Result<(), TaskError> {
+/// Waits until the queue is closed and [empty](Queue::is_empty).
+pub(super) async fn until_done(queue: &Queue, including_results: bool) -> Result<(), TaskError> {
     queue.closed().await?;
     let mut pause = *EMPTY_PAUSES.start();
-    while !queue.is_empty(of_results_too).await? {
+    while !queue.is_empty(including_results).await? {
         tokio::time::sleep(pause).await;
         pause = (2 * pause).min(*EMPTY_PAUSES.end());
     }
@@ -232,17 +232,17 @@ where
     loop {
         let claim = tasks.claim_by(&claimer).await?;
         let _busy = counts.busy.read().await;
-        let (id, signals) = (claim.id().to_owned(), claim.signals());
-        let (task, ending) = claim.into_parts();
-        let result = on_thread(Arc::clone(&run), task, signals.clone())?;
+        let (id, channels) = (claim.id().to_owned(), claim.channels());
+        let (task, completion) = claim.into_parts();
+        let result = on_thread(Arc::clone(&run), task, channels.clone())?;
         // The thread answers even if the function panics.
         let result = result
             .await
             .unwrap_or_else(|_| Err("the task was aborted".into()));
-        if !*signals.is_lost.borrow() {
+        if !*channels.is_lost.borrow() {
             counts.pause_after(&result).await;
         }
-        let counter = match ending.end(result).await {
+        let counter = match completion.end(result).await {
             Ok(true) => &counts.finished,
             Ok(false) => &counts.failed,
             Err(TaskError::LeaseLost { .. }) => {
@@ -258,12 +258,12 @@ where
     }
 }
 
-/// Executes a task on a thread of its own, so that it never delays heartbeats. It is none of tokio's blocking threads,
-/// because tokio would wait for the task when the process ends.
+/// Executes a task on a thread of its own, so that it never delays heartbeats. `spawn_blocking` is unsuitable, because tokio
+/// would wait for the task when the process exits.
 fn on_thread<T, R, F, Fut>(
     run: Arc<F>,
     task: T,
-    signals: Signals,
+    channels: TaskChannels,
 ) -> Result<oneshot::Receiver<Result<Field, String>>, TaskError>
 where
     T: Send + 'static,
@@ -274,10 +274,10 @@ where
     let (sender, receiver) = oneshot::channel();
     let runtime = Handle::current();
     let execute = move || {
-        let mut is_lost = signals.is_lost.subscribe();
+        let mut is_lost = channels.is_lost.subscribe();
         let running = async {
             tokio::select! {
-                output = run(task, Progress(signals.clone())) => to_field(&output.into_result()?),
+                output = run(task, Progress(channels.clone())) => to_field(&output.into_result()?),
                 _ = is_lost.wait_for(|is_lost| *is_lost) => Err("the lease was lost".into()),
             }
         };

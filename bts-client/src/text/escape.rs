@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn escape_shows_what_would_deceive() {
+    fn escape_reveals_misleading_characters() {
         let text = "a\u{9b}2J\u{202e}\u{e0041}\r\u{7f}\né";
         let shown = "a\\u{9b}2J\\u{202e}\\u{e0041}\\u{d}\\u{7f}\né";
         assert_eq!(escape(text), shown);

@@ -1,4 +1,4 @@
-//! The fields of tuples, templates and replacements. All three have the same syntax, but each allows other fields.
+//! The fields of tuples, templates and replacements. All three have the same syntax, but each allows different kinds of fields.
 
 use thiserror::Error;
 
@@ -26,7 +26,7 @@ pub(super) enum TextField {
 
 impl TextField {
     /// Returns the reason if a text of this kind cannot contain this field.
-    pub(super) fn objection(&self, role: Role) -> Option<&'static str> {
+    pub(super) fn violation(&self, role: Role) -> Option<&'static str> {
         match (self, role) {
             (Self::Value(_), _)
             | (Self::Typed(_) | Self::Any, Role::Template)

@@ -64,8 +64,8 @@ fn not_json(error: serde_json::Error) -> ParseError {
 fn of_list(list: Vec<Value>, role: Role) -> Result<Vec<TextField>, ParseError> {
     let of_value = |(index, value)| {
         let found = place(value);
-        let fits = found.and_then(|place| match place.objection(role) {
-            Some(objection) => Err(objection.into()),
+        let fits = found.and_then(|place| match place.violation(role) {
+            Some(violation) => Err(violation.into()),
             None => Ok(place),
         });
         fits.map_err(|reason| ParseError::Field { index, reason })

@@ -24,8 +24,8 @@
 //! | field 2 of the taken tuple | `$2` (in replacements, from `$0`) | `{"taken": 2}` |
 //!
 //! In templates, `int` matches integers that fit into an `i64`, and `uint` those that fit into a `u64`. A NaN with unusual bits
-//! is written as `nan:7ff8000000000001`. Text that starts with `[` is JSON. The functions that print a tuple or template return
-//! text that parses as the same one. Parsing is safe for untrusted text of any length.
+//! is written as `nan:7ff8000000000001`. Text that starts with `[` is JSON. Parsing a printed tuple or template returns the
+//! original. Parsing is safe for untrusted text of any length.
 
 mod escape;
 mod field;
@@ -47,7 +47,7 @@ pub(crate) use json::{template_of, template_values, tuple_of, tuple_values};
 
 use field::{Role, TextField};
 
-/// Why a text is no tuple or template. Columns are counted from 1, fields from 0.
+/// Why a text is not a valid tuple or template. Columns are counted from 1, fields from 0.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -55,7 +55,7 @@ pub enum ParseError {
     /// The text does not follow the syntax.
     #[error("column {column}: {reason}")]
     Syntax { column: usize, reason: String },
-    /// The text is no valid JSON list.
+    /// The text is not a valid JSON list.
     #[error("not usable as JSON: {0}")]
     Json(String),
     /// A field of a JSON list is invalid.

@@ -7,7 +7,7 @@ use super::ParseError;
 use super::field::{Role, TextField, type_named};
 use crate::tuple::{Field, Int, IntOutOfRange, TupleError};
 
-/// Maximum length of a text. An escape sequence needs up to ten bytes for one.
+/// Maximum length of a text. An escape sequence needs up to ten bytes of text for one byte of the tuple.
 const TEXT_BYTES_MAX: usize = 10 * TUPLE_BYTES_MAX;
 
 pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
@@ -25,8 +25,8 @@ pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseErro
         }
         let start = scanner.at;
         let place = scanner.place()?;
-        if let Some(objection) = place.objection(role) {
-            return Err(scanner.error_at(start, objection));
+        if let Some(violation) = place.violation(role) {
+            return Err(scanner.error_at(start, violation));
         }
         places.push(place);
         if places.len() > FIELDS_MAX {

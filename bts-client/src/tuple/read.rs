@@ -1,4 +1,4 @@
-//! Converts tuples to Rust values: a serde deserializer that converts no type into another.
+//! Converts tuples to Rust values: a serde deserializer without type coercion.
 
 use std::fmt::Display;
 
@@ -21,10 +21,10 @@ pub fn from_tuple<T: DeserializeOwned>(tuple: Tuple) -> Result<T, FromTupleError
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum FromTupleError {
-    /// The tuple has another number of fields.
+    /// The tuple has the wrong number of fields.
     #[error("the tuple has {found} fields, {expected} were expected")]
     Arity { expected: usize, found: usize },
-    /// A field has another type.
+    /// A field has the wrong type.
     #[error("field {index} is {found}, {expected} was expected")]
     Type {
         index: usize,

@@ -205,11 +205,11 @@ impl Serializer for Writer {
     }
 
     fn serialize_seq(self, _: Option<usize>) -> Result<Collector, ToTupleError> {
-        self.collect("a sequence of something else than bytes")
+        self.collect("a sequence of something other than bytes")
     }
 
     fn serialize_tuple(self, _: usize) -> Result<Collector, ToTupleError> {
-        self.collect("a tuple or an array of something else than bytes")
+        self.collect("a tuple or an array of something other than bytes")
     }
 
     fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Collector, ToTupleError> {
@@ -427,7 +427,7 @@ mod tests {
             ),
             (
                 reason((0, vec!["a"])),
-                "field 1 is a sequence of something else than bytes",
+                "field 1 is a sequence of something other than bytes",
             ),
             (
                 reason((0, (1, 2))),
@@ -435,7 +435,7 @@ mod tests {
             ),
             (
                 reason((0, vec![vec![1u8]])),
-                "field 1 is a sequence of something else than bytes",
+                "field 1 is a sequence of something other than bytes",
             ),
             (
                 reason((Shape::Round(1), 0)),

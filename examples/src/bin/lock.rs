@@ -17,7 +17,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (mutex, resource) = (space.mutex("printer"), Arc::clone(&highest_token));
         workers.spawn(async move {
             let lock = mutex.lock().await?;
-            let token = lock.token();
+            let token = lock.token().expect("a mutex has a fencing token");
             match resource.fetch_max(token, Ordering::SeqCst) < token {
                 true => println!("worker {worker} holds the lock, token {token}"),
                 false => println!("the resource refuses worker {worker}: token {token} is stale"),

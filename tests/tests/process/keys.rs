@@ -166,7 +166,8 @@ async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Resul
             let [lock, permits, token, arrived] = &*shared;
             for round in 0..2 {
                 let writing = space.mutex("data").lock().await?;
-                assert!(token.swap(writing.token(), Ordering::SeqCst) < writing.token());
+                let next = writing.token().expect("a mutex has a fencing token");
+                assert!(token.swap(next, Ordering::SeqCst) < next);
                 occupy(writing, lock, CLIENTS, CLIENTS).await?;
                 occupy(space.rw_lock("data").read().await?, lock, 1, CLIENTS).await?;
                 arrived.fetch_add(1, Ordering::SeqCst);

@@ -1,5 +1,5 @@
-//! Producers write tuples to queues, and takers take them. For each tuple that a taker has taken, it sends its producer a credit
-//! for another one. So the queues are neither empty nor long.
+//! Producers write tuples to queues, and takers take them. After each take, the taker sends its producer a credit for one more
+//! tuple. So the queues are neither empty nor long.
 
 use std::time::Instant;
 

@@ -10,8 +10,7 @@ use crate::worker::Worker;
 /// The name of the queue.
 pub(crate) const QUEUE: &str = "bench";
 
-/// Each worker adds a task and then does one, its own or another one. So the queue never holds more tasks than there are workers,
-/// and they compete for them.
+/// Pushes a task and then executes any task, in a loop. The queue holds at most one task per worker, so the workers compete.
 pub(super) async fn tasks(mut worker: Worker) -> Result<Worker, BenchError> {
     let queue: Tasks<u64, u64> = worker.space.tasks(QUEUE).without_results();
     while !worker.clock.is_over() {

@@ -2,18 +2,18 @@
 
 use std::time::Instant;
 
-use super::the_lock;
+use super::hot_template;
 use crate::error::BenchError;
 use crate::tuples::Tag;
 use crate::worker::Worker;
 
 /// Takes the tuple and writes it again. At the end, each worker that still waits gets it once more, so all of them finish.
 pub(super) async fn hot(mut worker: Worker) -> Result<Worker, BenchError> {
-    let lock = the_lock();
+    let template = hot_template();
     while !worker.clock.is_over() {
         let began = Instant::now();
-        worker.take(&lock).await?;
-        worker.out(worker.new_tuple(Tag::Lock, 0)).await?;
+        worker.take(&template).await?;
+        worker.out(worker.new_tuple(Tag::Hot, 0)).await?;
         worker.count(began);
     }
     Ok(worker)

@@ -73,7 +73,7 @@ impl Workload {
     }
 
     /// Returns whether the workload is measured by default.
-    pub(super) fn is_usual(self) -> bool {
+    pub(super) fn is_default(self) -> bool {
         match self {
             Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap => {
                 true
@@ -132,7 +132,7 @@ impl Workload {
     /// Prepares the space. Replicas build an index for each new template shape, and this must not be measured.
     pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
-            Self::Hot => Ok(worker.out(worker.new_tuple(Tag::Lock, 0)).await?),
+            Self::Hot => Ok(worker.out(worker.new_tuple(Tag::Hot, 0)).await?),
             Self::RdpHit | Self::RdpMiss | Self::Mixed | Self::Connect => {
                 plain::read_live(worker, live).await
             }
@@ -143,7 +143,7 @@ impl Workload {
         }
     }
 
-    /// Runs a worker. Returns it with its latencies, or `None` if it only works for others.
+    /// Runs a worker, and returns it with its latencies. Returns `None` for a producer, which is not measured.
     pub(super) async fn work(
         self,
         worker: Worker,
@@ -170,14 +170,14 @@ impl Workload {
     /// Removes tuples that would disturb the next load.
     pub(super) async fn clean(self, worker: &Worker) -> Result<(), BenchError> {
         if self == Self::Hot {
-            worker.inp(&the_lock()).await?;
+            worker.inp(&hot_template()).await?;
         }
         Ok(())
     }
 }
 
-fn the_lock() -> Template {
-    any_of(Tag::Lock, 0)
+fn hot_template() -> Template {
+    any_of(Tag::Hot, 0)
 }
 
 fn wrong(what: &str) -> BenchError {

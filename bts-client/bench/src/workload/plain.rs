@@ -6,11 +6,11 @@ use bts_client::Client;
 
 use super::{Assignment, wrong};
 use crate::error::BenchError;
-use crate::tuples::{Tag, any_of, the_one};
+use crate::tuples::{Tag, any_of, with_number};
 use crate::worker::Worker;
 
 /// No tuple has this number or a higher one.
-const NOBODYS: u64 = 1 << 62;
+const UNUSED_NUMBERS_FROM: u64 = 1 << 62;
 
 pub(super) async fn out(mut worker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
@@ -58,7 +58,7 @@ pub(super) async fn connect(
 
 /// Reads one of the live tuples.
 pub(super) async fn read_live(worker: &Worker, live: u64) -> Result<(), BenchError> {
-    let template = the_one(Tag::Live, 0, rand::random_range(0..live));
+    let template = with_number(Tag::Live, 0, rand::random_range(0..live));
     match worker.rdp(&template).await? {
         Some(_) => Ok(()),
         None => Err(wrong("a tuple that no worker takes was not found")),
@@ -67,7 +67,11 @@ pub(super) async fn read_live(worker: &Worker, live: u64) -> Result<(), BenchErr
 
 pub(super) async fn rdp_miss(mut worker: Worker) -> Result<Worker, BenchError> {
     while !worker.clock.is_over() {
-        let template = the_one(Tag::Live, 0, NOBODYS + rand::random_range(0..NOBODYS));
+        let template = with_number(
+            Tag::Live,
+            0,
+            UNUSED_NUMBERS_FROM + rand::random_range(0..UNUSED_NUMBERS_FROM),
+        );
         let began = Instant::now();
         if worker.rdp(&template).await?.is_some() {
             return Err(wrong("a tuple was found that no worker wrote"));

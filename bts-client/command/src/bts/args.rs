@@ -1,4 +1,4 @@
-//! The command line. Tuples and templates are parsed with it, so mistakes in them are reported before the client connects.
+//! The command line. The parser also checks tuples and templates, so `bts` reports mistakes before it connects.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -46,7 +46,7 @@ Exit codes:
 #[derive(Debug, Parser)]
 #[command(name = "bts", version, after_help = SYNTAX, next_help_heading = "Global options")]
 pub(crate) struct Args {
-    /// Settings of this client: cluster file, certificate, key
+    /// Settings of this client: cluster file, certificate, private key
     #[arg(
         long,
         global = true,
@@ -121,10 +121,10 @@ pub(crate) enum Command {
     /// Read, write and watch named values
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Count atomically
+    /// Read and change atomic counters
     #[command(subcommand)]
     Counter(CounterCommand),
-    /// Append to a list that nobody can change, and read it
+    /// Write and read append-only logs
     #[command(subcommand)]
     Log(LogCommand),
     /// Wait for a lock, and hold it while a program runs
@@ -164,7 +164,7 @@ pub(crate) enum Command {
     /// Compute until stdin ends; `bench --busy` starts it
     #[command(name = bts_bench::busy::COMMAND, hide = true)]
     Busy,
-    /// Change the cluster. You must be an operator of it
+    /// Reconfigure the cluster (operators only)
     #[command(subcommand)]
     Admin(Admin),
     /// Print a script that completes commands in your shell
@@ -221,7 +221,7 @@ pub(crate) struct HeldValue {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Admin {
-    /// Replace a replica: move it to another host with a new key, or restart it without its lost data.
+    /// Replace a replica: move it to another host with a new private key, or restart it without its lost data.
     ///
     /// All replicas stop, and start the next configuration of the cluster with their merged data. Clients must wait, and then
     /// need the new cluster file. If the command fails or is interrupted, run it again.
@@ -233,7 +233,7 @@ pub(crate) struct Replace {
     /// Index of the replica to replace, such as 2 for s2
     #[arg(long, value_name = "INDEX")]
     pub(crate) replica: u16,
-    /// Certificate of the new replica. Omit it if the replica keeps its key, and has only lost its data
+    /// Certificate of the new replica. Omit it if the replica keeps its private key, and has only lost its data
     #[arg(long, value_name = "FILE")]
     pub(crate) certificate: Option<PathBuf>,
     /// Address of the new replica, host:port [default: the old address]
@@ -301,7 +301,7 @@ impl Args {
             config: self.config.clone(),
             space,
             limit: Box::new(self.limit()),
-            is_limited: self.timeout.is_some(),
+            has_timeout: self.timeout.is_some(),
             json: self.json,
         })
     }

@@ -63,7 +63,7 @@ impl Program {
         let name = &self.words[0];
         let mut command = Command::new(name);
         command.args(&self.words[1..]).env_remove("BTS_TOKEN");
-        command.envs((lease.token() > 0).then(|| ("BTS_TOKEN", lease.token().to_string())));
+        command.envs(lease.token().map(|token| ("BTS_TOKEN", token.to_string())));
         let mut tree = ProcessTree::start(&mut command)
             .map_err(|error| Failure::new(Exit::Usage, format!("cannot start {name}: {error}")))?;
         let code = tokio::select! {
@@ -73,7 +73,7 @@ impl Program {
                 return Err(Failure::new(Exit::Failed, format!("killed {name}: {}", Error::LeaseLost)));
             }
         };
-        // If the lease was held to the end and only its release fails, it expires.
+        // A failed release is harmless if the lease was held until the program ended, because the lease expires.
         let was_held = lease.is_held();
         lease
             .release()

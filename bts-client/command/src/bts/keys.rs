@@ -24,11 +24,11 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         ttl: Ttl,
     },
-    /// Set a permanent value, unless the key already has a permanent one, and print the permanent value
+    /// Set a permanent value. The first writer wins; print the winning value
     Once(NamedValue),
     /// Delete the value
     Delete { name: String },
-    /// Print the present version and value, and then each change
+    /// Print the current version and value, and then each change
     Watch { name: String },
 }
 

@@ -49,7 +49,7 @@ fn inspect() -> Option<Pipe> {
     if FileType::from_raw_mode(fstat(&stdout).ok()?.st_mode) != FileType::Fifo {
         return None;
     }
-    // In the other order, a reader that reads and ends between the two calls would seem to have left a line.
+    // Checks for a closed pipe first. Otherwise a line would count as unread if the reader reads it and exits between the calls.
     let mut polled = [PollFd::new(&stdout, PollFlags::ERR)];
     let events = retry_on_intr(|| poll(&mut polled, Some(&Timespec::default())));
     Some(Pipe {

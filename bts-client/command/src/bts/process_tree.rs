@@ -25,23 +25,48 @@ mod unix {
     pub(crate) struct ProcessTree {
         child: Child,
         root: Pid,
-        /// The processes and groups that got a signal. Once the program has ended, no search would find them.
+        /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
+        kill_on_drop: bool,
+    }
+
+    impl Drop for ProcessTree {
+        fn drop(&mut self) {
+            if self.kill_on_drop {
+                // Fails if all processes have already exited.
+                let _ = kill_process_group(self.root, Signal::KILL);
+            }
+        }
     }
 
     impl ProcessTree {
         pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
-            // A process group also contains orphans. But only the foreground group may read a terminal, and gets Ctrl-Z.
+            // A signal to a process group also reaches orphans. On a terminal, however, the program must stay in the foreground
+            // group to read input and receive Ctrl-Z.
             if !io::stdin().is_terminal() && File::open("/dev/tty").is_err() {
                 command.process_group(0);
             }
-            let child = command.spawn()?;
+            Self::spawn(command, false)
+        }
+
+        /// Starts a program in its own process group. Dropping the tree kills the group.
+        pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
+            Self::spawn(command.process_group(0), true)
+        }
+
+        fn spawn(command: &mut Command, kill_on_drop: bool) -> io::Result<Self> {
+            let child = command.kill_on_drop(kill_on_drop).spawn()?;
             let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             Ok(Self {
                 child,
                 root: root.expect("a new process has an id"),
                 signalled: Vec::new(),
+                kill_on_drop,
             })
+        }
+
+        pub(crate) fn child(&mut self) -> &mut Child {
+            &mut self.child
         }
 
         /// Waits for the program, and returns the exit code that a shell would show. Forwards signals that would otherwise end
@@ -132,6 +157,14 @@ mod other {
     impl ProcessTree {
         pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
             command.spawn().map(Self)
+        }
+
+        pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
+            Self::start(command.kill_on_drop(true))
+        }
+
+        pub(crate) fn child(&mut self) -> &mut Child {
+            &mut self.0
         }
 
         pub(crate) async fn wait(&mut self, _interrupted: impl Future) -> io::Result<u8> {

@@ -51,7 +51,7 @@ impl Progress {
     }
 }
 
-/// Estimates how many percent of a peer's entries were compared. Returns 100 only if the replica has caught up with the peer.
+/// Estimates the percentage of a peer's entries that were compared. Returns 100 only if the replica has caught up with the peer.
 fn percent(with: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
     if with.is_caught_up {
         return 100;
@@ -65,7 +65,7 @@ fn percent(with: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
     (u128::from(done) * 100 / u128::from(all.max(1))).min(99) as u64
 }
 
-/// Describes how far a replica has caught up with one peer: of those that are not finished, the one with the most progress.
+/// Describes the unfinished anti-entropy pass of a replica that is furthest along.
 pub(crate) fn describe(replica: &ReplicaStatus, progress: Progress) -> Option<String> {
     let report = replica.report.as_ref()?;
     let Progress::CatchingUp(_) = progress else {

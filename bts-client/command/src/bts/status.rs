@@ -38,7 +38,7 @@ pub(crate) async fn run(
 #[derive(Debug, PartialEq, Eq)]
 struct Accusation {
     accused: PublicKey,
-    /// True if it signed two conflicting statements, false if it relayed forged messages.
+    /// True if the accused signed two conflicting statements, false if it relayed forged messages.
     is_equivocation: bool,
     /// The index of each accuser, and how often it saw the fault.
     by: Vec<(usize, u64)>,
@@ -72,7 +72,7 @@ fn health(
     replicas: &[ReplicaStatus],
     accusations: &[Accusation],
     quorum: usize,
-    fact: usize,
+    weak_quorum: usize,
 ) -> Exit {
     let answered = reports(replicas).count();
     let refusing = replicas
@@ -80,7 +80,7 @@ fn health(
         .filter(|replica| matches!(replica.link, LinkState::RefusesUs(_)))
         .count();
     let is_replica = |key| replicas.iter().any(|replica| replica.key == key);
-    let is_faulty = |one: &Accusation| is_replica(one.accused) && one.by.len() >= fact;
+    let is_faulty = |one: &Accusation| is_replica(one.accused) && one.by.len() >= weak_quorum;
     if answered >= quorum {
         let is_troubled = |(_, report): (usize, &Report)| report.trouble.is_some();
         let is_well = answered == replicas.len()
@@ -389,7 +389,7 @@ s1 relayed forged messages: seen by s0 (7)";
     }
 
     #[test]
-    fn status_tells_who_catches_up_and_how_far_it_is() {
+    fn status_shows_catch_up_progress() {
         let mut replicas: Vec<_> = (0..4).map(|index| replica(index, report(&[]))).collect();
         let mut set = |index: usize, entries, comparing| {
             let report = replicas[index].report.as_mut().expect("it has one");

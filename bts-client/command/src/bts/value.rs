@@ -8,7 +8,7 @@ use bts_client::{Field, Space, Tuple};
 /// The option that lets written tuples and values expire.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Ttl {
-    /// Let the replicas remove what you write after this time
+    /// Time to live: the tuple or value expires after this time
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     ttl: Option<Duration>,
 }
@@ -29,7 +29,7 @@ pub(crate) fn parse(text: &str) -> Result<Field, String> {
     })
 }
 
-/// Prints a value like a field of a tuple.
+/// Formats a value like a field of a tuple.
 pub(crate) fn show(field: &Field) -> String {
     without_brackets(&show_tuple(&Tuple(vec![field.clone()])))
 }

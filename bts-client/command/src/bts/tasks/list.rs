@@ -33,7 +33,7 @@ fn as_text(tasks: &[TaskInfo], now: SystemTime) -> String {
     let counts = STATES.map(|name| format!("{} {name}", count(name)));
     let mut text = counts.join(", ") + "; tasks whose results were read are no longer in the queue";
     for task in tasks {
-        let told = match &task.state {
+        let details = match &task.state {
             TaskState::Running {
                 worker,
                 since,
@@ -60,7 +60,7 @@ fn as_text(tasks: &[TaskInfo], now: SystemTime) -> String {
         };
         let shown = show_tuple(&Tuple(vec![task.task.clone()]));
         let shown = shortened(&shown[1..shown.len() - 1]);
-        text += &format!("\n{:8} {}  {shown}  {told}", state(task), task.id);
+        text += &format!("\n{:8} {}  {shown}  {details}", state(task), task.id);
     }
     text
 }

@@ -44,8 +44,8 @@ pub(crate) enum Command {
     /// closed and empty.
     ///
     /// Printed results are removed from the queue. If the reader of a pipe ends, as `head` does, this command ends too. On Linux,
-    /// it waits until each line was read, so unread results stay in the queue. Use --count on other systems, and if another program
-    /// stands before `head`.
+    /// it waits until each line was read, so unread results stay in the queue. Use --count on other systems, and if another
+    /// program is between `bts` and `head` in the pipeline.
     Results {
         queue: String,
         /// End after this number of results
@@ -61,7 +61,7 @@ pub(crate) enum Command {
         #[arg(value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Cancel tasks, also running ones
+    /// Cancel tasks, including running ones
     Cancel {
         queue: String,
         #[arg(required = true, value_name = "ID")]

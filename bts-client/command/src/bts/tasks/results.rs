@@ -1,4 +1,4 @@
-//! `bts tasks results`: prints results as JSON, and their number on a terminal.
+//! `bts tasks results`: prints results as JSON, and shows a count on the terminal.
 
 use std::pin::pin;
 
@@ -37,7 +37,7 @@ pub(super) async fn run(
             return Ok(Exit::Done);
         };
         let line = line(&finished?);
-        // Both may go to the same terminal.
+        // The spinner and the results may go to the same terminal.
         let undelivered = match bar.suspend(|| output.try_line(&line)) {
             Ok(true) => tokio::select! {
                 biased;

@@ -1,10 +1,10 @@
-//! The line on a terminal that shows how far a command is.
+//! A progress spinner for the terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Creates the line. It shows the message that is set, and disappears when it is dropped. Without a terminal on stderr, nothing is
+/// Creates a spinner that disappears when it is dropped. Without a terminal on stderr, nothing is
 /// shown.
 pub(super) fn spinner() -> ProgressBar {
     let style = ProgressStyle::with_template("{spinner} {msg}");

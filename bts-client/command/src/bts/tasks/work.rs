@@ -20,13 +20,14 @@ use super::spinner::spinner;
 use super::{Queue, WorkOptions};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::process_tree::ProcessTree;
 
 /// If a program fails, the error contains this many bytes from the end of its standard error.
 const ERROR_BYTES: usize = 400;
 /// Maximum size of a result. Longer ones do not fit into a tuple.
 const RESULT_BYTES_MAX: usize = 64 * 1024;
-/// How long to read on after the program has exited. Daemons that it started may keep its output open forever.
-const READ_ON: Duration = Duration::from_secs(1);
+/// How long to keep reading after the program has exited. Daemons that it started may keep its output open forever.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
     queue: Queue,
@@ -113,13 +114,11 @@ async fn execute(program: &[String], task: Field) -> Result<Field, String> {
         .args(&program[1..])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .kill_on_drop(true);
-    #[cfg(unix)]
-    command.process_group(0); // So Ctrl-C reaches only the worker, which returns the task to the queue.
-    let child = command.spawn();
-    let mut child = child.map_err(|error| format!("cannot start {}: {error}", program[0]))?;
-    let group = Group(child.id());
+        .stderr(Stdio::piped());
+    // Ctrl-C must reach only the worker, which returns the task to the queue.
+    let mut tree = ProcessTree::start_isolated(&mut command)
+        .map_err(|error| format!("cannot start {}: {error}", program[0]))?;
+    let child = tree.child();
     let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
     let has_exited = watch::Sender::new(false);
     let ended = tokio::try_join!(
@@ -131,9 +130,9 @@ async fn execute(program: &[String], task: Field) -> Result<Field, String> {
             true
         }),
         async {
-            let status = child.wait().await;
+            let status = tree.child().wait().await;
             // Background processes of the program could keep its output open.
-            drop(group);
+            drop(tree);
             has_exited.send_replace(true);
             status
         },
@@ -156,21 +155,6 @@ fn describe(status: ExitStatus, errors: &[u8]) -> String {
     }
 }
 
-/// Kills the program and its background processes when it is dropped.
-struct Group(Option<u32>);
-
-impl Drop for Group {
-    fn drop(&mut self) {
-        #[cfg(unix)]
-        if let Some(group) = self.0.and_then(|id| i32::try_from(id).ok())
-            && let Some(group) = rustix::process::Pid::from_raw(group)
-        {
-            // Fails if no process is left, which is usual.
-            let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-        }
-    }
-}
-
 async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
     let Some(mut input) = input else {
         return Ok(());
@@ -187,24 +171,24 @@ async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
     }
 }
 
-/// Reads the output of a program until `goes_on` returns false, or until [`READ_ON`] after the program has exited.
+/// Reads the output of a program until `wants_more` returns false, or until [`DRAIN_TIMEOUT`] after the program has exited.
 async fn read(
     output: Option<impl AsyncRead + Unpin>,
     has_exited: &watch::Sender<bool>,
-    mut goes_on: impl FnMut(&mut Vec<u8>) -> bool,
+    mut wants_more: impl FnMut(&mut Vec<u8>) -> bool,
 ) -> io::Result<Vec<u8>> {
     let (mut bytes, mut has_exited) = (Vec::new(), has_exited.subscribe());
     let reading = async {
         let Some(mut output) = output else {
             return Ok(());
         };
-        while output.read_buf(&mut bytes).await? > 0 && goes_on(&mut bytes) {}
+        while output.read_buf(&mut bytes).await? > 0 && wants_more(&mut bytes) {}
         Ok(())
     };
     let late = async {
         // The sender exists until all output is read, so this cannot fail.
         let _ = has_exited.wait_for(|has_exited| *has_exited).await;
-        tokio::time::sleep(READ_ON).await;
+        tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     let read = tokio::select! {
         read = reading => read,

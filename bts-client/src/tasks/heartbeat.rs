@@ -1,8 +1,11 @@
-//! Leases: heartbeats for claimed tasks, and the return of tasks whose holders stopped responding.
+//! Heartbeats for claimed tasks, and the reaper, which requeues tasks whose holders stopped responding.
 //!
 //! Each heartbeat of a holder increases the version of its task. If another process sees the same version for a
 //! whole lease, it requeues the task. Each process measures the lease with its own clock, so the clocks need not
 //! agree.
+//!
+//! A [`Lease`](crate::Lease) works differently: the replicas delete its entry when the TTL expires. A task must outlive its
+//! holder, so its tuple has no TTL.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -20,17 +23,17 @@ use super::task_tuple::{Notes, State, TaskTuple};
 use crate::error::Error;
 
 /// Number of heartbeats in a lease.
-const BEATS: u32 = 4;
+const HEARTBEATS_PER_LEASE: u32 = 4;
 /// Minimum time between two writes of the progress of a task.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of scans in a row, before a watcher pauses. The first and the last are at least one lease apart. Otherwise no scan
+/// Number of scans in a row, before a reaper pauses. The first and the last are at least one lease apart. Otherwise no scan
 /// could see that a lease has expired.
 const SCANS_IN_A_ROW: u32 = 3;
-/// About this many watchers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
+/// About this many reapers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
 /// queue would otherwise keep the replicas busy.
 const CONCURRENT_SCANNERS: u32 = 8;
-/// Maximum pause of a watcher, as a multiple of the scan interval. If most workers crash at once, lost tasks may wait for this
+/// Maximum pause of a reaper, as a multiple of the scan interval. If most workers crash at once, lost tasks may wait for this
 /// time.
 const PAUSE_SCANS_MAX: u32 = 20;
 
@@ -39,13 +42,13 @@ const PAUSE_SCANS_MAX: u32 = 20;
 pub(crate) struct HeldTask {
     queue: Queue,
     tuple: Arc<Mutex<TaskTuple>>,
-    signals: Signals,
+    channels: TaskChannels,
     _beating: JoinSet<()>,
 }
 
-/// The connection between the function that executes a task and the heartbeats of the task.
+/// The channels between the function that executes a task and the heartbeats of the task.
 #[derive(Clone, Debug)]
-pub(crate) struct Signals {
+pub(crate) struct TaskChannels {
     pub(crate) progress: watch::Sender<String>,
     pub(crate) is_lost: watch::Sender<bool>,
 }
@@ -53,29 +56,29 @@ pub(crate) struct Signals {
 impl HeldTask {
     /// Starts the heartbeats of a task that was just claimed.
     pub(crate) fn new(queue: &Queue, tuple: TaskTuple) -> Self {
-        let signals = Signals {
+        let channels = TaskChannels {
             progress: watch::Sender::new(String::new()),
             is_lost: watch::Sender::new(false),
         };
         let lease = tuple.lease();
         let tuple = Arc::new(Mutex::new(tuple));
         let mut beating = JoinSet::new();
-        beating.spawn(beat(
+        beating.spawn(send_heartbeats(
             queue.clone(),
             Arc::clone(&tuple),
-            signals.clone(),
+            channels.clone(),
             lease,
         ));
         Self {
             queue: queue.clone(),
             tuple,
-            signals,
+            channels,
             _beating: beating,
         }
     }
 
-    pub(crate) fn signals(&self) -> Signals {
-        self.signals.clone()
+    pub(crate) fn channels(&self) -> TaskChannels {
+        self.channels.clone()
     }
 
     /// Replaces the task by what `step` returns, or removes it, and ends the lease. Fails if the lease has already ended.
@@ -100,9 +103,9 @@ impl HeldTask {
         }
         let ended = next.unwrap_or_else(|| tuple.clone().ended());
         if tuple.state == State::Running
-            && let Err(error) = self.queue.release_after(&ended).await
+            && let Err(error) = self.queue.unblock_dependents(&ended).await
         {
-            // The watchers of all workers try again.
+            // The reapers of all workers try again.
             tracing::warn!(task = tuple.id, %error, "tasks that wait for this one stay blocked");
         }
         Ok(())
@@ -110,23 +113,28 @@ impl HeldTask {
 }
 
 impl Drop for HeldTask {
-    /// Stops the function that executes the task, because nobody will get its result.
+    /// Cancels the function that executes the task, because nobody will get its result.
     fn drop(&mut self) {
-        self.signals.is_lost.send_replace(true);
+        self.channels.is_lost.send_replace(true);
     }
 }
 
-async fn beat(queue: Queue, tuple: Arc<Mutex<TaskTuple>>, signals: Signals, lease: Duration) {
-    let mut progress = signals.progress.subscribe();
+async fn send_heartbeats(
+    queue: Queue,
+    tuple: Arc<Mutex<TaskTuple>>,
+    channels: TaskChannels,
+    lease: Duration,
+) {
+    let mut progress = channels.progress.subscribe();
     loop {
         let reported = async {
-            // This cannot fail, because `signals` holds the sender.
+            // This cannot fail, because `channels` holds the sender.
             let _ = progress.changed().await;
             tokio::time::sleep(PROGRESS_INTERVAL).await;
         };
         tokio::select! {
             () = reported => {}
-            () = tokio::time::sleep(lease / BEATS) => {}
+            () = tokio::time::sleep(lease / HEARTBEATS_PER_LEASE) => {}
         }
         let mut tuple = tuple.lock().await;
         let text = progress.borrow_and_update().clone();
@@ -134,7 +142,7 @@ async fn beat(queue: Queue, tuple: Arc<Mutex<TaskTuple>>, signals: Signals, leas
         match queue.replace(&tuple, Some(&next)).await {
             Ok(true) => *tuple = next,
             Ok(false) => {
-                signals.is_lost.send_replace(true);
+                channels.is_lost.send_replace(true);
                 return;
             }
             Err(error) => tracing::warn!(task = tuple.id, %error, "cannot renew the lease"),
@@ -142,33 +150,33 @@ async fn beat(queue: Queue, tuple: Arc<Mutex<TaskTuple>>, signals: Signals, leas
     }
 }
 
-/// A watcher in the background, for a program that claims tasks one by one. It begins with the first claim, and ends
+/// A reaper in the background, for a program that claims tasks one by one. It begins with the first claim, and ends
 /// when the last handle of the queue is dropped.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Watching(Arc<OnceLock<JoinSet<()>>>);
+pub(crate) struct LazyReaper(Arc<OnceLock<JoinSet<()>>>);
 
-impl Watching {
-    /// Starts the watcher, unless it is already running.
+impl LazyReaper {
+    /// Starts the reaper, unless it is already running.
     pub(crate) fn begin(&self, queue: &Queue, pause: Duration) {
         self.0.get_or_init(|| {
-            let (watcher, mut watching) = (Watcher::new(queue), JoinSet::new());
-            watching.spawn(async move { match watcher.run(pause).await {} });
-            watching
+            let (reaper, mut running) = (Reaper::new(queue), JoinSet::new());
+            running.spawn(async move { match reaper.run(pause).await {} });
+            running
         });
     }
 }
 
-/// The scans that find tasks whose holders stopped responding, and return these tasks to the queue.
+/// A periodic scan that requeues tasks whose holders stopped responding.
 #[derive(Debug)]
-pub(crate) struct Watcher {
+pub(crate) struct Reaper {
     queue: Queue,
     /// The version of each held task, and when this process first saw it.
     seen: HashMap<String, (u64, Instant)>,
-    /// Holders that claimed a task or renewed a lease between the last two scans.
+    /// Number of holders that claimed a task or renewed a lease between the last two scans.
     alive: usize,
 }
 
-impl Watcher {
+impl Reaper {
     pub(crate) fn new(queue: &Queue) -> Self {
         Self {
             queue: queue.clone(),
@@ -177,8 +185,8 @@ impl Watcher {
         }
     }
 
-    /// Scans for expired leases until it is cancelled, with this pause between two scans. If many other holders are alive, which
-    /// also scan, the watcher also pauses after every few scans.
+    /// Scans for expired leases until it is cancelled, with this pause between two scans. Every holder scans, so the reaper skips
+    /// scans if many holders are alive.
     pub(crate) async fn run(mut self, pause: Duration) -> Infallible {
         tokio::time::sleep(pause.mul_f64(rand::random())).await;
         loop {
@@ -219,7 +227,7 @@ impl Watcher {
                 Err(error) => tracing::warn!(task = id, %error, "cannot return a lost task"),
             }
         }
-        // Also releases blocked tasks, because the worker that should have done that may have crashed.
+        // Also unblocks tasks, because the worker that should have done that may have crashed.
         let blocked = find::in_state(State::Blocked, &self.queue.name);
         let blocked = self.queue.list(blocked).await?;
         let mut by_blocker: HashMap<String, Vec<TaskTuple>> = HashMap::new();
@@ -232,7 +240,7 @@ impl Watcher {
                 continue;
             }
             for tuple in blocked {
-                self.queue.release(tuple).await?;
+                self.queue.unblock(tuple).await?;
             }
         }
         Ok(())
