@@ -13,26 +13,26 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
-/// The permissions of one entry: the clients that may read and take it, and when the replicas may remove it. A list that is
+/// The access lists and the expiry of a content. A list that is
 /// `None` excludes nobody. Clients also need the rights that the policy gives for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Access {
+pub struct Attributes {
     pub read: Option<Vec<PublicKey>>,
     pub take: Option<Vec<PublicKey>>,
     /// When the replicas may remove the entry, regardless of `take`.
     pub expiry: Option<Expiry>,
 }
 
-impl Access {
-    /// The access of an entry that everybody may read, and that nobody can ever remove or replace.
+impl Attributes {
+    /// The attributes of an entry that everybody may read, and that nobody can ever remove or replace.
     pub const PERMANENT: Self = Self {
         read: None,
         take: Some(Vec::new()),
         expiry: None,
     };
 
-    pub(crate) fn expires(access: Option<&Self>) -> bool {
-        access.is_some_and(|access| access.expiry.is_some())
+    pub(crate) fn expires(attributes: Option<&Self>) -> bool {
+        attributes.is_some_and(|attributes| attributes.expiry.is_some())
     }
 
     pub fn is_permanent(&self) -> bool {
@@ -68,7 +68,7 @@ pub struct SpacePolicy {
     pub take: Allow,
 }
 
-/// The rights of all clients.
+/// The rights of all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     /// Spaces with rights of their own.
@@ -77,13 +77,13 @@ pub struct Policy {
     pub others: SpacePolicy,
     /// Clients that may use the cluster. A valid certificate is not enough.
     pub clients: Allow,
-    /// Keys that may change the members of the cluster.
+    /// The public keys of the operators, who may change the members of the cluster.
     pub operators: BTreeSet<PublicKey>,
 }
 
 impl Policy {
     /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may show
-    /// entries and Takes of keys that never connected.
+    /// entries and Takes of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
         self.clients.includes(client)
     }
@@ -93,18 +93,28 @@ impl Policy {
         self.admits(client) && self.of(space).insert.includes(client)
     }
 
-    /// Returns whether this client may read an entry of the space with these access lists.
-    pub fn may_read(&self, client: &PublicKey, space: &SpaceName, access: Option<&Access>) -> bool {
-        let listed = access.and_then(|access| access.read.as_ref());
+    /// Returns whether this client may read an entry of the space with these attributes.
+    pub fn may_read(
+        &self,
+        client: &PublicKey,
+        space: &SpaceName,
+        attributes: Option<&Attributes>,
+    ) -> bool {
+        let listed = attributes.and_then(|attributes| attributes.read.as_ref());
         self.admits(client)
             && self.of(space).read.includes(client)
             && listed.is_none_or(|keys| keys.contains(client))
     }
 
     /// Returns whether this client may take such an entry. This requires the right to read it.
-    pub fn may_take(&self, client: &PublicKey, space: &SpaceName, access: Option<&Access>) -> bool {
-        let listed = access.and_then(|access| access.take.as_ref());
-        self.may_read(client, space, access)
+    pub fn may_take(
+        &self,
+        client: &PublicKey,
+        space: &SpaceName,
+        attributes: Option<&Attributes>,
+    ) -> bool {
+        let listed = attributes.and_then(|attributes| attributes.take.as_ref());
+        self.may_read(client, space, attributes)
             && self.of(space).take.includes(client)
             && listed.is_none_or(|keys| keys.contains(client))
     }
@@ -114,12 +124,12 @@ impl Policy {
         &self,
         client: &PublicKey,
         space: &SpaceName,
-        access: Option<&Access>,
+        attributes: Option<&Attributes>,
         to_take: bool,
     ) -> bool {
         match to_take {
-            true => self.may_take(client, space, access),
-            false => self.may_read(client, space, access),
+            true => self.may_take(client, space, attributes),
+            false => self.may_read(client, space, attributes),
         }
     }
 
@@ -152,8 +162,8 @@ pub enum ConfigurationError {
     /// The number of replicas or of faults is invalid.
     #[error(transparent)]
     Size(#[from] ClusterSizeError),
-    /// Two replicas have the same key, so one process could vote twice.
-    #[error("replicas {one} and {other} have the same key")]
+    /// Two replicas have the same public key, so one process could vote twice.
+    #[error("replicas {one} and {other} have the same public key")]
     KeyTwice { one: ReplicaId, other: ReplicaId },
 }
 

@@ -1,4 +1,4 @@
-//! Entries, Takes and decisions. A *content* is the tuple of an entry, with its access lists and a proof.
+//! Entries, Takes and decisions. A *content* is the tuple of an entry, with its attributes and a proof.
 //! Replicas and clients can relay contents, but cannot forge them.
 
 use std::fmt;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::configuration::Access;
+pub use crate::configuration::Attributes;
 use crate::configuration::Policy;
 use crate::consensus::certificate::{Certificate, CertificateKind, ValidCertificate, VoteKind};
 use crate::consensus::promise::ValidPromise;
@@ -19,7 +19,7 @@ use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
 use crate::{codec, key};
 
-impl Access {
+impl Attributes {
     fn check(&self) -> Result<(), IllFormed> {
         let lists = [&self.read, &self.take];
         match lists
@@ -38,19 +38,20 @@ impl Policy {
     /// at any time, by signing a second content that expires.
     pub fn allows_entry(&self, entry: &EntryPayload) -> bool {
         let (writer, space) = (entry.id.writer(), entry.id.space());
-        let expires = Access::expires(entry.access.as_ref());
+        let expires = Attributes::expires(entry.attributes.as_ref());
         self.may_insert(writer, space) && (!expires || self.may_take(writer, space, None))
     }
 
-    /// Returns whether the policy allows the Take of an entry with these access lists. The client needs the right to take and,
+    /// Returns whether the policy allows the Take of an entry with these attributes. The client needs the right to take and,
     /// for a swap, the right to insert (C6). An expiry ignores the access lists.
-    pub fn allows(&self, take: &TakePayload, access: Option<&Access>) -> bool {
+    pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
-            return Access::expires(access) && self.may_take(&take.client, take.id.space(), None);
+            return Attributes::expires(attributes)
+                && self.may_take(&take.client, take.id.space(), None);
         }
         let space = take.id.space();
         let may_insert = take.replacement.is_none() || self.may_insert(&take.client, space);
-        may_insert && self.may_take(&take.client, space, access)
+        may_insert && self.may_take(&take.client, space, attributes)
     }
 }
 
@@ -60,8 +61,8 @@ pub struct EntryPayload {
     /// The id. Its version is 0.
     pub id: EntryId,
     pub tuple: Tuple,
-    /// The keys that may read and take it.
-    pub access: Option<Access>,
+    /// The access lists and the expiry.
+    pub attributes: Option<Attributes>,
 }
 
 impl EntryPayload {
@@ -76,30 +77,30 @@ impl EntryPayload {
         if self.id.is_key() {
             return Err(IllFormed::TupleAmongKeys);
         }
-        check_body(&self.tuple, self.access.as_ref())
+        check_body(&self.tuple, self.attributes.as_ref())
     }
 }
 
-/// A tuple with its access lists, which an `out` or a swap writes.
+/// A tuple with its attributes, which an `out` or a swap writes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewTuple {
     pub tuple: Tuple,
-    /// The keys that may read and take it.
-    pub access: Option<Access>,
+    /// The access lists and the expiry.
+    pub attributes: Option<Attributes>,
 }
 
 impl From<Tuple> for NewTuple {
     fn from(tuple: Tuple) -> Self {
-        let access = None;
-        Self { tuple, access }
+        let attributes = None;
+        Self { tuple, attributes }
     }
 }
 
-/// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
+/// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
 /// Takes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndPayload {
-    /// The key of the session, which is also the signer.
+    /// The client key of the session, which is also the signer.
     pub key: PublicKey,
     pub session: Session,
 }
@@ -124,7 +125,7 @@ impl EndPayload {
 /// place. Votes name the hash of the whole Take (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePayload {
-    /// The key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
+    /// The public key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
     pub client: PublicKey,
     pub session: Session,
     /// The number of this Take within its session (E4).
@@ -132,7 +133,7 @@ pub struct TakePayload {
     pub id: EntryId,
     /// The hash of the content to take. A faulty writer may have signed several for one entry (A2).
     pub content: ContentHash,
-    /// The replacement tuple, if this is a swap. The signature of the Take covers it.
+    /// The replacement tuple, if this is a swap. The signature of the Take covers it.
     pub replacement: Option<NewTuple>,
 }
 
@@ -150,9 +151,9 @@ impl TakePayload {
         self.number == TakeNumber::EXPIRY
     }
 
-    /// Returns the access lists of the replacement.
-    pub fn replacement_access(&self) -> Option<&Access> {
-        self.replacement.as_ref()?.access.as_ref()
+    /// Returns the attributes of the replacement.
+    pub fn replacement_attributes(&self) -> Option<&Attributes> {
+        self.replacement.as_ref()?.attributes.as_ref()
     }
 
     /// Checks the signer and the limits on the replacement. The result does not depend on the configuration.
@@ -168,7 +169,7 @@ impl TakePayload {
 
     fn check_replacement(&self) -> Result<(), IllFormed> {
         let is_key = self.id.is_key();
-        let Some(NewTuple { tuple, access }) = &self.replacement else {
+        let Some(NewTuple { tuple, attributes }) = &self.replacement else {
             // Without a next version, nobody could write the key again.
             return if is_key {
                 Err(IllFormed::TupleAmongKeys)
@@ -176,8 +177,8 @@ impl TakePayload {
                 Ok(())
             };
         };
-        key::check(&self.id, tuple, access.as_ref())?;
-        check_body(tuple, access.as_ref())
+        key::check(&self.id, tuple, attributes.as_ref())?;
+        check_body(tuple, attributes.as_ref())
     }
 
     /// Returns the Take that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
@@ -194,9 +195,9 @@ impl TakePayload {
     }
 }
 
-fn check_body(tuple: &Tuple, access: Option<&Access>) -> Result<(), IllFormed> {
+fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), IllFormed> {
     tuple.check()?;
-    access.map_or(Ok(()), Access::check)
+    attributes.map_or(Ok(()), Attributes::check)
 }
 
 /// A valid promise in an instance that decides a Take.
@@ -228,25 +229,28 @@ impl Value for Verified<TakePayload> {
     }
 }
 
-/// A lock with the Take that it names. A replica that accepts one gives a commit vote.
+/// A prepared certificate with the Take that it names. A replica that accepts one gives a commit vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LockedTake {
-    lock: ValidCertificate,
+pub struct PreparedTake {
+    certificate: ValidCertificate,
     take: Verified<TakePayload>,
 }
 
-impl LockedTake {
-    /// Joins a certificate that can be locked with the Take that it names.
-    pub fn new(lock: ValidCertificate, take: Verified<TakePayload>) -> Result<Self, Forgery> {
-        match lock.kind() {
-            VoteKind::Commit => Err(Forgery::NotALock),
-            _ if !take.is_named_by(&lock) => Err(Forgery::TakeMismatch),
-            VoteKind::First | VoteKind::Prepare => Ok(Self { lock, take }),
+impl PreparedTake {
+    /// Joins a prepared certificate with the Take that it names.
+    pub fn new(
+        certificate: ValidCertificate,
+        take: Verified<TakePayload>,
+    ) -> Result<Self, Forgery> {
+        match certificate.kind() {
+            VoteKind::Commit => Err(Forgery::NotPrepared),
+            _ if !take.is_named_by(&certificate) => Err(Forgery::TakeMismatch),
+            VoteKind::First | VoteKind::Prepare => Ok(Self { certificate, take }),
         }
     }
 
-    pub fn lock(&self) -> &ValidCertificate {
-        &self.lock
+    pub fn certificate(&self) -> &ValidCertificate {
+        &self.certificate
     }
 
     pub fn take(&self) -> &Verified<TakePayload> {
@@ -276,7 +280,7 @@ impl DecidedTake {
         take: Verified<TakePayload>,
     ) -> Result<Self, Forgery> {
         match certificate.meaning() {
-            CertificateKind::Lock => Err(Forgery::NotADecision),
+            CertificateKind::Prepared => Err(Forgery::NotADecision),
             CertificateKind::Decision if !take.is_named_by(&certificate) => {
                 Err(Forgery::TakeMismatch)
             }
@@ -317,7 +321,7 @@ impl DecidedTake {
             id: self.take.id.next(),
             hash: ContentHash(self.hash().0),
             tuple: replacement.tuple.clone(),
-            access: replacement.access.clone(),
+            attributes: replacement.attributes.clone(),
             proof: ContentProof::Replacement(Arc::clone(self)),
         })
     }
@@ -344,7 +348,7 @@ impl Verifier {
         Ok(take)
     }
 
-    /// Returns the Take that removes an expired content. All replicas compute the same bytes.
+    /// Returns the Take that removes an expired content. All replicas compute the same bytes.
     pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakePayload> {
         let (id, tuple) = (content.id.clone(), Some(&content.tuple));
         self.unsigned(TakePayload::expiry(
@@ -379,7 +383,7 @@ impl Verifier {
         self.own(Kind::Take, take, bytes)
     }
 
-    /// Verifies the end of a session: its signature, and that the signer is the key of the session.
+    /// Verifies the end of a session: its signature, and that the signer is the client key of the session.
     pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, Forgery> {
         let end: Verified<EndPayload> = self.payload(Kind::EndSession, signed)?;
         end.well_formed(&end.signer()).map_err(Forgery::IllFormed)?;
@@ -433,8 +437,8 @@ pub struct HeldContent {
     pub id: EntryId,
     pub hash: ContentHash,
     pub tuple: Tuple,
-    /// The keys that may read and take it.
-    pub access: Option<Access>,
+    /// The access lists and the expiry.
+    pub attributes: Option<Attributes>,
     pub proof: ContentProof,
 }
 
@@ -445,7 +449,7 @@ impl HeldContent {
             id: entry.id.clone(),
             hash: ContentHash(entry.leaf()),
             tuple: entry.tuple.clone(),
-            access: entry.access.clone(),
+            attributes: entry.attributes.clone(),
             proof: ContentProof::Entry(entry),
         }
     }

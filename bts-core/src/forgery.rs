@@ -17,13 +17,13 @@ pub enum Forgery {
     IllFormed(#[from] IllFormed),
     #[error("no such replica: {0}")]
     NoSuchReplica(ReplicaId),
-    /// A promise or a snapshot by a key that is no replica's.
+    /// A promise or a snapshot whose signer is not a replica.
     #[error("{0} is not the key of a replica")]
     NotAReplica(PublicKey),
-    #[error("the votes make a lock, not a decision")]
+    #[error("the votes are a prepared certificate, not a decision")]
     NotADecision,
-    #[error("commit votes make no lock")]
-    NotALock,
+    #[error("commit votes are not a prepared certificate")]
+    NotPrepared,
     #[error("the Merkle path is too long")]
     PathTooLong,
     #[error("the certificate names another Take")]
@@ -43,13 +43,13 @@ pub enum Forgery {
     WrongInstance,
 }
 
-/// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
+/// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
 /// valid (C6).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum IllFormed {
     #[error("the signer is not the client that the message names")]
     ForeignSigner,
-    /// A signed entry has another version than 0. Only swaps create further versions.
+    /// A signed entry has a version other than 0. Only swaps create further versions.
     #[error("only a swap can put version {0} of an entry")]
     NotTheFirstVersion(u64),
     #[error("invalid tuple: {0}")]

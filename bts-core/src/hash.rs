@@ -16,12 +16,16 @@ impl Digest {
     }
 }
 
+/// Writes the first 8 hex digits of a hash, a public key or a cluster id.
+pub(crate) fn write_short_hex(bytes: &[u8; 32], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    bytes[..4]
+        .iter()
+        .try_for_each(|byte| write!(f, "{byte:02x}"))
+}
+
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0
-            .iter()
-            .take(4)
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_short_hex(&self.0, f)
     }
 }
 
@@ -51,7 +55,7 @@ pub enum Domain {
     TakeOrder = 7,
     /// The order in which client keys with a blocked `in` are offered an entry.
     WaiterOrder = 8,
-    /// A key of the index: the exact fields of a template.
+    /// An index key: the exact fields of a template.
     Projection = 9,
     /// The contents in a range of ids, for anti-entropy.
     Range = 10,
@@ -59,7 +63,7 @@ pub enum Domain {
     Snapshot = 11,
     /// The initial state of a configuration.
     Genesis = 12,
-    /// A key of the index for entries with access lists.
+    /// An index key for entries with access lists.
     Audience = 13,
     /// The name of a key or a log.
     KeyName = 14,

@@ -1,7 +1,8 @@
-//! Types for the numbers and names of the protocol, and the identity of an entry. Keys and hashes print as
+//! Types for the numbers and names of the protocol, and the identity of an entry. Public keys and hashes print as
 //! their first 8 hex digits.
 
 mod entry;
+mod replica_set;
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -10,11 +11,12 @@ use std::sync::Arc;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::hash::Digest;
+use crate::hash::{Digest, write_short_hex};
 use crate::limits::SPACE_NAME_BYTES_MAX;
 
 pub use entry::EntryId;
 pub(crate) use entry::{EntryKind, IdParts, KeyId};
+pub(crate) use replica_set::ReplicaSet;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty), $show:literal) => {
@@ -39,7 +41,7 @@ number!(
     Ballot(u32), "b{}"
 );
 number!(
-    /// Position of a record in a replica's log, counted from 1.
+    /// Position of a record in a replica's write-ahead log, counted from 1.
     Lsn(u64), "l{}"
 );
 number!(
@@ -48,7 +50,7 @@ number!(
 );
 number!(
     /// A client, from its creation to its end. A process can have several. The number is the start time in microseconds, with
-    /// random low bits, so the sessions of a key are ordered by time.
+    /// random low bits, so the sessions of a client key are ordered by time.
     Session(u64), "{:x}"
 );
 number!(
@@ -64,7 +66,7 @@ number!(
     Seq(u64), "{}"
 );
 number!(
-    /// Random identity of a replica's log. Peers remember it, so they notice if the log is lost (A8).
+    /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this log is lost (A8).
     Incarnation(u64), "{:x}"
 );
 
@@ -78,46 +80,13 @@ impl TakeNumber {
     pub const EXPIRY: Self = Self(u64::MAX);
 }
 
-/// A set of replicas; a cluster has at most 40.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct ReplicaSet(u64);
-
-impl ReplicaSet {
-    pub(crate) fn insert(&mut self, replica: ReplicaId) {
-        self.0 |= 1_u64.checked_shl(u32::from(replica.0)).unwrap_or(0);
-    }
-
-    pub(crate) fn contains(self, replica: ReplicaId) -> bool {
-        self.0.checked_shr(u32::from(replica.0)).unwrap_or(0) & 1 == 1
-    }
-
-    pub(crate) fn len(self) -> usize {
-        self.0.count_ones() as usize
-    }
-
-    pub(crate) fn union(self, other: Self) -> Self {
-        Self(self.0 | other.0)
-    }
-}
-
-impl FromIterator<ReplicaId> for ReplicaSet {
-    fn from_iter<I: IntoIterator<Item = ReplicaId>>(replicas: I) -> Self {
-        let mut set = Self::default();
-        replicas.into_iter().for_each(|replica| set.insert(replica));
-        set
-    }
-}
-
 /// An Ed25519 public key: the identity of a client or of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0
-            .iter()
-            .take(4)
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_short_hex(&self.0, f)
     }
 }
 
@@ -133,10 +102,7 @@ pub struct ClusterId(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl fmt::Display for ClusterId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0
-            .iter()
-            .take(4)
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        write_short_hex(&self.0, f)
     }
 }
 
@@ -170,8 +136,8 @@ digest!(
     ContentHash
 );
 
-/// A client session: the key and the session number. Takes are numbered and settled per session. Rights and limits on storage
-/// belong to the key (C3).
+/// A client session: the client key and the session number. Takes are numbered and settled per session. Rights and limits on
+/// storage belong to the client key (C3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientRef {
     pub key: PublicKey,
@@ -195,7 +161,7 @@ pub struct SpaceName(Arc<str>);
 )]
 pub struct BadSpaceName(String);
 
-/// The end of the name of a space that holds the keys of another one.
+/// The suffix of the name of a space that holds the keys of another one.
 const KEYS_SUFFIX: &str = "#keys";
 
 impl SpaceName {
@@ -213,7 +179,7 @@ impl SpaceName {
         &self.0
     }
 
-    /// Returns the space that holds the keys of this one. So templates for tuples never match keys.
+    /// Returns the space that holds the keys of this one. It is separate so that templates for tuples never match keys.
     #[must_use]
     pub fn keys(&self) -> Self {
         Self(format!("{}{KEYS_SUFFIX}", self.base()).into())

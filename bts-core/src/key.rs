@@ -1,7 +1,7 @@
 //! Keys and logs. A key is an entry whose id follows from its name. Its version 0 exists before anybody writes
 //! it, and every write is a swap. So the first write needs consensus, like all later ones.
 
-use crate::configuration::Access;
+use crate::configuration::Attributes;
 use crate::forgery::IllFormed;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ContentHash, EntryId, EntryKind, KeyId, SpaceName};
@@ -80,7 +80,11 @@ pub(crate) fn neighbor_in_log(id: &EntryId, offset: i64) -> Option<EntryId> {
 }
 
 /// Checks the content that a swap writes, if the entry is a key.
-pub(crate) fn check(id: &EntryId, tuple: &Tuple, access: Option<&Access>) -> Result<(), IllFormed> {
+pub(crate) fn check(
+    id: &EntryId,
+    tuple: &Tuple,
+    attributes: Option<&Attributes>,
+) -> Result<(), IllFormed> {
     let EntryKind::Key(key) = id.kind() else {
         return Ok(());
     };
@@ -89,10 +93,10 @@ pub(crate) fn check(id: &EntryId, tuple: &Tuple, access: Option<&Access>) -> Res
         return Err(IllFormed::NotThisKey);
     }
     // Readers need the decision as the proof of a version, and the decision contains the value.
-    if access.is_some_and(|access| access.read.is_some()) {
+    if attributes.is_some_and(|attributes| attributes.read.is_some()) {
         return Err(IllFormed::KeyWithReadList);
     }
-    let is_permanent = value.is_some() && access.is_some_and(Access::is_permanent);
+    let is_permanent = value.is_some() && attributes.is_some_and(Attributes::is_permanent);
     if key.is_log && !is_permanent {
         return Err(IllFormed::LogNotPermanent);
     }

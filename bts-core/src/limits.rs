@@ -8,7 +8,7 @@ pub const SPACE_NAME_BYTES_MAX: usize = 64;
 pub const FIELDS_MAX: usize = 64;
 /// Maximum length of an encoded tuple or template, in bytes.
 pub const TUPLE_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of keys in an access list.
+/// Maximum number of client keys in an access list.
 pub const ACCESS_KEYS_MAX: usize = 64;
 /// Maximum length of a Merkle path. One signature covers at most 2^32 messages.
 pub const MERKLE_PATH_MAX: usize = 32;
@@ -65,11 +65,12 @@ pub const RESERVATIONS_PER_SESSION_MAX: usize = 256;
 /// Maximum number of bytes that one client key may store at a replica, unless the replica derives this limit from the
 /// size of its disk.
 pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
-/// Bytes charged for a content besides its encoding, for its id, its signature, and its places in the log and the indexes.
+/// Bytes charged for a content besides its encoding, for its id, its signature, and its places in the write-ahead log and the
+/// indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
 /// The charge for each further content of an entry grows by this number of bytes. Only faulty writers sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
-/// Bytes charged for each key in an access list besides its encoding, for its places in the indexes.
+/// Bytes charged for each client key in an access list besides its encoding, for its places in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
 /// Bytes charged to the client of a Take while the decision is kept. Every content costs at least as much, so a client can always
 /// take what it wrote.
@@ -77,7 +78,7 @@ pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
 /// Bytes charged permanently to the writer for each range of forgotten entries. A session has one range if it writes into one
 /// space and all its entries are taken.
 pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
-/// Maximum number of ranges of forgotten entries in a log record.
+/// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
 /// Maximum number of contents of one id that a replica accepts from their writer. Two already prove that the writer is faulty.
 /// Readers may write back more. Otherwise nobody could read the entry, or prove that nothing matches.
@@ -121,12 +122,12 @@ pub const RECORDS_PER_PART_MAX: usize = 32 * 1024;
 pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 
 const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIENT_FRAME_BYTES_MAX);
-/// The longest proposal. With f = 0, it contains the promises of all `n` replicas. Each has a lock with `n` votes, and two Takes
-/// of the largest size, in the longest encoding that the format allows.
+/// The longest proposal. With f = 0, it contains the promises of all `n` replicas. Each has a prepared certificate with `n`
+/// votes, and two Takes of the largest size, in the longest encoding that the format allows.
 const PROPOSE_BYTES_MAX: usize =
     REPLICAS_MAX * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + 40 * 1024) + REPLICAS_MAX * 1200);
 const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
-/// The longest list of contents. An id has a space, a key and three numbers.
+/// The longest list of contents. An id has a space, a public key and three numbers.
 const RANGE_CONTENTS_BYTES_MAX: usize = RANGE_CONTENTS_MAX * (SPACE_NAME_BYTES_MAX + 64 + 64);
 const _: () = assert!(RANGE_CONTENTS_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(RANGE_CONTENTS_PER_ENTRY_MAX < RANGE_CONTENTS_MAX);

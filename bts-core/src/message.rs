@@ -161,7 +161,7 @@ pub struct TakeRequest {
     pub content: Option<Content>,
 }
 
-/// The key of something that a replica fetches from its peers.
+/// Identifies an item that a replica fetches from its peers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FetchKey {
     Content(EntryId, ContentHash),
@@ -247,7 +247,7 @@ pub enum ReplyBody {
 
 impl ReplyBody {
     /// Returns whether the reply waits until everything logged so far is durable. The others stay true if a crash loses
-    /// these records. For example, `EmptySince` says that no match has arrived, and a crash makes none arrive.
+    /// these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
     /// There is one exception: replies to the reads of a take do not wait, because they are only hints
     /// (`Context::reply_entries`).
@@ -331,7 +331,8 @@ pub enum Refused {
     /// The configuration has ended. The client needs the next cluster file.
     #[error("this configuration of the cluster has ended: use the newest cluster file")]
     Ended,
-    /// Too many disconnected sessions of the key have not ended. The client must end some of them, and then repeat the Take.
+    /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
+    /// Take.
     #[error("too many disconnected sessions of this key have not ended yet")]
     TooManySessions,
 }
@@ -369,9 +370,9 @@ pub enum PeerMessage {
     Applied {
         /// The record after which this part begins. The sender keeps no decision between this record and the first item.
         after: u64,
-        /// The record number, entry and Take of each decision, in the order of the sender's log.
+        /// The record number, entry and Take of each decision, in the order of the sender's write-ahead log.
         items: Vec<(u64, EntryId, TakeHash)>,
-        /// The last durable record of the sender's log. Peers remember it.
+        /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
     },
     /// An entry that a client has written back to the sender (E8).
@@ -388,7 +389,8 @@ pub enum PeerMessage {
     Forgotten {
         /// The first of these versions.
         id: EntryId,
-        /// The first later version whose decision the sender keeps, and also sends, or `u64::MAX` if the entry is gone.
+        /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if the entry is
+        /// gone.
         until: u64,
     },
     /// Requests the stream of the receiver's decisions from this record on, because a part was lost.

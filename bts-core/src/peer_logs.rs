@@ -1,13 +1,13 @@
-//! Detection of replicas that have lost their log or a part of it, and so may have lost votes and promises (A8). Replicas
-//! remember the identity and the length of their peers' logs, and reject a peer that returns with another or a shorter one. A
-//! replica takes part only when enough peers have accepted its log.
+//! Detection of replicas that have lost their write-ahead log or a part of it, and so may have lost votes and promises
+//! (A8). Replicas remember the identity and the length of their peers' logs, and reject a peer that returns with another or a
+//! shorter one. A replica takes part only when enough peers have accepted its log.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::ids::{Incarnation, Lsn, ReplicaId};
+use crate::ids::{Incarnation, Lsn, ReplicaId, ReplicaSet};
 use crate::quorum::ClusterSize;
 
 /// The last known state of a peer's log.
@@ -133,8 +133,8 @@ impl PeerLogs {
 pub struct LogAcceptance {
     size: ClusterSize,
     /// The peers that have accepted or rejected the log since the replica started.
-    accepted_by: BTreeSet<ReplicaId>,
-    rejected_by: BTreeSet<ReplicaId>,
+    accepted_by: ReplicaSet,
+    rejected_by: ReplicaSet,
     /// Whether the log says that enough peers have accepted it, in this run or an earlier one.
     is_stored: bool,
     state: LogState,
@@ -156,8 +156,8 @@ impl LogAcceptance {
     pub fn new(size: ClusterSize, is_stored: bool) -> Self {
         let mut new = Self {
             size,
-            accepted_by: BTreeSet::new(),
-            rejected_by: BTreeSet::new(),
+            accepted_by: ReplicaSet::default(),
+            rejected_by: ReplicaSet::default(),
             is_stored,
             state: LogState::Pending,
         };
@@ -174,13 +174,13 @@ impl LogAcceptance {
     /// Notes that a peer has accepted the log, and has stored its identity.
     pub fn on_accepted(&mut self, peer: ReplicaId) {
         self.accepted_by.insert(peer);
-        self.rejected_by.remove(&peer);
+        self.rejected_by.remove(peer);
         self.update();
     }
 
     /// Notes that a peer has rejected the log.
     pub fn on_rejected(&mut self, peer: ReplicaId) {
-        self.accepted_by.remove(&peer);
+        self.accepted_by.remove(peer);
         self.rejected_by.insert(peer);
         self.update();
     }

@@ -92,7 +92,7 @@ pub struct Verifier {
 enum Trust {
     /// All signatures.
     Nobody,
-    /// None, because the replica verified the messages before it wrote them to its own log.
+    /// None, because the replica verified the messages before it wrote them to its own write-ahead log.
     OwnLog,
 }
 
@@ -112,7 +112,7 @@ impl Verifier {
         }
     }
 
-    /// Creates a verifier for the replay of a replica's own log. It checks everything except signatures.
+    /// Creates a verifier for the replay of a replica's own write-ahead log. It checks everything except signatures.
     pub(crate) fn of_own_log(configuration: Arc<Configuration>) -> Self {
         Self {
             trust: Trust::OwnLog,

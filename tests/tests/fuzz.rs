@@ -152,7 +152,7 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
     );
     let prepared = (0..u64::from(MANY)).map(|version| {
         let id = entry.at(version);
-        Record::Prepared(id, Ballot(1), TakeHash(Digest([1; 32])))
+        Record::PrepareVote(id, Ballot(1), TakeHash(Digest([1; 32])))
     });
     let gone = (2..u64::from(MANY)).map(|last| {
         let ranges = vec![(2, last)];

@@ -15,7 +15,7 @@ const DELAY_MIN: Span = Span::from_millis(1);
 /// Upper bound on the batching delay.
 const DELAY_MAX: Span = Span::from_millis(20);
 
-/// The present batch.
+/// The current batch.
 #[derive(Debug, Default)]
 pub(super) struct Batcher {
     unsigned: Vec<(OperationId, Kind, Vec<u8>)>,
@@ -25,7 +25,7 @@ pub(super) struct Batcher {
     asked: Vec<RequestId>,
     /// When the first message of the batch was added.
     since: Time,
-    /// Recent number of operations in progress. This many may add messages soon.
+    /// Recent number of operations in progress. It estimates how many operations may add messages soon.
     busy: usize,
 }
 

@@ -1,7 +1,7 @@
 //! The entries that an operation may return or take, and the order in which it tries them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::contents::UnverifiedContent;
 use super::entry_view::EntryView;
@@ -9,15 +9,15 @@ use super::prefetch::ReadyEntry;
 use super::step::Step;
 use super::timer::Wake;
 use crate::codec;
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::hash::id_hash;
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId, SpaceName};
+use crate::ids::{ContentHash, EntryId, ReplicaSet, RequestId, SpaceName};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Tuple;
 
-/// Dropped entries that an operation remembers.
+/// Maximum number of dropped entries that an operation remembers.
 const DROPPED_MAX: usize = 1024;
 /// How long the client leaves an entry to another client for which it is reserved.
 const RESERVED_WAIT: Span = Span::from_millis(250);
@@ -51,7 +51,7 @@ pub(super) struct ChosenEntry {
     pub(super) id: EntryId,
     pub(super) hash: ContentHash,
     pub(super) tuple: Tuple,
-    pub(super) access: Option<Access>,
+    pub(super) attributes: Option<Attributes>,
 }
 
 impl ChosenEntry {
@@ -88,10 +88,10 @@ impl Candidates {
 
     /// Drops entries that too few of the finished replicas report. Keeps the replacements of swaps. Otherwise a listing
     /// during a swap would often miss both the old and the new tuple.
-    pub(super) fn keep_listed(&mut self, step: &mut Step<'_>, finished: &BTreeSet<ReplicaId>) {
+    pub(super) fn keep_listed(&mut self, step: &mut Step<'_>, finished: ReplicaSet) {
         let needed = step.size().listed_by(finished.len());
         for (id, mut view) in std::mem::take(&mut self.views) {
-            let reports = view.reports.keys().filter(|r| finished.contains(r));
+            let reports = view.reports.keys().filter(|r| finished.contains(**r));
             if id.version() > 0 || reports.count() >= needed {
                 self.views.insert(id, view);
             } else {
@@ -156,7 +156,7 @@ impl Candidates {
             if step
                 .shared
                 .taken_entries
-                .leave_to_other(&choice.id, step.key)
+                .leave_to_other(&choice.id, step.op_id)
             {
                 continue;
             }
@@ -187,7 +187,11 @@ impl Candidates {
         let mut few = Vec::new();
         for view in self.views.values_mut() {
             // Another operation is trying to take the entry, and will find out whether it is present.
-            if step.shared.taken_entries.leave_to_other(&view.id, step.key) {
+            if step
+                .shared
+                .taken_entries
+                .leave_to_other(&view.id, step.op_id)
+            {
                 continue;
             }
             if view.resolve_at > step.now {
@@ -204,17 +208,17 @@ impl Candidates {
             }
         }
         few.sort_by_key(|(holders, _, view)| (view.write_back.is_none(), Reverse(*holders)));
-        let mut busy = BTreeSet::new();
+        let mut busy = ReplicaSet::default();
         for (_, hash, view) in few {
-            let holders: BTreeSet<_> = view.holders(hash).collect();
-            if view.write_back.is_none() && !all_at_once && holders.is_subset(&busy) {
+            let holders: ReplicaSet = view.holders(hash).collect();
+            if view.write_back.is_none() && !all_at_once && holders.is_subset(busy) {
                 continue;
             }
             view.write_back(step, hash, wake);
             let exclusive_until = view.write_back.as_ref().map(|begun| begun.exclusive_until);
             if let Some(until) = exclusive_until.filter(|until| *until > step.now) {
                 wake.at(until);
-                busy.extend(holders);
+                busy.extend(holders.iter());
             }
         }
     }
@@ -278,7 +282,10 @@ impl Candidates {
             if !view.is_present(size, hash) {
                 continue;
             }
-            let Some(UnverifiedContent { tuple, access, .. }) = view.contents.get(&hash) else {
+            let Some(UnverifiedContent {
+                tuple, attributes, ..
+            }) = view.contents.get(&hash)
+            else {
                 view.fetch_content(step, hash, wake);
                 continue;
             };
@@ -286,7 +293,7 @@ impl Candidates {
                 id: view.id.clone(),
                 hash,
                 tuple: tuple.clone(),
-                access: access.clone(),
+                attributes: attributes.clone(),
             };
             let place = id_hash(&codec::encode(&view.id))
                 .head()

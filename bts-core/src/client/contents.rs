@@ -4,7 +4,9 @@
 use std::collections::BTreeMap;
 
 use crate::codec;
-use crate::content::{Access, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload};
+use crate::content::{
+    Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload,
+};
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
 use crate::forgery::Forgery;
 use crate::ids::{ContentHash, EntryId, ReplicaId};
@@ -15,13 +17,13 @@ use crate::verified::Verifier;
 #[derive(Clone, Debug)]
 pub(super) struct UnverifiedContent {
     pub(super) tuple: Tuple,
-    pub(super) access: Option<Access>,
+    pub(super) attributes: Option<Attributes>,
     /// The replica that sent it. Only this replica is at fault if the proof is invalid, because the hash covers neither the
     /// signature of an entry nor the votes for a swap.
     pub(super) from: ReplicaId,
     /// The content with its proof. `None` for the replacement of this client's own swap.
     proof: Option<Content>,
-    /// The same content with the proofs of other replicas, in case that the first proof is invalid.
+    /// The same content with the proofs of other replicas, in case the first proof is invalid.
     others: BTreeMap<ReplicaId, Content>,
     held: Option<HeldContent>,
 }
@@ -34,13 +36,13 @@ impl UnverifiedContent {
         from: ReplicaId,
         content: Content,
     ) -> Option<(ContentHash, Self)> {
-        let (hash, tuple, access) = match &content {
+        let (hash, tuple, attributes) = match &content {
             Content::Signed(signed) => entry(context, id, signed)?,
             Content::Replacement(decision) => replacement(context, id, decision)?,
         };
         let content = Self {
             tuple,
-            access,
+            attributes,
             from,
             proof: Some(content),
             others: BTreeMap::new(),
@@ -53,7 +55,7 @@ impl UnverifiedContent {
     pub(super) fn of_replacement(replacement: &NewTuple) -> Self {
         Self {
             tuple: replacement.tuple.clone(),
-            access: replacement.access.clone(),
+            attributes: replacement.attributes.clone(),
             from: ReplicaId::default(),
             proof: None,
             others: BTreeMap::new(),
@@ -99,12 +101,12 @@ impl UnverifiedContent {
     }
 }
 
-type Parts = (ContentHash, Tuple, Option<Access>);
+type Parts = (ContentHash, Tuple, Option<Attributes>);
 
 fn entry(context: &SigningContext, id: &EntryId, signed: &SignedBytes) -> Option<Parts> {
     let leaf = context.leaf(Kind::Entry, &signed.signer, &signed.payload);
     let payload: EntryPayload = codec::decode_payload(&signed.payload).ok()?;
-    (payload.id == *id).then_some((ContentHash(leaf), payload.tuple, payload.access))
+    (payload.id == *id).then_some((ContentHash(leaf), payload.tuple, payload.attributes))
 }
 
 fn replacement(context: &SigningContext, id: &EntryId, decision: &Decision) -> Option<Parts> {
@@ -112,5 +114,5 @@ fn replacement(context: &SigningContext, id: &EntryId, decision: &Decision) -> O
     let hash = context.leaf(Kind::Take, &signed.signer, &signed.payload);
     let take: TakePayload = codec::decode_payload(&signed.payload).ok()?;
     let replacement = take.replacement.filter(|_| take.id.next() == *id)?;
-    Some((ContentHash(hash), replacement.tuple, replacement.access))
+    Some((ContentHash(hash), replacement.tuple, replacement.attributes))
 }

@@ -12,10 +12,10 @@ use crate::message::{Candidate, ClientBody, Disclosed, Refused, Reply, ReplyBody
 use crate::template::Template;
 use crate::time::Time;
 
-/// Candidates that one replica may have reported before the client ignores further pushes from it.
+/// Number of candidates that one replica may have reported before the client ignores further pushes from it.
 const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
 
-/// A report of one entry, which follows the rules.
+/// A well-formed report of one entry.
 struct Checked {
     id: EntryId,
     hash: ContentHash,
@@ -256,8 +256,8 @@ fn add_content(
     }
     let shared = &step.shared;
     let policy = shared.options.configuration.policy();
-    let (space, access) = (view.id.space(), content.access.as_ref());
-    if template.matches(&content.tuple) && policy.may(&shared.me.key, space, access, is_take) {
+    let (space, attributes) = (view.id.space(), content.attributes.as_ref());
+    if template.matches(&content.tuple) && policy.may(&shared.me.key, space, attributes, is_take) {
         match view.contents.get_mut(&claimed) {
             Some(known) if known.has_proof() => known.add(content),
             _ => drop(view.contents.insert(claimed, content)),

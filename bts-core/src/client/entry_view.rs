@@ -12,7 +12,7 @@ use super::step::Step;
 use super::timer::Wake;
 use super::writeback::WriteBack;
 use crate::content::HeldContent;
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId};
+use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, RequestId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
@@ -30,7 +30,7 @@ pub(super) struct EntryView {
     /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to push the
     /// entry.
     pub(super) resolve_at: Time,
-    pub(super) removed_by: BTreeSet<ReplicaId>,
+    pub(super) removed_by: ReplicaSet,
     pub(super) refusals: Refusals,
     pub(super) fetch: Fetch,
     pub(super) write_back: Option<WriteBack>,
@@ -46,7 +46,7 @@ impl EntryView {
             invalid_proofs: BTreeSet::new(),
             first_seen: now,
             resolve_at,
-            removed_by: BTreeSet::new(),
+            removed_by: ReplicaSet::default(),
             refusals: Refusals::default(),
             fetch: Fetch::default(),
             write_back: None,
@@ -69,9 +69,9 @@ impl EntryView {
         if !self.is_present(size, hash) || self.is_reserved(size) {
             return None;
         }
-        let holders: BTreeSet<_> = self.holders(hash).collect();
+        let holders: ReplicaSet = self.holders(hash).collect();
         for (replica, report) in &mut self.reports {
-            let is_holder = holders.contains(replica);
+            let is_holder = holders.contains(*replica);
             report.contents.retain(|held| is_holder && *held == hash);
         }
         Some(ReadyEntry {
@@ -169,15 +169,15 @@ impl EntryView {
     /// Writes the entry back (R-4.2b). The client sends it to the replicas that do not report it, and to those that have voted.
     /// If up to `f` replicas say that the entry is gone, the client sends it to all others.
     pub(super) fn write_back(&mut self, step: &mut Step<'_>, hash: ContentHash, wake: &mut Wake) {
-        let holders: BTreeSet<_> = self.free_holders(hash).collect();
-        let is_doubted = !self.removed_by.is_empty();
-        let is_asked = |r: &ReplicaId| match is_doubted {
-            true => !self.removed_by.contains(r),
-            false => !holders.contains(r),
+        let holders: ReplicaSet = self.free_holders(hash).collect();
+        let may_be_removed = !self.removed_by.is_empty();
+        let is_asked = |r: &ReplicaId| match may_be_removed {
+            true => !self.removed_by.contains(*r),
+            false => !holders.contains(*r),
         };
-        let lacking: BTreeSet<_> = step.everyone().filter(is_asked).collect();
+        let lacking: ReplicaSet = step.everyone().filter(is_asked).collect();
         if let Some(write_back) = &mut self.write_back
-            && !write_back.is_due(step, &lacking, wake)
+            && !write_back.is_due(step, lacking, wake)
         {
             return;
         }

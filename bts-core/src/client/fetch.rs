@@ -11,7 +11,7 @@ use crate::time::{Span, Time};
 
 /// How long the client waits for one replica before it asks the others.
 const TIMEOUT: Span = Span::from_millis(20);
-/// Requests whose answers still count. The client closes older ones.
+/// Maximum number of requests whose answers still count. The client closes older ones.
 const OPEN_MAX: usize = 8;
 
 /// The requests for the contents of one entry.

@@ -28,7 +28,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::ids::{ReplicaId, Session};
 use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
@@ -74,9 +74,9 @@ pub struct Outputs {
     pub done: Vec<(Handle, Outcome)>,
     /// The events of watches. A watch pauses until [`Input::Consumed`] confirms most of them.
     pub watched: Vec<(Handle, WatchEvent)>,
-    /// The access lists of the tuples that ended operations took, if they have any. A caller that cannot deliver a tuple needs
+    /// The attributes of the tuples that ended operations took, if they have any. A caller that cannot deliver a tuple needs
     /// them to write it again.
-    pub won_access: Vec<(Handle, Access)>,
+    pub won_attributes: Vec<(Handle, Attributes)>,
     /// Faults of replicas, to be logged.
     pub events: Vec<(ReplicaId, String)>,
 }
@@ -174,8 +174,8 @@ impl Client {
             if signed.is_empty() {
                 return self.shared.on_sent(now);
             }
-            for (key, signed) in signed {
-                self.step(now, key, out, |operation, step| {
+            for (op_id, signed) in signed {
+                self.step(now, op_id, out, |operation, step| {
                     operation.on_signed(step, signed);
                     None
                 });
@@ -186,8 +186,8 @@ impl Client {
 
     /// Returns when the client wants an [`Input::Tick`], and what for.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
-        let (time, key) = self.timers.first()?;
-        let wake = self.live.get(key).and_then(|live| live.wake);
+        let (time, op_id) = self.timers.first()?;
+        let wake = self.live.get(op_id).and_then(|live| live.wake);
         let what = match wake.is_some_and(|wake| wake <= *time) {
             true => "an operation goes on",
             false => "a request is repeated",
@@ -197,8 +197,8 @@ impl Client {
 
     /// Returns the replicas that have answered this operation, with the reason if they refuse it for now.
     pub fn answered(&self, handle: Handle) -> BTreeMap<ReplicaId, Option<Refused>> {
-        let key = self.handles.get(&handle);
-        let live = key.and_then(|key| self.live.get(key));
+        let op_id = self.handles.get(&handle);
+        let live = op_id.and_then(|op_id| self.live.get(op_id));
         live.map_or_else(BTreeMap::new, |live| live.answered.clone())
     }
 
@@ -218,17 +218,17 @@ impl Client {
             "{handle:?} names an operation that has not ended"
         );
         self.begin(now, Some(handle), op, out);
-        if let Some(key) = self.handles.get(&handle).copied() {
-            self.step(now, key, out, |_, _| None);
+        if let Some(op_id) = self.handles.get(&handle).copied() {
+            self.step(now, op_id, out, |_, _| None);
         }
     }
 
     fn on_cancel(&mut self, now: Time, handle: Handle, out: &mut Outputs) {
-        let Some(key) = self.handles.remove(&handle) else {
+        let Some(op_id) = self.handles.remove(&handle) else {
             return;
         };
         let mut outcome = None;
-        self.step(now, key, out, |operation, step| {
+        self.step(now, op_id, out, |operation, step| {
             match operation.cancel(step) {
                 Cancelled::Ended(end) => {
                     outcome = Some(end.clone());
@@ -240,17 +240,17 @@ impl Client {
                 }
             }
         });
-        if let Some(live) = self.live.get_mut(&key) {
+        if let Some(live) = self.live.get_mut(&op_id) {
             live.handle = None;
         }
         out.done.extend(outcome.map(|outcome| (handle, outcome)));
     }
 
     fn on_consumed(&mut self, now: Time, handle: Handle, events: usize, out: &mut Outputs) {
-        let Some(key) = self.handles.get(&handle).copied() else {
+        let Some(op_id) = self.handles.get(&handle).copied() else {
             return;
         };
-        self.step(now, key, out, |operation, _| {
+        self.step(now, op_id, out, |operation, _| {
             if let Operation::Watch(watch) = operation {
                 watch.on_consumed(events);
             }
@@ -263,20 +263,20 @@ impl Client {
         let messages = self.shared.requests.on_connected(replica);
         self.shared.post(messages, out);
         let all: Vec<_> = self.live.keys().copied().collect();
-        all.into_iter().for_each(|key| self.set_timer(key));
+        all.into_iter().for_each(|op_id| self.set_timer(op_id));
     }
 
     fn on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
-        let Some((key, asked)) = self.shared.requests.on_answer(from, &reply) else {
+        let Some((op_id, asked)) = self.shared.requests.on_answer(from, &reply) else {
             return;
         };
         if let Some(asked) = asked {
             self.shared.rtt.on_answer(from, asked, now);
         }
-        if let Some(live) = self.live.get_mut(&key) {
+        if let Some(live) = self.live.get_mut(&op_id) {
             live.answered.insert(from, temporary_refusal(&reply.body));
         }
-        self.step(now, key, out, |operation, step| {
+        self.step(now, op_id, out, |operation, step| {
             operation.on_reply(step, from, reply)
         });
     }
@@ -284,27 +284,27 @@ impl Client {
     /// Repeats requests and wakes operations whose time has come.
     fn on_time(&mut self, now: Time, out: &mut Outputs) {
         let due = self.timers.range(..=(now, OperationId(u64::MAX)));
-        let due: Vec<_> = due.map(|(_, key)| *key).collect();
-        for key in due {
-            let messages = self.shared.requests.repeat(key, now);
+        let due: Vec<_> = due.map(|(_, op_id)| *op_id).collect();
+        for op_id in due {
+            let messages = self.shared.requests.repeat(op_id, now);
             self.shared.post(messages, out);
-            self.step(now, key, out, |_, _| None);
+            self.step(now, op_id, out, |_, _| None);
         }
     }
 
     /// Wakes operations that have waited because another operation of this client tried to take their entry.
     fn wake_freed(&mut self, now: Time, out: &mut Outputs) {
-        while let Some(key) = self.shared.taken_entries.next_freed() {
-            self.step(now, key, out, |_, _| None);
+        while let Some(op_id) = self.shared.taken_entries.next_freed() {
+            self.step(now, op_id, out, |_, _| None);
         }
     }
 
     fn begin(&mut self, now: Time, handle: Option<Handle>, op: Op, out: &mut Outputs) {
-        let key = OperationId(self.begun);
+        let op_id = OperationId(self.begun);
         self.begun += 1;
         let mut step = Step {
             now,
-            key,
+            op_id,
             shared: &mut self.shared,
             out,
         };
@@ -317,9 +317,9 @@ impl Client {
                     wake: None,
                     timer: None,
                 };
-                self.live.insert(key, live);
-                self.handles.extend(handle.map(|handle| (handle, key)));
-                self.set_timer(key);
+                self.live.insert(op_id, live);
+                self.handles.extend(handle.map(|handle| (handle, op_id)));
+                self.set_timer(op_id);
             }
             Err(why) => {
                 let outcome = Outcome::Malformed(why.to_string());
@@ -332,17 +332,17 @@ impl Client {
     fn step(
         &mut self,
         now: Time,
-        key: OperationId,
+        op_id: OperationId,
         out: &mut Outputs,
         act: impl FnOnce(&mut Operation, &mut Step<'_>) -> Option<Outcome>,
     ) {
-        let Some(live) = self.live.get_mut(&key) else {
+        let Some(live) = self.live.get_mut(&op_id) else {
             return;
         };
         let mut wake = Wake::default();
         let mut step = Step {
             now,
-            key,
+            op_id,
             shared: &mut self.shared,
             out,
         };
@@ -354,43 +354,43 @@ impl Client {
                 .extend(watch.take_events().into_iter().map(|event| (handle, event)));
         }
         match outcome {
-            None => self.set_timer(key),
-            Some(outcome) => self.end(key, outcome, out),
+            None => self.set_timer(op_id),
+            Some(outcome) => self.end(op_id, outcome, out),
         }
         for op in std::mem::take(&mut self.shared.background) {
             self.begin(now, None, op, out);
         }
     }
 
-    fn end(&mut self, key: OperationId, outcome: Outcome, out: &mut Outputs) {
-        self.shared.requests.close_all(key);
-        let Some(live) = self.live.remove(&key) else {
+    fn end(&mut self, op_id: OperationId, outcome: Outcome, out: &mut Outputs) {
+        self.shared.requests.close_all(op_id);
+        let Some(live) = self.live.remove(&op_id) else {
             return;
         };
         if matches!(live.operation, Operation::End(_)) {
             self.shared.is_ending = false;
         }
         if let Some(timer) = live.timer {
-            self.timers.remove(&(timer, key));
+            self.timers.remove(&(timer, op_id));
         }
         let waiting = live
             .handle
             .filter(|handle| self.handles.remove(handle).is_some());
-        if let (Some(handle), Some(access)) = (waiting, live.operation.won_access()) {
-            out.won_access.push((handle, access.clone()));
+        if let (Some(handle), Some(attributes)) = (waiting, live.operation.won_attributes()) {
+            out.won_attributes.push((handle, attributes.clone()));
         }
         out.done.extend(waiting.map(|handle| (handle, outcome)));
     }
 
-    fn set_timer(&mut self, key: OperationId) {
-        let repeat_at = self.shared.requests.repeat_at(key);
-        let Some(live) = self.live.get_mut(&key) else {
+    fn set_timer(&mut self, op_id: OperationId) {
+        let repeat_at = self.shared.requests.repeat_at(op_id);
+        let Some(live) = self.live.get_mut(&op_id) else {
             return;
         };
         if let Some(timer) = live.timer.take() {
-            self.timers.remove(&(timer, key));
+            self.timers.remove(&(timer, op_id));
         }
         live.timer = live.wake.into_iter().chain(repeat_at).min();
-        self.timers.extend(live.timer.map(|timer| (timer, key)));
+        self.timers.extend(live.timer.map(|timer| (timer, op_id)));
     }
 }

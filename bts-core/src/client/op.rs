@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::content::{Access, NewTuple};
+use crate::content::{Attributes, NewTuple};
 use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
 use crate::key;
 use crate::message::{FoundEntry, Refused, Report, TupleChange};
@@ -54,8 +54,8 @@ pub enum Op {
     },
     /// Requests a report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
-    /// Ends the sessions of crashed clients with the same key. With `own`, also ends the client's own session. The
-    /// caller must not begin other operations after that.
+    /// Ends the sessions of crashed clients with the same client key. With `own`, also ends the client's own session.
+    /// The caller must not begin other operations after that.
     End {
         /// Whether the client's own session ends too.
         own: bool,
@@ -120,7 +120,7 @@ pub enum Outcome {
     Replaced(ContentHash),
     /// The reports of the replicas that have answered.
     Inspected(Vec<(ReplicaId, Report)>),
-    /// The sessions have ended, and `q` replicas know that of each.
+    /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
     /// `f+1` replicas refuse the operation for good. If the reason is `SessionEnded`, it may still have had an effect.
     Refused(Refused),
@@ -159,8 +159,8 @@ impl KeyVersion {
 
     /// Returns whether nobody can ever replace this version.
     pub fn is_permanent(&self) -> bool {
-        let access = self.content.as_ref().and_then(|it| it.access.as_ref());
-        access.is_some_and(Access::is_permanent)
+        let attributes = self.content.as_ref().and_then(|it| it.attributes.as_ref());
+        attributes.is_some_and(Attributes::is_permanent)
     }
 }
 

@@ -21,9 +21,9 @@ use crate::time::{Span, Time};
 const FRESH_FOR: Span = Span::from_millis(40);
 /// How long the client uses prefetched candidates if no other client seems to take matching entries.
 const FRESH_FOR_LONG: Span = Span::from_millis(500);
-/// Templates for which a client keeps candidates.
+/// Maximum number of templates for which a client keeps candidates.
 const TEMPLATES_MAX: usize = 512;
-/// Candidates kept for one template.
+/// Maximum number of candidates for one template.
 const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// The space and the template of a take.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{AbsenceCheckId, ContentHash, ReplicaId};
+use crate::ids::{AbsenceCheckId, ContentHash, ReplicaId, ReplicaSet};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{EntryStatus, Refused, ReplyBody};
 use crate::quorum::ClusterSize;
@@ -58,7 +58,7 @@ impl Replies {
 pub(super) struct Refusals {
     by: BTreeMap<ReplicaId, Refused>,
     /// Replicas that say that the client's session has ended. Other refusals do not support this claim.
-    ended: BTreeSet<ReplicaId>,
+    ended: ReplicaSet,
 }
 
 impl Refusals {

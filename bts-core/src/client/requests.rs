@@ -1,11 +1,11 @@
 //! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. An answer
 //! counts only if the client has asked the replica.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::timer::Backoff;
-use crate::ids::{ReplicaId, RequestId};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId};
 use crate::message::{ClientBody, Reply, ReplyBody};
 use crate::time::{Span, Time};
 
@@ -38,7 +38,7 @@ pub(super) struct Asked {
 #[derive(Debug)]
 struct Exchange {
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
-    answered: BTreeSet<ReplicaId>,
+    answered: ReplicaSet,
     /// Whether this is a blocked `rd` or `in`. It ends with the connection, so the client sends it again on the next one, even if
     /// it was answered.
     lasts: bool,
@@ -71,7 +71,7 @@ impl Requests {
         let lasts = bodies.values().any(|body| is_waiter(body));
         let exchange = Exchange {
             bodies,
-            answered: BTreeSet::new(),
+            answered: ReplicaSet::default(),
             lasts,
             sent_at: Some(now),
             asked_later: Vec::new(),
@@ -96,7 +96,7 @@ impl Requests {
         if exchange.is_complete() {
             exchange.repeat = repeat_after(exchange.every, now);
         }
-        exchange.answered.remove(&replica);
+        exchange.answered.remove(replica);
         Some((replica, request, body))
     }
 
@@ -217,9 +217,9 @@ impl Requests {
                 continue;
             };
             if exchange.lasts {
-                exchange.answered.remove(&replica);
+                exchange.answered.remove(replica);
             }
-            if !exchange.answered.contains(&replica) {
+            if !exchange.answered.contains(replica) {
                 exchange.sent_at = None;
                 messages.push((replica, *request, Arc::clone(body)));
             }
@@ -235,7 +235,7 @@ impl Requests {
             if exchange.is_complete() || !exchange.repeat.fires(now, exchange.every) {
                 continue;
             }
-            let unanswered = |replica| !exchange.answered.contains(&replica);
+            let unanswered = |replica| !exchange.answered.contains(replica);
             repeated.extend(messages(*request, &exchange.bodies, unanswered));
         }
         repeated

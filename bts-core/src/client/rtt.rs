@@ -1,10 +1,10 @@
 //! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas, and which ones are too slow to
 //! wait for. Safety does not depend on this.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::requests::Asked;
-use crate::ids::ReplicaId;
+use crate::ids::{ReplicaId, ReplicaSet};
 use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span, Time, WindowedMin};
 
@@ -21,14 +21,14 @@ const LATE_APART: Span = Span::from_millis(10);
 /// The RTT estimates of all replicas, and which ones are slow.
 #[derive(Debug, Default)]
 pub(super) struct RttEstimates {
-    connected: BTreeSet<ReplicaId>,
+    connected: ReplicaSet,
     /// Which replicas reply to reads in time.
     replies: StragglerDetector,
     /// When a late reply of each replica was last counted.
     late_at: BTreeMap<ReplicaId, Time>,
     answering: BTreeMap<ReplicaId, Answering>,
     turn: u16,
-    /// Number of thrifty reads so far. It determines the turn.
+    /// Number of thrifty reads so far. It determines which quorum the next one asks.
     thrifty_reads: usize,
 }
 
@@ -67,11 +67,11 @@ impl RttEstimates {
     }
 
     pub(super) fn on_disconnected(&mut self, replica: ReplicaId) {
-        self.connected.remove(&replica);
+        self.connected.remove(replica);
     }
 
     pub(super) fn is_connected(&self, replica: ReplicaId) -> bool {
-        self.connected.contains(&replica)
+        self.connected.contains(replica)
     }
 
     pub(super) fn on_late(&mut self, replica: ReplicaId, now: Time) {
@@ -121,7 +121,7 @@ impl RttEstimates {
 
     /// Returns whether a replica is slow or disconnected.
     pub(super) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
-        !self.connected.contains(&replica) || self.replies.is_straggler(replica, now)
+        !self.connected.contains(replica) || self.replies.is_straggler(replica, now)
     }
 
     /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: the slow ones, and the others in turn.

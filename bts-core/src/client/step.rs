@@ -106,13 +106,13 @@ impl Shared {
         let signed = waiting.into_iter().zip(seals);
         let signer = self.signer.public();
         signed
-            .map(|((key, _, payload), seal)| {
+            .map(|((op_id, _, payload), seal)| {
                 let signed = SignedBytes {
                     payload,
                     signer,
                     seal,
                 };
-                (key, signed)
+                (op_id, signed)
             })
             .collect()
     }
@@ -142,7 +142,7 @@ impl Shared {
 /// The context in which one operation handles one input.
 pub(super) struct Step<'a> {
     pub(super) now: Time,
-    pub(super) key: OperationId,
+    pub(super) op_id: OperationId,
     pub(super) shared: &'a mut Shared,
     pub(super) out: &'a mut Outputs,
 }
@@ -280,7 +280,7 @@ impl Step<'_> {
         let payload = EntryPayload {
             id: EntryId::written(space, me.key, me.session, Seq(self.shared.written)),
             tuple: new.tuple,
-            access: new.access,
+            attributes: new.attributes,
         };
         payload.well_formed(&me.key)?;
         self.shared.written += 1;
@@ -307,7 +307,7 @@ impl Step<'_> {
         take.well_formed(&me.key)
             .inspect_err(|_| self.shared.takes.settle(number))?;
         self.sign(Kind::Take, codec::encode(&take));
-        self.shared.taken_entries.engage(&take.id, self.key);
+        self.shared.taken_entries.engage(&take.id, self.op_id);
         Ok(take)
     }
 
@@ -325,7 +325,7 @@ impl Step<'_> {
         );
     }
 
-    /// Begins to end the sessions of crashed clients with this key, in the background.
+    /// Begins to end the sessions of crashed clients with this client key, in the background.
     pub(super) fn end_crashed_sessions(&mut self) {
         if !std::mem::replace(&mut self.shared.is_ending, true) {
             self.shared.background.push(Op::End { own: false });
@@ -333,7 +333,9 @@ impl Step<'_> {
     }
 
     fn sign(&mut self, kind: Kind, payload: Vec<u8>) {
-        self.shared.batcher.sign(self.key, self.now, kind, payload);
+        self.shared
+            .batcher
+            .sign(self.op_id, self.now, kind, payload);
     }
 
     /// Returns the replicas that are not among these.
@@ -346,7 +348,7 @@ impl Step<'_> {
         if messages.is_empty() {
             return;
         }
-        self.shared.batcher.on_sent(self.key, self.now);
+        self.shared.batcher.on_sent(self.op_id, self.now);
         self.shared.post(messages, self.out);
     }
 
@@ -355,7 +357,7 @@ impl Step<'_> {
         let messages = self
             .shared
             .requests
-            .open(self.key, request, bodies, every, self.now);
+            .open(self.op_id, request, bodies, every, self.now);
         self.shared.batcher.on_asked(request);
         self.post(messages);
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::requests::OperationId;
 use crate::ids::EntryId;
 
-/// Taken entries that the client remembers.
+/// Maximum number of taken entries that the client remembers.
 const TAKEN_MAX: usize = 1024;
 
 /// The entries that the operations of one client are taking or have taken.

@@ -2,18 +2,16 @@
 //! it or it turns out to be gone. The replacement of a swap is sent with the whole decision, so that replicas also remove the old
 //! tuple (A7).
 
-use std::collections::BTreeSet;
-
 use super::step::Step;
 use super::timer::{Backoff, Wake};
 use crate::content::Content;
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId};
+use crate::ids::{ContentHash, EntryId, ReplicaSet, RequestId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
 /// Time after which the client repeats a write-back that was answered but did not suffice.
 const AGAIN: Span = Span::from_millis(20);
-/// Older requests whose answers still count.
+/// Maximum number of older requests whose answers still count.
 const EARLIER_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -21,7 +19,7 @@ pub(super) struct WriteBack {
     /// The requests and the content that each sent, the newest last. Answers to all of them count.
     sent: Vec<(RequestId, ContentHash)>,
     /// The replicas that the newest request went to.
-    asked: BTreeSet<ReplicaId>,
+    asked: ReplicaSet,
     again: Backoff,
     /// Until this time, the client does not begin to write back other entries that only the same replicas report.
     /// `Candidates::resolve` explains why.
@@ -33,7 +31,7 @@ impl WriteBack {
         let exclusive_until = step.now + AGAIN.max(step.timeout());
         Self {
             sent: Vec::new(),
-            asked: BTreeSet::new(),
+            asked: ReplicaSet::default(),
             again: Backoff::starting(exclusive_until, AGAIN),
             exclusive_until,
         }
@@ -49,14 +47,14 @@ impl WriteBack {
     pub(super) fn is_due(
         &mut self,
         step: &mut Step<'_>,
-        lacking: &BTreeSet<ReplicaId>,
+        lacking: ReplicaSet,
         wake: &mut Wake,
     ) -> bool {
         let Some((request, _)) = self.sent.last().copied() else {
             return true;
         };
         // A replica that held the content when the request was sent was not asked. It may lack the content now.
-        let is_for_all = lacking.is_subset(&self.asked);
+        let is_for_all = lacking.is_subset(self.asked);
         let silent = step.shared.requests.unanswered(request);
         if is_for_all && silent > step.size().faults() {
             return false;
@@ -65,8 +63,8 @@ impl WriteBack {
             if !is_for_all || silent == 0 {
                 return true;
             }
-            for replica in lacking {
-                step.ask_again(request, *replica);
+            for replica in lacking.iter() {
+                step.ask_again(request, replica);
             }
         }
         wake.at(self.again.due_at());
@@ -79,10 +77,10 @@ impl WriteBack {
         id: EntryId,
         hash: ContentHash,
         content: Content,
-        to: BTreeSet<ReplicaId>,
+        to: ReplicaSet,
     ) {
         let body = ClientBody::WriteBack { id, content };
-        let request = step.ask(to.iter().copied(), body);
+        let request = step.ask(to.iter(), body);
         if self.sent.len() > EARLIER_MAX {
             step.close(self.sent.remove(0).0);
         }

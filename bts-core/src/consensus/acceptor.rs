@@ -1,11 +1,12 @@
-//! The acceptor of one instance: its promises, votes and locks. `choose.rs` determines what may be proposed.
+//! The acceptor of one instance: its promises, votes and prepared certificates. `choose.rs` determines what may be
+//! proposed.
 //!
 //! Agreement depends on these invariants:
 //!
-//! - `promised` never falls.
+//! - `promised` never decreases.
 //! - There is at most one first vote. The acceptor gives it while `promised` is 0.
 //! - There is at most one prepare vote per ballot.
-//! - Only a lock of a higher ballot replaces `locked`.
+//! - Only a prepared certificate of a higher ballot replaces `prepared`.
 
 use crate::consensus::certificate::{ValidCertificate, VoteKind};
 use crate::ids::{Ballot, TakeHash};
@@ -16,7 +17,7 @@ pub struct Acceptor {
     promised: Ballot,
     first: Option<TakeHash>,
     voted: Option<(Ballot, TakeHash)>,
-    locked: Option<ValidCertificate>,
+    prepared: Option<ValidCertificate>,
 }
 
 /// The reason why an acceptor refuses a vote.
@@ -43,9 +44,9 @@ impl Acceptor {
         self.voted
     }
 
-    /// Returns the highest lock accepted.
-    pub fn locked(&self) -> Option<&ValidCertificate> {
-        self.locked.as_ref()
+    /// Returns the highest prepared certificate accepted.
+    pub fn prepared(&self) -> Option<&ValidCertificate> {
+        self.prepared.as_ref()
     }
 
     /// Returns an acceptor that has promised and voted nothing.
@@ -54,7 +55,7 @@ impl Acceptor {
             promised: Ballot::ZERO,
             first: None,
             voted: None,
-            locked: None,
+            prepared: None,
         }
     }
 
@@ -66,12 +67,12 @@ impl Acceptor {
     /// Returns the latest vote of each kind.
     pub fn votes(&self) -> impl Iterator<Item = (VoteKind, Ballot, TakeHash)> {
         let first = self.first.map(|hash| (VoteKind::First, Ballot::ZERO, hash));
-        let prepared = self
+        let prepare = self
             .voted
             .map(|(ballot, hash)| (VoteKind::Prepare, ballot, hash));
-        let locked = self.locked.as_ref().map(|lock| lock.statement());
-        let committed = locked.map(|lock| (VoteKind::Commit, lock.ballot, lock.hash));
-        [first, prepared, committed].into_iter().flatten()
+        let prepared = self.prepared.as_ref().map(|prepared| prepared.statement());
+        let commit = prepared.map(|it| (VoteKind::Commit, it.ballot, it.hash));
+        [first, prepare, commit].into_iter().flatten()
     }
 
     /// Checks whether the acceptor may give its first vote for `hash`. It may always repeat its vote.
@@ -130,36 +131,40 @@ impl Acceptor {
         self.voted = Some((ballot, hash));
     }
 
-    /// Checks whether the acceptor may accept a lock of this ballot.
-    pub fn may_lock(&self, ballot: Ballot) -> Result<(), Refusal> {
+    /// Checks whether the acceptor may give a commit vote in this ballot.
+    pub fn may_commit(&self, ballot: Ballot) -> Result<(), Refusal> {
         match self.promised > ballot {
             true => Err(Refusal::Promised(self.promised)),
             false => Ok(()),
         }
     }
 
-    /// Accepts a lock. The acceptor must have entered its ballot before. Two locks of one ballot have the same value, because
-    /// they share a correct voter, so the acceptor keeps the first one.
-    pub fn lock(&mut self, certificate: ValidCertificate) {
+    /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the ballot before. Two certificates
+    /// of one ballot have the same value, because they share a correct voter, so the acceptor keeps the first one.
+    pub fn commit_vote(&mut self, certificate: ValidCertificate) {
         let ballot = certificate.statement().ballot;
-        assert_eq!(self.may_lock(ballot), Ok(()), "a lock it may not accept");
+        assert_eq!(
+            self.may_commit(ballot),
+            Ok(()),
+            "a commit vote it may not give"
+        );
         assert_eq!(
             self.promised, ballot,
-            "a ballot is entered before it is locked in"
+            "a ballot is entered before its commit vote"
         );
-        let held = self.locked.as_ref().map(|held| held.statement());
+        let held = self.prepared.as_ref().map(|held| held.statement());
         if let Some(held) = held.filter(|held| held.ballot == ballot) {
             assert_eq!(
                 held.hash,
                 certificate.statement().hash,
-                "two locks of one ballot"
+                "two prepared certificates of one ballot"
             );
             return;
         }
         assert!(
             held.is_none_or(|held| held.ballot < ballot),
-            "a lock replaced by a lower one"
+            "a prepared certificate replaced by a lower one"
         );
-        self.locked = Some(certificate);
+        self.prepared = Some(certificate);
     }
 }

@@ -27,7 +27,7 @@ pub struct Statement {
 }
 
 impl Statement {
-    /// Checks that a vote of this kind can say this: first votes belong to ballot 0, prepare votes to higher ones.
+    /// Checks that the ballot fits the kind of vote: first votes belong to ballot 0, prepare votes to higher ones.
     pub fn well_formed(&self, kind: VoteKind) -> Result<(), IllFormed> {
         let fits_ballot = match kind {
             VoteKind::First => self.ballot == Ballot::ZERO,
@@ -59,7 +59,7 @@ pub enum VoteKind {
     First,
     /// For a proposal, in a higher ballot.
     Prepare,
-    /// For a lock, which the sender names in all its later promises.
+    /// For a prepared certificate, which the sender names in all its later promises.
     Commit,
 }
 
@@ -170,11 +170,12 @@ fn path_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<[PathSte
     Ok(path.map(Vec::into_boxed_slice))
 }
 
-/// The statement that a certificate proves.
+/// The meaning of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateKind {
-    /// The value can be locked. When `q` replicas have locked it, every higher ballot must propose it.
-    Lock,
+    /// The value is prepared, as in PBFT. Once `q` replicas have stored the certificate, every higher ballot must propose the
+    /// value.
+    Prepared,
     /// The value is decided.
     Decision,
 }
@@ -202,7 +203,7 @@ impl Certificate {
     }
 
     /// Returns what the certificate proves. `F` first votes or `q` commit votes are a decision, and so is a proof from an earlier
-    /// configuration. Everything else is a lock.
+    /// configuration. Everything else is a prepared certificate.
     pub fn meaning(&self, size: ClusterSize) -> CertificateKind {
         if self.carried.is_some() {
             return CertificateKind::Decision;
@@ -214,7 +215,7 @@ impl Certificate {
         };
         match decides {
             true => CertificateKind::Decision,
-            false => CertificateKind::Lock,
+            false => CertificateKind::Prepared,
         }
     }
 }
@@ -262,7 +263,7 @@ impl ValidCertificate {
         self.0.certificate.kind
     }
 
-    /// Returns whether it is a lock or a decision.
+    /// Returns whether it is a prepared certificate or a decision.
     pub fn meaning(&self) -> CertificateKind {
         self.0.meaning
     }
@@ -351,7 +352,7 @@ impl Verifier {
         Ok(self.valid(certificate, statement))
     }
 
-    /// verifies the proof that an earlier configuration decided this. Such a certificate has no votes, and the kind of
+    /// Verifies the proof that an earlier configuration decided this. Such a certificate has no votes, and the kind of
     /// commit votes.
     fn carried(
         &self,
@@ -387,7 +388,7 @@ impl Verifier {
         let valid = self.certificate(certificate)?;
         match valid.meaning() {
             CertificateKind::Decision => Ok(valid),
-            CertificateKind::Lock => Err(Forgery::NotADecision),
+            CertificateKind::Prepared => Err(Forgery::NotADecision),
         }
     }
 

@@ -3,8 +3,8 @@
 //!
 //! | the promises contain | the value |
 //! |---|---|
-//! | a lock | (a) that of the lock with the highest ballot |
-//! | no lock, and a value that may be decided by first votes | (b) this one |
+//! | a prepared certificate | (a) that of the certificate with the highest ballot |
+//! | no prepared certificate, and a value that may be decided by first votes | (b) this one |
 //! | neither | (c) any allowed value in them |
 //!
 //! The section "Why one value" in docs/protocol.md says why this is safe.
@@ -64,32 +64,32 @@ pub enum BadPromises {
 /// The votes of one replica in an instance. The replica does not vote in lower ballots any more.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReportedVotes {
-    /// Ballot and value of the highest lock that the replica accepted.
-    pub lock: Option<(Ballot, TakeHash)>,
+    /// Ballot and value of the highest prepared certificate that the replica accepted.
+    pub prepared: Option<(Ballot, TakeHash)>,
     pub first: Option<TakeHash>,
 }
 
 impl ReportedVotes {
     /// Returns the votes of an acceptor that does not vote any more.
     pub fn of(stopped: &Acceptor) -> Self {
-        Self::new(stopped.first(), stopped.locked())
+        Self::new(stopped.first(), stopped.prepared())
     }
 
-    fn new(first: Option<TakeHash>, lock: Option<&ValidCertificate>) -> Self {
-        let lock = lock.map(|lock| lock.statement());
+    fn new(first: Option<TakeHash>, prepared: Option<&ValidCertificate>) -> Self {
+        let prepared = prepared.map(|prepared| prepared.statement());
         Self {
-            lock: lock.map(|lock| (lock.ballot, lock.hash)),
+            prepared: prepared.map(|prepared| (prepared.ballot, prepared.hash)),
             first,
         }
     }
 }
 
-/// a and b: returns the value that may have been decided, or may still be, given the votes of `P` replicas.
+/// Returns the value that may have been decided, or may still be, given the votes of `P` replicas (R-5.2 a and b).
 pub fn forced(size: ClusterSize, reported: &[ReportedVotes]) -> Option<TakeHash> {
-    highest_lock(reported).or_else(|| enough_first_votes(size, reported))
+    highest_prepared(reported).or_else(|| enough_first_votes(size, reported))
 }
 
-/// returns the values that the owner of a ballot may propose, given promises for this ballot.
+/// Returns the values that the owner of a ballot may propose, given promises for this ballot.
 pub fn choose<V: Value>(
     size: ClusterSize,
     promises: &[ValidPromise<V>],
@@ -106,7 +106,7 @@ pub fn choose<V: Value>(
     }
     let reported = promises
         .iter()
-        .map(|promise| ReportedVotes::new(promise.payload().first, promise.lock()));
+        .map(|promise| ReportedVotes::new(promise.payload().first, promise.prepared()));
     let reported: Vec<_> = reported.collect();
     Ok(match forced(size, &reported) {
         Some(hash) => Choice::Forced(hash),
@@ -124,7 +124,7 @@ pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHas
     values.map(|value| (value.hash(), value.clone())).collect()
 }
 
-/// Returns the place of a value in an order of the instance's values, which breaks ties between equally good ones.
+/// Returns a hash that breaks ties between equally good values of an instance.
 pub fn order(id: &EntryId, signer: &PublicKey, hash: TakeHash) -> (u64, Digest) {
     let hasher = Hasher::new(Domain::TakeOrder).part(&codec::encode(id));
     (hasher.part(&signer.0).finish().head(), hash.0)
@@ -139,14 +139,14 @@ fn are_alike<V: Value>(promises: &[ValidPromise<V>], instance: (&EntryId, Ballot
     })
 }
 
-/// a: returns the value of the highest lock.
-fn highest_lock(reported: &[ReportedVotes]) -> Option<TakeHash> {
-    let locks = reported.iter().filter_map(|reported| reported.lock);
-    let highest = locks.max_by_key(|(ballot, _)| *ballot);
+/// Returns the value of the highest prepared certificate (R-5.2 a).
+fn highest_prepared(reported: &[ReportedVotes]) -> Option<TakeHash> {
+    let prepared = reported.iter().filter_map(|reported| reported.prepared);
+    let highest = prepared.max_by_key(|(ballot, _)| *ballot);
     highest.map(|(_, hash)| hash)
 }
 
-/// b: returns the value that first votes may have decided. The votes of `P` replicas leave at most one.
+/// Returns the value that first votes may have decided (R-5.2 b). The votes of `P` replicas leave at most one.
 fn enough_first_votes(size: ClusterSize, reported: &[ReportedVotes]) -> Option<TakeHash> {
     let mut votes = BTreeMap::<TakeHash, usize>::new();
     for hash in reported.iter().filter_map(|reported| reported.first) {
@@ -157,7 +157,7 @@ fn enough_first_votes(size: ClusterSize, reported: &[ReportedVotes]) -> Option<T
     forced.map(|(hash, _)| hash)
 }
 
-/// c: returns all allowed values.
+/// Returns all allowed values (R-5.2 c).
 fn free<V: Value>(id: &EntryId, promises: &[ValidPromise<V>]) -> Choice<V> {
     let all = promises.iter().flat_map(|promise| promise.allowed());
     let in_order = all.map(|(hash, value)| (order(id, value.signer(), *hash), value));

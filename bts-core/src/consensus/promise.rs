@@ -15,15 +15,15 @@ use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::verified::{Verified, Verifier};
 
 /// The signed payload of a promise. The replica accepts nothing below `ballot` in this instance any more. It reports its first
-/// vote and its highest lock.
+/// vote and its highest prepared certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromisePayload {
     pub id: EntryId,
     /// The ballot entered, at least 1.
     pub ballot: Ballot,
     pub first: Option<TakeHash>,
-    /// The highest lock accepted.
-    pub lock: Option<Certificate>,
+    /// The highest prepared certificate accepted.
+    pub prepared: Option<Certificate>,
     /// Values that the replica knows: that of its first vote, and the best other one.
     #[serde(deserialize_with = "codec::at_most::<TAKES_PER_PROMISE_MAX, _, _>")]
     pub takes: Vec<TakeHash>,
@@ -36,7 +36,7 @@ impl PromisePayload {
             id: id.clone(),
             ballot,
             first: own.first(),
-            lock: own.locked().map(|lock| lock.certificate().clone()),
+            prepared: own.prepared().map(|it| it.certificate().clone()),
             takes,
         }
     }
@@ -59,8 +59,8 @@ pub struct SignedPromise {
 /// The reason why a promise is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PromiseFault {
-    /// Its lock is no valid certificate of a lower ballot of this instance.
-    BadLock(Forgery),
+    /// Its prepared certificate is invalid, or does not belong to a lower ballot of this instance.
+    BadCertificate(Forgery),
     /// The value of its first vote is not known, so the promise cannot be checked yet.
     FirstUnknown(TakeHash),
     /// None of its values is known and allowed.
@@ -71,7 +71,7 @@ pub enum PromiseFault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidPromise<V> {
     signed: SignedPromise,
-    lock: Option<ValidCertificate>,
+    prepared: Option<ValidCertificate>,
     first: Option<V>,
     allowed: BTreeMap<TakeHash, V>,
 }
@@ -85,7 +85,8 @@ impl<V: Value> ValidPromise<V> {
         allows: impl Fn(&V) -> bool,
     ) -> Result<Self, PromiseFault> {
         let promise = &signed.promise;
-        let lock = lock_below(verifier, promise).map_err(PromiseFault::BadLock)?;
+        let prepared =
+            prepared_certificate_below(verifier, promise).map_err(PromiseFault::BadCertificate)?;
         let of_instance = |value: &V| *value.instance() == promise.id;
         let find = |hash: &TakeHash| known(hash).filter(of_instance);
         let first = match promise.first {
@@ -104,7 +105,7 @@ impl<V: Value> ValidPromise<V> {
         }
         Ok(Self {
             signed,
-            lock,
+            prepared,
             first,
             allowed,
         })
@@ -130,9 +131,9 @@ impl<V: Value> ValidPromise<V> {
         self.replica() == other.replica() && same_ballot && one != two
     }
 
-    /// Returns the lock that the promise reports.
-    pub fn lock(&self) -> Option<&ValidCertificate> {
-        self.lock.as_ref()
+    /// Returns the prepared certificate that the promise reports.
+    pub fn prepared(&self) -> Option<&ValidCertificate> {
+        self.prepared.as_ref()
     }
 
     /// Returns the value of its first vote, even if it is not allowed.
@@ -154,15 +155,15 @@ impl Verifier {
         Ok(SignedPromise { replica, promise })
     }
 
-    /// Verifies a certificate that can be locked in the instance of this entry: first or prepare votes.
-    pub fn lock(
+    /// Verifies a prepared certificate for the instance of this entry: first or prepare votes.
+    pub fn prepared_certificate(
         &self,
         certificate: Certificate,
         id: &EntryId,
     ) -> Result<ValidCertificate, Forgery> {
         let valid = self.certificate(certificate)?;
         if valid.kind() == VoteKind::Commit {
-            return Err(Forgery::NotALock);
+            return Err(Forgery::NotPrepared);
         }
         match valid.statement().id == *id {
             true => Ok(valid),
@@ -171,16 +172,16 @@ impl Verifier {
     }
 }
 
-fn lock_below(
+fn prepared_certificate_below(
     verifier: &Verifier,
     promise: &PromisePayload,
 ) -> Result<Option<ValidCertificate>, Forgery> {
-    let Some(certificate) = &promise.lock else {
+    let Some(certificate) = &promise.prepared else {
         return Ok(None);
     };
-    let lock = verifier.lock(certificate.clone(), &promise.id)?;
-    match lock.statement().ballot < promise.ballot {
-        true => Ok(Some(lock)),
+    let prepared = verifier.prepared_certificate(certificate.clone(), &promise.id)?;
+    match prepared.statement().ballot < promise.ballot {
+        true => Ok(Some(prepared)),
         false => Err(Forgery::WrongInstance),
     }
 }

@@ -66,7 +66,7 @@ pub fn justify<V: Value>(
         let known = |hash: &TakeHash| values.get(hash).cloned();
         match ValidPromise::new(verifier, signed, known, &allows) {
             Ok(promise) => valid.push(promise),
-            Err(PromiseFault::BadLock(forgery)) => return Err(forgery.into()),
+            Err(PromiseFault::BadCertificate(forgery)) => return Err(forgery.into()),
             Err(PromiseFault::FirstUnknown(_)) => return Err(Forgery::TakeMissing.into()),
             Err(PromiseFault::NoAllowedValue) => return Err(Unjustified::NothingAllowed),
         }

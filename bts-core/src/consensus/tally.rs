@@ -48,8 +48,8 @@ impl Votes {
         first.or_else(|| self.most(VoteKind::Commit, size.ack_quorum(), size))
     }
 
-    /// Returns at least `q` equal votes that can be locked, from the highest ballot that has them.
-    pub fn lock(&self, size: ClusterSize) -> Option<ValidCertificate> {
+    /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal first or prepare votes.
+    pub fn prepared(&self, size: ClusterSize) -> Option<ValidCertificate> {
         let prepared = self.most(VoteKind::Prepare, size.ack_quorum(), size);
         prepared.or_else(|| self.most(VoteKind::First, size.ack_quorum(), size))
     }
@@ -61,9 +61,9 @@ impl Votes {
         (most, self.of(VoteKind::First).count() > most)
     }
 
-    /// returns the lock that the acceptor accepts next, if there is one. The replica waits as long as the `missing` first
-    /// votes can still decide without a lock, unless others no longer wait.
-    pub fn next_lock(
+    /// Returns the prepared certificate that the acceptor accepts next, if there is one. The replica waits as long as the
+    /// `missing` first votes can still decide on the fast path, unless others no longer wait.
+    pub fn next_prepared(
         &self,
         own: &Acceptor,
         missing: usize,
@@ -71,13 +71,13 @@ impl Votes {
     ) -> Option<ValidCertificate> {
         let (most, _) = self.leading();
         let waits = most + missing >= size.fast_quorum() && !self.has_later();
-        if waits || !self.have_lock(size) {
+        if waits || !self.has_prepared(size) {
             return None;
         }
-        let next = self.lock(size)?;
+        let next = self.prepared(size)?;
         let ballot = next.statement().ballot;
-        let locked = own.locked().map(|lock| lock.statement().ballot);
-        (locked < Some(ballot) && own.may_lock(ballot).is_ok()).then_some(next)
+        let prepared = own.prepared().map(|prepared| prepared.statement().ballot);
+        (prepared < Some(ballot) && own.may_commit(ballot).is_ok()).then_some(next)
     }
 
     /// R-5.1a (iii): returns whether the first votes are split, so that ballot 0 cannot decide even if the `missing` ones arrive.
@@ -86,8 +86,8 @@ impl Votes {
         own.promised() == Ballot::ZERO
             && has_rivals
             && most + missing < size.ack_quorum()
-            && own.locked().is_none()
-            && !self.have_lock(size)
+            && own.prepared().is_none()
+            && !self.has_prepared(size)
     }
 
     fn of(&self, kind: VoteKind) -> impl Iterator<Item = &VerifiedVote> {
@@ -100,8 +100,8 @@ impl Votes {
         of_kind.filter(|other| other.statement() == vote.statement())
     }
 
-    /// Returns whether `q` replicas have given equal votes that can be locked.
-    pub fn have_lock(&self, size: ClusterSize) -> bool {
+    /// Returns whether the votes contain a prepared certificate.
+    pub fn has_prepared(&self, size: ClusterSize) -> bool {
         let kinds = [VoteKind::Prepare, VoteKind::First].into_iter();
         let mut votes = kinds.flat_map(|kind| self.of(kind));
         votes.any(|vote| self.equal_to(vote).count() >= size.ack_quorum())

@@ -7,7 +7,7 @@ pub trait Value: Clone {
     /// Returns the instance for which it was proposed.
     fn instance(&self) -> &EntryId;
 
-    /// Returns its hash. Votes, locks and promises name a value by its hash.
+    /// Returns its hash. Votes, prepared certificates and promises name a value by its hash.
     fn hash(&self) -> TakeHash;
 
     fn signer(&self) -> &PublicKey;

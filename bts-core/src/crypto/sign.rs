@@ -23,7 +23,7 @@ pub enum Kind {
     Entry = 0,
     /// A Take, by its client.
     Take = 1,
-    /// The end of a session, by its key.
+    /// The end of a session, by its client key.
     EndSession = 2,
     /// A vote of ballot 0, by a replica.
     First = 3,
@@ -97,7 +97,7 @@ pub struct SignedBytes {
 }
 
 impl SignedBytes {
-    /// The signer of messages without a signature. This key has small order, so none of its signatures is valid.
+    /// The signer of messages without a signature. This public key has small order, so none of its signatures is valid.
     pub const NOBODY: PublicKey = PublicKey([0; 32]);
 
     /// Returns a message without a signature. Only expiry Takes have none.
@@ -128,7 +128,7 @@ pub(crate) fn root_message(root: &Digest) -> [u8; 48] {
     message
 }
 
-/// A key that signs for one cluster and configuration.
+/// A private key that signs for one cluster and configuration.
 #[derive(Clone)]
 pub struct Signer {
     key: SigningKey,
@@ -144,7 +144,7 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// Creates a signer with this key.
+    /// Creates a signer with this private key.
     pub fn new(key: SigningKey, context: SigningContext) -> Self {
         let public = PublicKey(key.verifying_key().to_bytes());
         Self {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::{PublicKey, Seq, Session, SpaceName};
 use crate::hash::Digest;
 
-/// The id of one version of an entry. An `out` writes version 0, and each swap replaces the version that it takes by the
+/// The id of one version of an entry. An `out` writes version 0, and each swap replaces the version that it takes by the
 /// next one. At any time at most one version is present.
 ///
 /// Ids are ordered by entry, and then by version.
@@ -166,7 +166,7 @@ pub(crate) struct IdParts<'a> {
 
 impl Ord for IdParts<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // In a large store, most of the ids to compare share the space and the key in memory.
+        // In a large store, most of the ids to compare share the space and the writer in memory.
         let same_names =
             std::ptr::eq(self.space, other.space) && std::ptr::eq(self.writer, other.writer);
         let by_names = match same_names {

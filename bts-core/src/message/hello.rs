@@ -30,7 +30,7 @@ pub enum HelloRole {
         policy: Digest,
         /// The record at which the receiver is to continue its stream of decisions.
         stream_next: u64,
-        /// The last durable record of its log.
+        /// The last durable record of its write-ahead log.
         position: Lsn,
         /// Identifies the run of its process, as in [`Presented`](crate::peer_logs::Presented).
         run: u64,
@@ -48,13 +48,13 @@ pub enum HelloReply {
         incarnation: Incarnation,
         /// The record at which the receiver is to continue its stream of decisions.
         stream_next: u64,
-        /// The last durable record of its log.
+        /// The last durable record of its write-ahead log.
         position: Lsn,
         /// Identifies the run of its process, as in [`Presented`](crate::peer_logs::Presented).
         run: u64,
     },
     /// The replica refuses the connection for this reason.
     Refused(String),
-    /// The replica refuses the connection, because the sender has lost its log or a part of it (A8).
+    /// The replica refuses the connection, because the sender has lost its write-ahead log or a part of it (A8).
     LogRejected(String),
 }

@@ -24,15 +24,15 @@ pub struct Report {
     /// Connected peers.
     pub peers: Vec<ReplicaId>,
     pub refused: u64,
-    /// Messages that did not verify, by the key of the sender. Only operators see the keys of other clients.
+    /// Messages that did not verify, by the public key of the sender. Only operators see the public keys of other clients.
     pub forged: Vec<(PublicKey, u64)>,
-    /// Pairs of conflicting signed statements, by the key of the signer.
+    /// Pairs of conflicting signed statements, by the public key of the signer.
     pub equivocations: Vec<(PublicKey, u64)>,
     /// Verified Ed25519 signatures.
     pub signatures_checked: u64,
     /// Further counters, by name.
     pub counters: Vec<(String, u64)>,
-    /// The reason why the replica has no room to store entries, if that is so.
+    /// The reason why the replica has no room to store entries, or `None` if it has room.
     pub trouble: Option<String>,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,

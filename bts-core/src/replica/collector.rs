@@ -1,5 +1,5 @@
-//! Garbage collection. A replica forgets a decision when `n - f` replicas have logged it, its winner knows the outcome,
-//! and the replacement of a swap has been removed. A replica that missed the decision drops the entry when `f + 1` others have
+//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it, its winner knows the outcome,
+//! and the replacement of a swap has been removed. A replica that missed the decision drops the entry when `f+1` others have
 //! forgotten it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::message::{FetchKey, PeerMessage};
 use crate::time::{Span, Time};
 
-/// Decisions are checked together after this time.
+/// Delay for checking decisions in batches.
 const FORGET_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
 const FORGET_BATCH_MAX: usize = 4096;
@@ -40,7 +40,7 @@ pub(super) struct Collector {
 /// The reason why a decision is still kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum WaitsFor {
-    /// Nothing. It can be forgotten.
+    /// The decision can be forgotten.
     Nothing,
     /// Its record is not durable yet.
     Disk,
@@ -91,7 +91,7 @@ impl Collector {
         ctx.effects.arm(Timer::Forget, ctx.now + FORGET_AFTER);
     }
 
-    /// Checks a decision about which something changed, or about its replacement.
+    /// Checks a decision after its state or its replacement has changed.
     pub(super) fn check(&mut self, ctx: &mut Context, id: EntryId) {
         let Some(kept) = ctx.store.kept(&id) else {
             return;
@@ -239,7 +239,7 @@ impl Collector {
                 continue;
             }
             let known = kept.forgot;
-            for peer in ctx.connected.clone() {
+            for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
                     let question = PeerMessage::Fetch(FetchKey::Decision(id.id().clone()));
                     ctx.effects.send_peer(peer, question);

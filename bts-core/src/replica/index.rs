@@ -205,7 +205,7 @@ mod tests {
     use super::space::ShapeIndex;
     use super::*;
     use crate::configuration::Policy;
-    use crate::content::Access;
+    use crate::content::Attributes;
     use crate::ids::{ContentHash, PublicKey, SpaceName};
     use crate::limits::{SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
 
@@ -251,13 +251,13 @@ mod tests {
             Viewer { key, is_take }
         }
 
-        fn access(&mut self) -> Option<Access> {
+        fn attributes(&mut self) -> Option<Attributes> {
             let mut list = || match self.below(3) {
                 0 => None,
                 count => Some((0..count).map(|_| self.key()).collect()),
             };
             let (read, take) = (list(), list());
-            (self.below(2) == 0).then_some(Access {
+            (self.below(2) == 0).then_some(Attributes {
                 read,
                 take,
                 expiry: None,
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[derive(Debug)]
-    struct Item(u64, Tuple, Option<Access>);
+    struct Item(u64, Tuple, Option<Attributes>);
 
     fn insert(index: &mut SpaceIndex<Item>, item: &Arc<Item>) {
         index.insert(item, &item.1, item.2.as_ref());
@@ -290,7 +290,7 @@ mod tests {
             (id_hash, ContentHash(id_hash))
         }
 
-        fn body(&self) -> (Tuple, Option<Access>) {
+        fn body(&self) -> (Tuple, Option<Attributes>) {
             (self.1.clone(), self.2.clone())
         }
     }
@@ -304,7 +304,7 @@ mod tests {
         let mut index = SpaceIndex::default();
         let mut scan: BTreeMap<Position, Arc<Item>> = BTreeMap::new();
         for step in 0..3000 {
-            let item = Arc::new(Item(random.below(60), random.tuple(), random.access()));
+            let item = Arc::new(Item(random.below(60), random.tuple(), random.attributes()));
             let position = item.position();
             match random.below(3) {
                 0 => {
@@ -350,7 +350,7 @@ mod tests {
             let (mut chunked, mut whole) = (SpaceIndex::default(), SpaceIndex::default());
             let mut there: BTreeMap<Position, Arc<Item>> = BTreeMap::new();
             let mut change = |random: &mut Random, all: [&mut SpaceIndex<Item>; 2]| {
-                let item = Arc::new(Item(random.below(40), random.tuple(), random.access()));
+                let item = Arc::new(Item(random.below(40), random.tuple(), random.attributes()));
                 match there.remove(&item.position()) {
                     Some(item) => all.into_iter().for_each(|index| index.remove(&item)),
                     None => {

@@ -18,7 +18,8 @@ use crate::time::{Span, Time};
 const PAUSE: Span = Span::from_millis(1);
 /// Pause of a client key after an index that evicted another one, as a multiple of its build time.
 const COOLDOWN_FACTOR: u64 = 15;
-/// Waiting reads that are answered at once. Answers are large, and the driver has to send them before there are more.
+/// Maximum number of waiting reads that are answered at once. Answers are large, and the driver has to send them before there are
+/// more.
 const ANSWERS_AT_ONCE: usize = 16;
 
 /// The space and the shape of an index that a read needs.
@@ -37,7 +38,7 @@ pub(super) struct Indexing {
     ready: VecDeque<WaitingRead>,
     /// When to build the next chunk, or to answer the next reads.
     due: Time,
-    /// The client key whose index was begun last. Keys take turns.
+    /// The client key whose index was begun last. Client keys take turns.
     last_client: Option<PublicKey>,
     /// When the build of the current index began.
     began: Time,

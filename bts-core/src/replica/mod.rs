@@ -6,11 +6,11 @@ mod collector;
 mod context;
 mod deferred;
 mod disclose;
+mod expiries;
 mod id_map;
 mod index;
 mod indexing;
 mod instances;
-mod lifetimes;
 mod on_decide;
 mod on_end_session;
 mod on_expired;
@@ -143,7 +143,7 @@ impl Replica {
                 self.on_peer_connected(peer, stream_next);
             }
             Input::PeerGone(peer) => {
-                self.ctx.connected.remove(&peer);
+                self.ctx.connected.remove(peer);
                 self.anti_entropy.interrupt(peer);
             }
             Input::Peer(from, message) => self.on_peer(from, message),
@@ -362,7 +362,7 @@ impl Replica {
         self.ctx.room = room;
         if self.ctx.room == Room::Enough && !had_enough {
             // Peers may hold entries that were refused here.
-            for peer in self.ctx.connected.clone() {
+            for peer in self.ctx.connected.iter() {
                 self.anti_entropy.start_pass(&mut self.ctx, peer);
             }
         }

@@ -62,7 +62,7 @@ impl Replica {
     }
 
     /// Applies a decision: removes the version, and inserts the replacement of a swap in the same logged step. Before
-    /// that, the decisions about all earlier versions must be applied, or forgotten by `f + 1` peers (R-4.5a).
+    /// that, the decisions about all earlier versions must be applied, or forgotten by `f+1` peers (R-4.5a).
     pub(super) fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
         let id = decided.id();
         if let Some(known) = self.ctx.store.decision(id) {
@@ -106,7 +106,7 @@ impl Replica {
     /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
     pub(super) fn end_instance(&mut self, id: &EntryId) {
         self.readers.end_offers(id);
-        self.ctx.lifetimes.remove(id);
+        self.ctx.expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
         self.ctx.deferred.wake(id);
@@ -123,7 +123,7 @@ impl Replica {
     }
 
     /// Handles `Forgotten`: the peer no longer has the decisions about the versions from `id` to before `until`. It
-    /// forgot them, or skipped them because `f + 1` of its peers had forgotten them (R-4.5a).
+    /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
     pub(super) fn on_forgotten(&mut self, from: ReplicaId, id: &EntryId, until: u64) {
         self.anti_entropy.note_answer(from);
         if let Some(kept) = self.ctx.store.kept_mut(id) {
@@ -151,7 +151,7 @@ impl Replica {
         }
     }
 
-    /// Returns `until` if `f + 1` peers have forgotten the decisions about all versions from `id` to before `until`, otherwise 0.
+    /// Returns `until` if `f+1` peers have forgotten the decisions about all versions from `id` to before `until`, otherwise 0.
     fn forgotten_until(&self, id: &EntryId) -> u64 {
         let key = FetchKey::Decision(id.clone());
         let until = self
@@ -161,12 +161,12 @@ impl Replica {
         until.unwrap_or(0)
     }
 
-    /// Returns whether `f + 1` peers have forgotten the decisions about all versions from `first` to before `next`.
+    /// Returns whether `f+1` peers have forgotten the decisions about all versions from `first` to before `next`.
     pub(super) fn are_forgotten(&self, first: &EntryId, next: &EntryId) -> bool {
         first == next || self.forgotten_until(first) >= next.version()
     }
 
-    /// Removes an entry without its decision. `f + 1` peers have forgotten the decision, and one of them is correct.
+    /// Removes an entry without its decision. `f+1` peers have forgotten the decision, and one of them is correct.
     fn drop_entry(&mut self, id: &EntryId) {
         let (session, seq) = WriterSession::of(id);
         self.readers.announce_removal(&self.ctx, id);

@@ -1,6 +1,6 @@
 //! The end of sessions (R-6.12; A5, C3, E7). After the end of a session, no client needs the outcomes of its Takes. So replicas
 //! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas know already may
-//! still win. The client itself ends its session, or another one with the same key does.
+//! still win. The client itself ends its session, or another one with the same client key does.
 
 use super::record::Change;
 use super::{Principal, Replica};
@@ -12,7 +12,8 @@ use crate::message::{PeerMessage, Refused, ReplyBody};
 use crate::verified::Verified;
 
 impl Replica {
-    /// Ends a session by a signed statement of its key, and tells the peers. The client may have reached only some of them.
+    /// Ends a session by a signed statement of its client key, and tells the peers. The client may have reached only some of
+    /// them.
     pub(super) fn on_end_session(&mut self, from: ClientRef, request: RequestId, end: SignedBytes) {
         let end = match self.ctx.verifier.end(end) {
             Ok(end) => end,
@@ -36,8 +37,8 @@ impl Replica {
         }
     }
 
-    /// Tells a client which sessions of its key are connected, and which others are unended. For the time `session_lingers` after
-    /// its start, a replica does not know yet which sessions are connected.
+    /// Tells a client which sessions of its client key are connected, and which others are unended. For the time
+    /// `session_lingers` after its start, a replica does not know yet which sessions are connected.
     pub(super) fn on_sessions(&mut self, from: ClientRef, request: RequestId) {
         let lingers = self.ctx.options.limits.session_lingers;
         if self.ctx.now.since(self.began.unwrap_or(self.ctx.now)) < lingers {

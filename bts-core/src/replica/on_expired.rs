@@ -19,8 +19,12 @@ const BATCH_PAUSE: Span = Span::from_millis(20);
 
 impl Replica {
     /// Starts the timer of a content that has become present, if the content expires.
-    pub(super) fn start_lifetime(&mut self, content: &HeldContent) {
-        let Some(expiry) = content.access.as_ref().and_then(|access| access.expiry) else {
+    pub(super) fn start_expiry_timer(&mut self, content: &HeldContent) {
+        let Some(expiry) = content
+            .attributes
+            .as_ref()
+            .and_then(|attributes| attributes.expiry)
+        else {
             return;
         };
         let ctx = &mut self.ctx;
@@ -30,15 +34,15 @@ impl Replica {
             false => ctx.now + expiry.remaining(wall_clock),
         };
         let author = content.author();
-        ctx.lifetimes.insert(&content.id, content.hash, author, due);
+        ctx.expiries.insert(&content.id, content.hash, author, due);
         ctx.effects.arm(Timer::Expiry(author), due);
     }
 
     /// Starts all timers again after a restart. A logged expiry Take proves that the replicas had agreed on the expiry.
-    pub(super) fn restart_lifetimes(&mut self) {
+    pub(super) fn restart_expiry_timers(&mut self) {
         for (id, hash) in self.ctx.store.expiring() {
             if let Some(content) = self.ctx.store.content(&id, &hash) {
-                self.start_lifetime(&content);
+                self.start_expiry_timer(&content);
             }
             let state = self.ctx.store.acceptor_state(&id);
             let is_logged = state.is_some_and(|state| {
@@ -46,8 +50,8 @@ impl Replica {
                     .takes()
                     .any(|take| take.is_expiry() && take.content == hash)
             });
-            if is_logged && let Some(lifetime) = self.ctx.lifetimes.get_mut(&id, hash) {
-                lifetime.is_agreed = true;
+            if is_logged && let Some(expiry) = self.ctx.expiries.get_mut(&id, hash) {
+                expiry.is_agreed = true;
             }
         }
     }
@@ -56,12 +60,12 @@ impl Replica {
     pub(super) fn on_expiry_timer(&mut self, author: PublicKey) {
         let batch = BATCH_MAX.saturating_sub(self.ctx.store.open_votes_of(&author));
         for _ in 0..batch.max(1) {
-            match self.ctx.lifetimes.next_of(&author) {
+            match self.ctx.expiries.next_of(&author) {
                 Some((due, id, hash)) if due <= self.ctx.now => self.announce_expired(&id, hash),
                 _ => break,
             }
         }
-        if let Some((due, ..)) = self.ctx.lifetimes.next_of(&author) {
+        if let Some((due, ..)) = self.ctx.expiries.next_of(&author) {
             let at = due.max(self.ctx.now + BATCH_PAUSE);
             self.ctx.effects.arm(Timer::Expiry(author), at);
         }
@@ -70,15 +74,15 @@ impl Replica {
     /// Counts a replica that considers a content expired. Echoes after `f+1` announcements, and votes after `q`.
     pub(super) fn on_expired(&mut self, from: ReplicaId, id: &EntryId, hash: ContentHash) {
         let (me, size) = (self.ctx.options.id, self.ctx.size);
-        let Some(lifetime) = self.ctx.lifetimes.get_mut(id, hash) else {
+        let Some(expiry) = self.ctx.expiries.get_mut(id, hash) else {
             return;
         };
-        lifetime.announced_by.insert(from);
-        let count = lifetime.announced_by.len();
-        if count >= size.weak_quorum() && !lifetime.announced_by.contains(&me) {
+        expiry.announced_by.insert(from);
+        let count = expiry.announced_by.len();
+        if count >= size.weak_quorum() && !expiry.announced_by.contains(me) {
             self.announce_expired(id, hash);
-        } else if count >= size.ack_quorum() && !lifetime.is_agreed {
-            lifetime.is_agreed = true;
+        } else if count >= size.ack_quorum() && !expiry.is_agreed {
+            expiry.is_agreed = true;
             self.vote_for_expiry(id, hash);
         }
     }
@@ -89,7 +93,7 @@ impl Replica {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }
         let again = self.ctx.now + REPEAT_AFTER;
-        if let Some(author) = self.ctx.lifetimes.reschedule(id, hash, again) {
+        if let Some(author) = self.ctx.expiries.reschedule(id, hash, again) {
             self.ctx.effects.arm(Timer::Expiry(author), again);
         }
         let message = PeerMessage::Expired(id.clone(), hash);

@@ -55,7 +55,7 @@ impl Replica {
         self.ctx.effects.send_peer(from, answer);
     }
 
-    /// Handles what a peer sent, if this replica has asked for it. Otherwise a peer could fill the store.
+    /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the store.
     pub(super) fn on_fetch_reply(&mut self, from: ReplicaId, reply: FetchReply) {
         let by = Principal::Replica(from);
         match reply {

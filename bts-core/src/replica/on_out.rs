@@ -5,7 +5,7 @@ use super::deferred::Deferred;
 use super::quota::Quota;
 use super::record::Change;
 use super::{Principal, Replica};
-use crate::content::{Access, Content, ContentProof, EntryPayload, HeldContent};
+use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
@@ -27,7 +27,7 @@ impl Replica {
         }
         if !self.may_insert(&entry) {
             let mut why = format!("no right to insert into space {}", entry.id.space());
-            if Access::expires(entry.access.as_ref()) {
+            if Attributes::expires(entry.attributes.as_ref()) {
                 why += ", or no right to take, which a TTL needs";
             }
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
@@ -115,7 +115,7 @@ impl Replica {
         }
     }
 
-    /// Verifies and stores a content that came with something else. Returns a refusal if there is no room for it.
+    /// Verifies and stores a content that came with another message. Returns a refusal if there is no room for it.
     pub(super) fn store_attached(
         &mut self,
         by: Principal,
@@ -132,7 +132,7 @@ impl Replica {
         self.store_attached_verified(by, held)
     }
 
-    /// Stores a verified content that came with something else, if its writer may insert it. Returns a refusal if there is no
+    /// Stores a verified content that came with another message, if its writer may insert it. Returns a refusal if there is no
     /// room for it.
     pub(super) fn store_attached_verified(
         &mut self,
@@ -184,8 +184,8 @@ impl Replica {
     }
 
     /// Inserts a content of a written entry, unless it is held or its entry was removed. A second content of one id proves that
-    /// the writer is faulty, and is stored all the same. If the quota of the writer is full, `copied_for` is the key to
-    /// which the content is charged instead.
+    /// the writer is faulty, and is stored all the same. If the quota of the writer is full, `copied_for` is the client
+    /// key to which the content is charged instead.
     pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.store.lacks(id, &content.hash) {
@@ -209,7 +209,7 @@ impl Replica {
     /// Notifies the replica's components that an `out` or a swap has stored a content.
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.announce(&mut self.ctx, content);
-        self.start_lifetime(content);
+        self.start_expiry_timer(content);
         self.ctx.deferred.wake(&content.id);
     }
 

@@ -18,7 +18,7 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     /// Its private key. The configuration contains the public key.
     pub key: SigningKey,
-    /// The random identity of its log.
+    /// The random identity of its write-ahead log.
     pub incarnation: Incarnation,
     /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one (B3).
     pub run: u64,

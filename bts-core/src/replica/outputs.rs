@@ -15,7 +15,7 @@ use crate::time::Time;
 /// The results of one or more inputs. The driver handles them, and empties the lists.
 #[derive(Debug, Default)]
 pub struct Outputs {
-    /// Records to append to the log in this order. When they are durable, the driver reports
+    /// Records to append to the write-ahead log in this order. When they are durable, the driver reports
     /// [`Input::Synced`](super::Input::Synced).
     pub records: Vec<(Lsn, Record)>,
     /// Records that a restart does not need. They may be deleted when all of `records` and all earlier ones are durable.
@@ -23,7 +23,7 @@ pub struct Outputs {
     pub obsolete: Vec<Lsn>,
     /// Messages to send, in any order. It is harmless to lose or repeat one.
     pub send: Vec<Outgoing>,
-    /// Events to log for operators.
+    /// Events to report to operators.
     pub events: Vec<Event>,
 }
 
@@ -74,7 +74,7 @@ enum Unsynced {
     Vote(VoteKind, Statement),
 }
 
-/// A change of the durable state whose record is in the log. The store applies no other changes.
+/// A change of the durable state whose record is in the write-ahead log. The store applies no other changes.
 #[derive(Debug)]
 pub(super) struct LoggedChange {
     lsn: Lsn,
@@ -82,7 +82,7 @@ pub(super) struct LoggedChange {
 }
 
 impl LoggedChange {
-    /// Returns a change that was read from a log.
+    /// Returns a change that was read from a write-ahead log.
     pub(super) fn from_log(lsn: Lsn, change: Change) -> Self {
         Self { lsn, change }
     }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::codec;
-use crate::content::{Access, TakePayload};
+use crate::content::{Attributes, TakePayload};
 use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
 use crate::tuple::Tuple;
@@ -15,7 +15,7 @@ use crate::tuple::Tuple;
 /// One of the two quotas of a client key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
-    /// Bytes that the key stored by its own operations.
+    /// Bytes that the client key stored by its own operations.
     Own(PublicKey),
     /// Copies of entries whose writers had full quotas.
     Copies(PublicKey),
@@ -24,7 +24,7 @@ pub(super) enum Quota {
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
     used: BTreeMap<Quota, u64>,
-    /// The contents that count for `Copies`, with the key that they count for.
+    /// The contents that count for `Copies`, with the client key that they count for.
     copies: BTreeMap<ContentHash, PublicKey>,
     /// For each client key, the bytes of removed replacements that kept decisions still contain.
     removed_replacements: BTreeMap<PublicKey, i64>,
@@ -66,7 +66,7 @@ impl Quotas {
         self.copies.remove(content);
     }
 
-    /// Returns the bytes of removed replacements that kept decisions of this key still contain.
+    /// Returns the bytes of removed replacements that kept decisions of this client key still contain.
     pub(super) fn removed_replacements(&self, key: &PublicKey) -> u64 {
         let removed = self.removed_replacements.get(key).copied().unwrap_or(0);
         u64::try_from(removed).unwrap_or(0)
@@ -77,7 +77,7 @@ impl Quotas {
         self.change_removed_replacements(key, bytes.cast_signed());
     }
 
-    /// Notes that a decision was forgotten whose replacement had been removed.
+    /// Notes that the replica has forgotten a decision whose replacement was removed.
     pub(super) fn replacement_forgotten(&mut self, key: PublicKey, bytes: u64) {
         self.change_removed_replacements(key, -bytes.cast_signed());
     }
@@ -96,13 +96,13 @@ impl Quotas {
     }
 }
 
-/// Returns how many bytes a content counts for: its encoded body, and an allowance for the log and the indexes.
-pub(super) fn charge_of(tuple: &Tuple, access: Option<&Access>) -> u32 {
-    let keys = access.map_or(0, |access| {
-        let lists = [&access.read, &access.take];
+/// Returns how many bytes a content counts for: its encoded body, and an allowance for the write-ahead log and the indexes.
+pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
+    let keys = attributes.map_or(0, |attributes| {
+        let lists = [&attributes.read, &attributes.take];
         lists.into_iter().flatten().map(Vec::len).sum()
     });
-    let encoded = codec::encoded_len(tuple) + codec::encoded_len(&access);
+    let encoded = codec::encoded_len(tuple) + codec::encoded_len(&attributes);
     let bounded = |count: usize| u32::try_from(count).expect("tuples and access lists are bounded");
     bounded(encoded) + CONTENT_OVERHEAD_BYTES + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
 }
@@ -111,7 +111,10 @@ pub(super) fn charge_of(tuple: &Tuple, access: Option<&Access>) -> u32 {
 pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     let replacement = take.replacement.as_ref();
     replacement.map_or(0, |replacement| {
-        u64::from(charge_of(&replacement.tuple, replacement.access.as_ref()))
+        u64::from(charge_of(
+            &replacement.tuple,
+            replacement.attributes.as_ref(),
+        ))
     })
 }
 

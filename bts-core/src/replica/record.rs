@@ -1,4 +1,4 @@
-//! The records of a replica's log. A `Change` is the verified form of a [`Record`].
+//! The records of a replica's write-ahead log. A `Change` is the verified form of a [`Record`].
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::consensus::certificate::{Certificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{
-    ContentProof, DecidedTake, Decision, EndPayload, HeldContent, LockedTake, TakePayload,
+    ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
 };
 use crate::crypto::sign::SignedBytes;
 use crate::forgery::Forgery;
@@ -20,19 +20,19 @@ use crate::verified::{Verified, Verifier};
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A content of an entry. If the quota of its writer was full, it counts for another key.
+    /// A content of an entry. If the quota of its writer was full, it counts for another client key.
     Entry(SignedBytes, Option<PublicKey>),
     /// The first vote of an instance, for this Take.
     FirstVote(SignedBytes),
     /// A ballot was entered: the promise, and the Takes it names.
     Entered(SignedBytes, Vec<SignedBytes>),
     /// A prepare vote.
-    Prepared(EntryId, Ballot, TakeHash),
-    /// A lock was accepted, and a commit vote was given for this Take.
-    Locked(Certificate, SignedBytes),
-    /// An entry was taken. What a swap put in its place became present in the same step.
+    PrepareVote(EntryId, Ballot, TakeHash),
+    /// A commit vote: the prepared certificate behind it, and the Take.
+    CommitVote(Certificate, SignedBytes),
+    /// An entry was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
-    /// The entries with these first to last counters are gone, and the decisions that ended them are forgotten.
+    /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
     Forgot(WriterSession, Vec<(u64, u64)>),
     /// All Takes of the session below this number are settled.
     Settled(ClientRef, TakeNumber),
@@ -49,13 +49,13 @@ impl Record {
     pub fn payload_bytes(&self) -> usize {
         let of = |signed: &SignedBytes| signed.payload.len();
         match self {
-            Self::Entry(signed, _) | Self::FirstVote(signed) | Self::Locked(_, signed) => {
+            Self::Entry(signed, _) | Self::FirstVote(signed) | Self::CommitVote(_, signed) => {
                 of(signed)
             }
             Self::Entered(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
             Self::Forgot(_, ranges) => size_of_val(ranges.as_slice()),
-            Self::Prepared(..)
+            Self::PrepareVote(..)
             | Self::Settled(..)
             | Self::Stopped(_)
             | Self::Ended(_)
@@ -71,8 +71,8 @@ pub(super) enum Change {
     Entry(HeldContent, Option<PublicKey>),
     FirstVote(Verified<TakePayload>),
     Entered(SignedPromise, Vec<Verified<TakePayload>>),
-    Prepared(JustifiedProposal),
-    Locked(LockedTake),
+    PrepareVote(JustifiedProposal),
+    CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
     Forgot(WriterSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
@@ -94,13 +94,14 @@ impl Change {
                 let named = takes(named).collect::<Result<_, _>>()?;
                 Self::Entered(own.signed_promise(promise)?, named)
             }
-            Record::Prepared(id, ballot, hash) => {
+            Record::PrepareVote(id, ballot, hash) => {
                 let statement = Statement { id, ballot, hash };
-                Self::Prepared(JustifiedProposal::from_log(statement))
+                Self::PrepareVote(JustifiedProposal::from_log(statement))
             }
-            Record::Locked(lock, take) => {
-                Self::Locked(LockedTake::new(own.certificate(lock)?, own.take(take)?)?)
-            }
+            Record::CommitVote(certificate, take) => Self::CommitVote(PreparedTake::new(
+                own.certificate(certificate)?,
+                own.take(take)?,
+            )?),
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Forgot(session, ranges) => Self::Forgot(session, ranges),
             Record::Settled(client, number) => Self::Settled(client, number),
@@ -121,8 +122,10 @@ impl Change {
                 };
                 (VoteKind::First, statement)
             }
-            Self::Prepared(proposal) => (VoteKind::Prepare, proposal.statement().clone()),
-            Self::Locked(locked) => (VoteKind::Commit, locked.lock().statement().clone()),
+            Self::PrepareVote(proposal) => (VoteKind::Prepare, proposal.statement().clone()),
+            Self::CommitVote(prepared) => {
+                (VoteKind::Commit, prepared.certificate().statement().clone())
+            }
             Self::Entry(..)
             | Self::Entered(..)
             | Self::Decided(_)
@@ -146,13 +149,13 @@ impl Change {
                 let takes = takes.iter().map(|take| take.signed().clone()).collect();
                 Record::Entered(promise.promise.signed().clone(), takes)
             }
-            Self::Prepared(proposal) => {
+            Self::PrepareVote(proposal) => {
                 let Statement { id, ballot, hash } = proposal.statement().clone();
-                Record::Prepared(id, ballot, hash)
+                Record::PrepareVote(id, ballot, hash)
             }
-            Self::Locked(locked) => {
-                let lock = locked.lock().certificate().clone();
-                Record::Locked(lock, locked.take().signed().clone())
+            Self::CommitVote(prepared) => {
+                let certificate = prepared.certificate().certificate().clone();
+                Record::CommitVote(certificate, prepared.take().signed().clone())
             }
             Self::Decided(decided) => Record::Decided(decided.to_wire()),
             Self::Forgot(session, ranges) => Record::Forgot(session.clone(), ranges.clone()),

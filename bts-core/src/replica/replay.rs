@@ -1,6 +1,6 @@
-//! Restart. A replica restores its state from its log. It is bound by everything that it has sent, because it had logged
-//! that before. Sessions, absence checks, blocked operations and reservations are lost. What it had heard about pending
-//! instances is lost too, but clients and peers repeat it.
+//! Restart. A replica restores its state from its write-ahead log. It is bound by everything that it has sent, because it
+//! had logged that before. Sessions, absence checks, blocked operations and reservations are lost. So are the received
+//! messages about pending instances, but clients and peers repeat them.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::ids::{Lsn, PublicKey};
 use crate::time::Time;
 use crate::verified::Verifier;
 
-/// Why a log cannot be replayed. The log belongs to another configuration, or it is damaged.
+/// The reason why a write-ahead log cannot be replayed. The log belongs to another configuration, or it is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("record {lsn} of the log cannot be replayed: {why}")]
 pub struct Unreplayable {
@@ -55,8 +55,8 @@ pub struct Logged(Result<Step, Forgery>);
 /// The step that a record describes.
 #[derive(Debug)]
 enum Step {
-    /// An entry that is packed already, and the key that it counts for instead of its writer. Most records of a large log are
-    /// entries.
+    /// An entry that is packed already, and the client key that it counts for instead of its writer. Most records of a large log
+    /// are entries.
     Entry(PackedWritten, Option<PublicKey>),
     /// Anything else.
     Other(Change),
@@ -93,7 +93,7 @@ impl LogReader {
 }
 
 impl Replica {
-    /// Restores a replica from the records of its log. All of them must be durable.
+    /// Restores a replica from the records of its write-ahead log. All of them must be durable.
     pub fn recover(
         options: Options,
         now: Time,
@@ -128,7 +128,7 @@ impl Replica {
         replica.ctx.store.drop_leftovers();
         replica.ctx.store.unsettle_idle();
         replica.ctx.count("restart");
-        replica.restart_lifetimes();
+        replica.restart_expiry_timers();
         replica.instances.reopen(&mut replica.ctx);
         replica.run_until_idle();
         replica

@@ -52,14 +52,14 @@ impl Replica {
             kept_decisions: self.ctx.store.removed(),
             waiters: self.readers.blocked() as u64,
             sessions: self.ctx.clients.len() as u64,
-            peers: self.ctx.connected.iter().copied().collect(),
+            peers: self.ctx.connected.iter().collect(),
             refused: self.ctx.refused,
             forged: accusations(&self.ctx.forged),
             equivocations: accusations(&self.ctx.equivocations),
             signatures_checked: self.ctx.verifier.checks(),
             counters: counters.collect(),
             trouble: self.ctx.room.trouble().cloned(),
-            anti_entropy: self.anti_entropy.progress(&self.ctx.connected),
+            anti_entropy: self.anti_entropy.progress(self.ctx.connected),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Round-robin scheduling: client keys take turns when their requests wait for the same work, so that no key can delay the
+//! Round-robin scheduling: client keys take turns when their requests wait for the same work, so that no client key can delay the
 //! others.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::ids::{ClientRef, PublicKey, RequestId, Session};
 
-/// Returns the waiting requests. Those of the key after `last`, which was served last, come first.
+/// Returns the waiting requests. Those of the client key after `last`, which was served last, come first.
 pub(super) fn in_turn<T>(
     waiting: &BTreeMap<(ClientRef, RequestId), T>,
     last: Option<PublicKey>,

@@ -15,7 +15,7 @@ impl Replica {
         self.ctx.store.stopped()
     }
 
-    /// Stops the replica for good. Does nothing if the disk is full, because the order is repeated.
+    /// Stops the replica for good. Does nothing if the disk is full, because the operator repeats the request.
     pub(super) fn on_stop(&mut self, reconfiguration_id: Digest) {
         if self.ctx.can_log() && self.stopped().is_none() {
             self.ctx.log(Change::Stopped(reconfiguration_id));

@@ -23,7 +23,7 @@ use super::usage::Usage;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
-use crate::content::{Access, DecidedTake, HeldContent, TakePayload};
+use crate::content::{Attributes, DecidedTake, HeldContent, TakePayload};
 use crate::hash::Digest;
 use crate::ids::{
     Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash,
@@ -47,8 +47,8 @@ pub(super) struct AcceptorState {
     pub(super) acceptor: Acceptor,
     /// The Take of the first vote.
     pub(super) first: Option<Verified<TakePayload>>,
-    /// The Take that came with the lock.
-    pub(super) locked: Option<Verified<TakePayload>>,
+    /// The Take that came with the prepared certificate.
+    pub(super) prepared: Option<Verified<TakePayload>>,
     /// The latest promise, and the Takes that were sent with it.
     pub(super) promise: Option<(SignedPromise, Vec<Verified<TakePayload>>)>,
     /// The records of these votes and promises.
@@ -101,18 +101,18 @@ impl Store {
                 state.acceptor.enter(payload.ballot);
                 state.promise = Some((promise.clone(), takes.clone()));
             }
-            Change::Prepared(proposal) => {
+            Change::PrepareVote(proposal) => {
                 let Statement { id, ballot, hash } = proposal.statement();
                 let state = self.acceptor_state_mut(id);
                 state.logged.push(lsn);
                 state.acceptor.prepare_vote(*ballot, *hash);
             }
-            Change::Locked(locked) => {
-                let take = locked.take();
+            Change::CommitVote(prepared) => {
+                let take = prepared.take();
                 let state = self.acceptor_state_mut(&take.id);
                 state.logged.push(lsn);
-                state.acceptor.lock(locked.lock().clone());
-                state.locked = Some(take.clone());
+                state.acceptor.commit_vote(prepared.certificate().clone());
+                state.prepared = Some(take.clone());
                 self.note_swap(take);
             }
             Change::Decided(decided) => self.decide(lsn, decided),
@@ -133,7 +133,7 @@ impl Store {
         self.present.begin_loading();
     }
 
-    /// Inserts an entry of the log that [`Store::admits_entry`] has accepted.
+    /// Inserts a replayed entry that [`Store::admits_entry`] has accepted.
     pub(super) fn load(&mut self, lsn: Lsn, entry: PackedWritten, copied_for: Option<PublicKey>) {
         if let Some(held) = self.present.load(entry, lsn) {
             self.on_present(held, copied_for);
@@ -225,10 +225,14 @@ impl Store {
         self.present.find(id, hash).map(PresentContent::content)
     }
 
-    /// Returns the access lists of a content, if the entry is present with it.
-    pub(super) fn access(&self, id: &EntryId, hash: &ContentHash) -> Option<Option<Access>> {
-        let access = self.present.find(id, hash).map(|held| held.body().1);
-        access.or_else(|| self.is_unwritten_key(id, hash).then_some(None))
+    /// Returns the attributes of a content, if the entry is present with it.
+    pub(super) fn attributes(
+        &self,
+        id: &EntryId,
+        hash: &ContentHash,
+    ) -> Option<Option<Attributes>> {
+        let attributes = self.present.find(id, hash).map(|held| held.body().1);
+        attributes.or_else(|| self.is_unwritten_key(id, hash).then_some(None))
     }
 
     /// Returns what the replica has promised and voted in the instance of an entry.
@@ -248,7 +252,7 @@ impl Store {
         let ids = ids.take_while(move |id| id.space() == space);
         let states = ids.filter_map(|id| self.acceptor_state(id));
         let states = states.filter(move |state| state.logged.first() <= Some(&until));
-        let takes = states.flat_map(|state| state.first.iter().chain(&state.locked));
+        let takes = states.flat_map(|state| state.first.iter().chain(&state.prepared));
         takes.filter(|take| take.replacement.is_some())
     }
 
@@ -309,7 +313,7 @@ impl Store {
 
     /// Returns how many bytes a content will count for once it is inserted.
     pub(super) fn charge_of_new(&self, content: &HeldContent) -> u64 {
-        let charge = charge_of(&content.tuple, content.access.as_ref());
+        let charge = charge_of(&content.tuple, content.attributes.as_ref());
         let others = self.present.count(&content.id);
         u64::from(charge.saturating_add(surcharge(others)))
     }
@@ -442,14 +446,14 @@ impl AcceptorState {
     /// Returns the Takes in the votes and in the latest promise.
     pub(super) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
         let promised = self.promise.iter().flat_map(|(_, takes)| takes);
-        self.first.iter().chain(&self.locked).chain(promised)
+        self.first.iter().chain(&self.prepared).chain(promised)
     }
 
-    /// Returns a Take for which the replica voted, or that it locked.
+    /// Returns a Take for which the replica gave its first vote or its latest commit vote.
     pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         self.first
             .iter()
-            .chain(&self.locked)
+            .chain(&self.prepared)
             .find(|take| take.hash() == *hash)
     }
 }

@@ -17,16 +17,16 @@ use crate::time::Span;
 
 /// The replica asks for a decision that a peer has applied if the votes do not arrive within this time.
 pub(super) const EXPECT_WITHIN: Span = Span::from_millis(50);
-/// Delay before the replica reports the end of its stream and log. Peers use the report to detect lost messages and old copies of
-/// the log. It is repeated twice, at growing intervals.
+/// Delay before the replica reports the end of its stream and write-ahead log. Peers use the report to detect lost messages and
+/// old copies of this log. It is repeated twice, at growing intervals.
 const POSITION_AFTER: Span = Span::from_millis(500);
 const POSITION_TIMES: u32 = 3;
 /// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
 const TELL_MORE_AFTER: Span = Span::from_millis(10);
-/// Maximum number of decisions to remember that a peer has applied and this replica has not.
+/// Maximum number of a peer's announcements that the replica remembers until it applies their decisions.
 const EARLY_MAX: usize = 64 * 1024;
 
-/// The positions in the own stream and in those of the peers.
+/// The positions in this replica's stream and in those of the peers.
 #[derive(Debug, Default)]
 pub(super) struct Streams {
     /// Number of the last decision that this replica applied.
@@ -72,14 +72,14 @@ impl Streams {
 }
 
 impl Streams {
-    /// Adds an applied decision to the own stream.
+    /// Adds an applied decision to this replica's stream.
     pub(super) fn add(&mut self, ctx: &mut Context, decided: &Arc<DecidedTake>) {
         let (id, hash) = (decided.id().clone(), decided.hash());
         let early = self.take_early(&id);
         if let Some(kept) = ctx.store.kept_mut(&id) {
             self.last = kept.lsn;
             let same_take = early.into_iter().filter(|(_, said)| *said == hash);
-            same_take.for_each(|(peer, _)| kept.applied.insert(peer));
+            kept.applied.extend(same_take.map(|(peer, _)| peer));
         }
     }
 
@@ -104,7 +104,7 @@ impl Streams {
         let mut next = self.expected_next(from);
         if after >= next.max(1) {
             ctx.count("stream gap");
-            if !ctx.fetches.paused.contains(&from) {
+            if !ctx.fetches.paused.contains(from) {
                 ctx.effects.send_peer(from, PeerMessage::Resume { next });
             }
             return;
@@ -127,9 +127,9 @@ impl Streams {
 
     /// Asks peers to go on with streams that were paused, if there is room again.
     fn resume_paused(&mut self, ctx: &mut Context) {
-        for peer in ctx.fetches.paused.clone() {
+        for peer in ctx.fetches.paused.iter() {
             if ctx.has_room_for(peer) {
-                ctx.fetches.paused.remove(&peer);
+                ctx.fetches.paused.remove(peer);
                 let next = self.expected_next(peer);
                 ctx.effects.send_peer(peer, PeerMessage::Resume { next });
             }
@@ -160,7 +160,7 @@ impl Streams {
         true
     }
 
-    /// Notes that a peer applied a decision if it is kept here. Returns whether a decision about the entry is kept.
+    /// Tells the garbage collector that a peer has applied a kept decision. Returns whether a decision about the entry is kept.
     fn note_if_kept(
         &mut self,
         ctx: &mut Context,
@@ -178,7 +178,7 @@ impl Streams {
         known.is_some()
     }
 
-    /// Sends the own stream to a peer again, from this number.
+    /// Sends this replica's stream to a peer again, from this number.
     pub(super) fn on_resume(&mut self, ctx: &mut Context, from: ReplicaId, next: u64) {
         let received = Lsn(next.saturating_sub(1)).min(self.last);
         self.sent.insert(from, received);
@@ -191,7 +191,7 @@ impl Streams {
         self.resume_paused(ctx);
         let batch = ctx.options.limits.applied_batch;
         let mut more = false;
-        for peer in ctx.connected.clone() {
+        for peer in ctx.connected.iter() {
             let sent = self.sent.get(&peer).copied().unwrap_or_default();
             let item = |(number, kept): (Lsn, &Kept)| {
                 (number.0, kept.decided.id().clone(), kept.decided.hash())
@@ -212,7 +212,7 @@ impl Streams {
         }
     }
 
-    /// Plans to tell the peers the end of the own stream and log.
+    /// Plans to tell the peers the end of this replica's stream and write-ahead log.
     pub(super) fn tell_position_soon(&mut self, ctx: &mut Context) {
         if self.positions_left < POSITION_TIMES {
             self.positions_left = POSITION_TIMES;
@@ -220,14 +220,14 @@ impl Streams {
         }
     }
 
-    /// Tells connected peers the end of the own stream and log.
+    /// Tells connected peers the end of this replica's stream and write-ahead log.
     pub(super) fn on_position_timer(&mut self, ctx: &mut Context) {
         let Some(left) = self.positions_left.checked_sub(1) else {
             return;
         };
         self.positions_left = left;
         let message = ctx.applied_news(self.last.0, Vec::new());
-        let peers: Vec<_> = ctx.connected.iter().copied().collect();
+        let peers: Vec<_> = ctx.connected.iter().collect();
         ctx.send_peers(&peers, &message);
         if left > 0 {
             let after = POSITION_AFTER.doubled(POSITION_TIMES - left);

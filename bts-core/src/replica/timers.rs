@@ -11,7 +11,7 @@ use crate::time::Time;
 pub(super) enum Timer {
     /// Compares the next range of entries in the background.
     AntiEntropy,
-    /// Asks a peer how entries were removed that it did not list.
+    /// Asks a peer for the decisions about entries that it did not list.
     MaybeRemoved(ReplicaId),
     /// Announces the expired contents of this author.
     Expiry(PublicKey),
@@ -21,7 +21,7 @@ pub(super) enum Timer {
     Instance(HashedId),
     /// Offers an entry to further blocked `in`s.
     Offer(HashedId),
-    /// Tells peers the end of the own stream.
+    /// Tells peers the end of this replica's stream.
     Position,
     /// Closes the instances of skipped versions.
     Skipped,

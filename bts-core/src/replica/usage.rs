@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The amount that each user has in use. Users that use nothing have no entry.
+/// The usage of each client or peer. A usage of 0 is not stored.
 #[derive(Debug)]
 pub(super) struct Usage<K>(BTreeMap<K, usize>);
 

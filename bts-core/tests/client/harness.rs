@@ -323,7 +323,7 @@ impl Harness {
         let payload = EntryPayload {
             id: id.clone(),
             tuple: tuple.clone(),
-            access: None,
+            attributes: None,
         };
         let signed = self.stranger.sign(Kind::Entry, codec::encode(&payload));
         let context = self.configuration.signing_context();

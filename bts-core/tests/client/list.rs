@@ -1,7 +1,7 @@
 //! Tests of listings.
 
 use bts_core::client::{Op, Outcome};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, EntryId, RequestId};
 use bts_core::message::{Candidate, ClientBody, ReplyBody};
@@ -353,14 +353,14 @@ fn list_g1_secret_replacement_is_not_waited_for() {
     let mut harness = Harness::new(4, 1);
     let asked = list(&mut harness);
     let old = harness.entry(1);
-    let secret = Access {
+    let secret = Attributes {
         read: Some(Vec::new()),
         take: None,
         expiry: None,
     };
     let replacement = NewTuple {
         tuple: tuple(2),
-        access: Some(secret),
+        attributes: Some(secret),
     };
     let replacement = harness.replacement(&old, replacement);
     harness.reply(3, asked[3].1, page(vec![in_full(&replacement)], None));

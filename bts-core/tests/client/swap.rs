@@ -1,7 +1,7 @@
 //! Tests of swaps. A swap ends when its Take has won, or when it has declined the tuple and read it again.
 
 use bts_core::client::{Op, Outcome, With};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::RequestId;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{ClientBody, ReadMode, ReplyBody, Since};
@@ -52,14 +52,14 @@ fn swapping(harness: &mut Harness) -> (RequestId, Entry) {
 #[test]
 fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
     let mut harness = Harness::new(4, 1);
-    let for_others = Access {
+    let for_others = Attributes {
         read: None,
         take: Some(Vec::new()),
         expiry: None,
     };
     let replacement = NewTuple {
         tuple: tuple(2),
-        access: Some(for_others),
+        attributes: Some(for_others),
     };
     harness.invoke(Op::Take {
         space: space(),

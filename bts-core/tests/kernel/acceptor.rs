@@ -53,19 +53,19 @@ fn acceptor_a10_prepare_vote_once_per_ballot_and_never_below_the_promise() {
 }
 
 #[test]
-fn acceptor_a11_lock_is_replaced_by_higher_ballots_only() {
+fn acceptor_a11_prepared_certificate_is_replaced_by_higher_ballots_only() {
     let signed = Statements::new(Cluster::of_four(), &[true]);
     let mut acceptor = Acceptor::default();
-    acceptor.lock(signed.lock(0, 0));
-    assert_eq!(acceptor.may_lock(Ballot(0)), Ok(()));
+    acceptor.commit_vote(signed.prepared(0, 0));
+    assert_eq!(acceptor.may_commit(Ballot(0)), Ok(()));
     acceptor.enter(Ballot(2));
     for lower in [0, 1] {
         let promised = Err(Refusal::Promised(Ballot(2)));
-        assert_eq!(acceptor.may_lock(Ballot(lower)), promised);
+        assert_eq!(acceptor.may_commit(Ballot(lower)), promised);
     }
-    acceptor.lock(signed.lock(2, 0));
-    acceptor.lock(signed.lock(2, 0));
-    assert_eq!(acceptor.locked(), Some(&signed.lock(2, 0)));
+    acceptor.commit_vote(signed.prepared(2, 0));
+    acceptor.commit_vote(signed.prepared(2, 0));
+    assert_eq!(acceptor.prepared(), Some(&signed.prepared(2, 0)));
     assert_eq!(acceptor.promised(), Ballot(2));
 }
 
@@ -78,17 +78,17 @@ fn acceptor_promise_never_falls() {
 }
 
 #[test]
-#[should_panic(expected = "a ballot is entered before it is locked in")]
+#[should_panic(expected = "a ballot is entered before its commit vote")]
 fn acceptor_e3_joins_a_ballot_by_entering_it() {
     let signed = Statements::new(Cluster::of_four(), &[true]);
-    Acceptor::default().lock(signed.lock(1, 0));
+    Acceptor::default().commit_vote(signed.prepared(1, 0));
 }
 
 #[test]
-#[should_panic(expected = "two locks of one ballot")]
+#[should_panic(expected = "two prepared certificates of one ballot")]
 fn acceptor_stops_when_more_than_f_replicas_are_faulty() {
     let signed = Statements::new(Cluster::of_four(), &[true, true]);
     let mut acceptor = Acceptor::default();
-    acceptor.lock(signed.lock(0, 0));
-    acceptor.lock(signed.lock(0, 1));
+    acceptor.commit_vote(signed.prepared(0, 0));
+    acceptor.commit_vote(signed.prepared(0, 1));
 }

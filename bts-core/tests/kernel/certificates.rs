@@ -71,7 +71,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
     }
 }
 
-/// Checks which votes decide and which are a lock, for n = 4 and n = 6.
+/// Checks which votes decide and which are a prepared certificate, for n = 4 and n = 6.
 #[test]
 fn certificate_kind_and_size_determine_whether_it_decides() {
     let four = Cluster::of_four();
@@ -82,11 +82,11 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
         let certificate = cluster.certificate(kind, &said, 0..voters);
         let valid = cluster.verifier.certificate(certificate.clone()).unwrap();
         let decision = cluster.verifier.decision_certificate(certificate.clone());
-        let lock = cluster.verifier.lock(certificate, &entry());
-        assert_eq!(lock.is_ok(), kind != VoteKind::Commit);
+        let prepared = cluster.verifier.prepared_certificate(certificate, &entry());
+        assert_eq!(prepared.is_ok(), kind != VoteKind::Commit);
         match valid.meaning() {
             CertificateKind::Decision => assert!(decision.is_ok()),
-            CertificateKind::Lock => assert_eq!(decision, Err(Forgery::NotADecision)),
+            CertificateKind::Prepared => assert_eq!(decision, Err(Forgery::NotADecision)),
         }
         valid.meaning() == CertificateKind::Decision
     };
@@ -107,20 +107,32 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
 }
 
 #[test]
-fn lock_e1_for_another_instance_or_of_commit_votes_is_refused() {
+fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() {
     let cluster = Cluster::of_four();
     let said = statement(&entry(), 2, some_hash(1));
-    let lock = |kind, id: &EntryId| {
+    let prepared = |kind, id: &EntryId| {
         let certificate = cluster.certificate(kind, &said, 0..3);
-        cluster.verifier.lock(certificate, id).map(drop)
+        cluster
+            .verifier
+            .prepared_certificate(certificate, id)
+            .map(drop)
     };
-    assert_eq!(lock(VoteKind::Prepare, &entry()), Ok(()));
-    assert_eq!(lock(VoteKind::Commit, &entry()), Err(Forgery::NotALock));
+    assert_eq!(prepared(VoteKind::Prepare, &entry()), Ok(()));
+    assert_eq!(
+        prepared(VoteKind::Commit, &entry()),
+        Err(Forgery::NotPrepared)
+    );
     let wrong = Err(Forgery::WrongInstance);
-    assert_eq!(lock(VoteKind::Prepare, &id_in("jobs", WRITER, 2)), wrong);
+    assert_eq!(
+        prepared(VoteKind::Prepare, &id_in("jobs", WRITER, 2)),
+        wrong
+    );
     // (E1) A writer may use one counter in two spaces.
-    assert_eq!(lock(VoteKind::Prepare, &id_in("other", WRITER, 1)), wrong);
-    assert_eq!(lock(VoteKind::Prepare, &entry().next()), wrong);
+    assert_eq!(
+        prepared(VoteKind::Prepare, &id_in("other", WRITER, 1)),
+        wrong
+    );
+    assert_eq!(prepared(VoteKind::Prepare, &entry().next()), wrong);
 }
 
 #[test]
@@ -175,7 +187,7 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
 
 /// A `DecidedTake` cannot be made from votes that do not decide.
 #[test]
-fn decision_from_a_lock_is_refused() {
+fn decision_from_a_prepared_certificate_is_refused() {
     let cluster = Cluster::of_four();
     let client = cluster.client(40);
     let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));

@@ -31,28 +31,29 @@ fn built(signed: &Statements, ballot: u32, promises: &[ReportedVotes]) -> BTreeS
     permits
 }
 
-/// Returns whether these promises are possible with at most `f` faulty replicas: all locks of one ballot are for one Take.
+/// Returns whether these promises are possible with at most `f` faulty replicas: all prepared certificates of one ballot are for
+/// one Take.
 fn is_possible(promises: &[ReportedVotes]) -> bool {
-    let mut locks: Vec<_> = promises.iter().filter_map(|told| told.lock).collect();
-    locks.sort();
-    locks.dedup();
-    let ballots: BTreeSet<_> = locks.iter().map(|(ballot, _)| ballot).collect();
-    ballots.len() == locks.len()
+    let mut certificates: Vec<_> = promises.iter().filter_map(|told| told.prepared).collect();
+    certificates.sort();
+    certificates.dedup();
+    let ballots: BTreeSet<_> = certificates.iter().map(|(ballot, _)| ballot).collect();
+    ballots.len() == certificates.len()
 }
 
 /// Returns everything that a promise for ballot 2 can contain, in an instance with two Takes.
 fn everything() -> Vec<ReportedVotes> {
-    let mut locks = vec![None];
+    let mut certificates = vec![None];
     for ballot in 0..=1 {
-        locks.extend([0, 1].map(|take| Some((ballot, take))));
+        certificates.extend([0, 1].map(|take| Some((ballot, take))));
     }
     let mut all = Vec::new();
     for first in [None, Some(0), Some(1)] {
-        for lock in &locks {
+        for prepared in &certificates {
             for take in [0, 1] {
                 all.push(ReportedVotes {
                     first,
-                    lock: *lock,
+                    prepared: *prepared,
                     takes: vec![take],
                 });
             }
@@ -78,7 +79,7 @@ fn choose_r52_exhaustively_for_three_promises() {
             }
         }
     }
-    // 77 possible triples of locks, times 6^3 votes and Takes.
+    // 77 possible triples of prepared certificates, times 6^3 votes and Takes.
     assert_eq!(compared, 77 * 216);
 }
 
@@ -90,11 +91,14 @@ fn choose_r52_on_random_promises() {
         .iter()
         .map(|(n, f)| Statements::new(Cluster::new(*n, *f, 1, [9; 32]), &[true, true, false]))
         .collect();
-    let lock = prop::option::weighted(0.3, (0..3_u32, 0..3_u8));
+    let prepared = prop::option::weighted(0.3, (0..3_u32, 0..3_u8));
     let first = prop::option::weighted(0.7, 0..3_u8);
     let takes = prop::sample::select(vec![vec![0], vec![1], vec![0, 2], vec![2, 1], vec![1, 0]]);
-    let told =
-        (first, lock, takes).prop_map(|(first, lock, takes)| ReportedVotes { first, lock, takes });
+    let told = (first, prepared, takes).prop_map(|(first, prepared, takes)| ReportedVotes {
+        first,
+        prepared,
+        takes,
+    });
     let strategy = (0..all.len(), prop::collection::vec(told, 8));
     let test = |(index, drawn): (usize, Vec<ReportedVotes>)| {
         let signed = &all[index];
@@ -137,13 +141,13 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
     let signed = Statements::new(Cluster::of_four(), &[true, false]);
-    let told = |first, lock| ReportedVotes {
+    let told = |first, prepared| ReportedVotes {
         first,
-        lock,
+        prepared,
         takes: vec![0, 1],
     };
-    let locked = [told(None, Some((0, 1))), told(None, None), told(None, None)];
-    assert_eq!(built(&signed, 1, &locked), [1].into());
+    let prepared = [told(None, Some((0, 1))), told(None, None), told(None, None)];
+    assert_eq!(built(&signed, 1, &prepared), [1].into());
     let voted = [told(Some(1), None), told(Some(1), None), told(None, None)];
     assert_eq!(built(&signed, 1, &voted), [1].into());
     let free = [told(Some(1), None), told(None, None), told(None, None)];
@@ -156,7 +160,7 @@ fn promise_b2_needs_an_allowed_take() {
     let signed = Statements::new(Cluster::of_four(), &[true, false]);
     let told = |first, takes| ReportedVotes {
         first,
-        lock: None,
+        prepared: None,
         takes,
     };
     let none = Err(PromiseFault::NoAllowedValue);
@@ -196,7 +200,7 @@ fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
     let promise = |replica, first, takes| {
         let told = ReportedVotes {
             first,
-            lock: None,
+            prepared: None,
             takes,
         };
         signed.promise(replica, 1, &told).unwrap()

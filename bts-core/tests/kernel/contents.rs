@@ -2,7 +2,7 @@
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Access, Content, Decision, EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{EntryId, Seq, Session, SpaceName};
@@ -132,19 +132,19 @@ fn entry_ill_formed_is_refused() {
         IllFormed::BadTuple(why.to_string()),
     );
     for lists in [
-        |keys| Access {
+        |keys| Attributes {
             read: Some(keys),
             take: None,
             expiry: None,
         },
-        |keys| Access {
+        |keys| Attributes {
             read: None,
             take: Some(keys),
             expiry: None,
         },
     ] {
         let with = |count| EntryPayload {
-            access: Some(lists(vec![writer.public(); count])),
+            attributes: Some(lists(vec![writer.public(); count])),
             ..good.clone()
         };
         assert_eq!(refusal(&cluster, &writer, &with(ACCESS_KEYS_MAX)), None);
@@ -194,10 +194,10 @@ fn take_ill_formed_is_refused() {
             Some(Forgery::IllFormed(why))
         );
     };
-    let swap = |length, access| {
+    let swap = |length, attributes| {
         let tuple = Tuple(vec![vec![0; length].into()]);
         TakePayload {
-            replacement: Some(NewTuple { tuple, access }),
+            replacement: Some(NewTuple { tuple, attributes }),
             ..good.clone()
         }
     };
@@ -210,18 +210,18 @@ fn take_ill_formed_is_refused() {
         swap(TUPLE_BYTES_MAX - 4, None),
         IllFormed::BadTuple(why.to_string()),
     );
-    let access = |count| {
+    let attributes = |count| {
         let read = Some(vec![client.public(); count]);
-        Some(Access {
+        Some(Attributes {
             read,
             take: None,
             expiry: None,
         })
     };
-    let most = swap(1, access(ACCESS_KEYS_MAX));
+    let most = swap(1, attributes(ACCESS_KEYS_MAX));
     assert_eq!(take_refusal(&cluster, &client, &most), None);
     check(
-        swap(1, access(ACCESS_KEYS_MAX + 1)),
+        swap(1, attributes(ACCESS_KEYS_MAX + 1)),
         IllFormed::AccessTooLong,
     );
 }

@@ -1,7 +1,7 @@
 //! Keys, logs, expiry and watches: samples of their messages, the form of their Takes, and the rights for them.
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Access, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
 use bts_core::forgery::{Forgery, IllFormed};
@@ -17,7 +17,7 @@ use bts_core::{codec, key};
 use crate::samples::{Named, Samples};
 use crate::support::{Cluster, entry_payload, id_in, signed, take_payload};
 
-const EXPIRING: Access = Access {
+const EXPIRING: Attributes = Attributes {
     read: None,
     take: None,
     expiry: Some(Expiry {
@@ -98,9 +98,9 @@ fn jobs() -> SpaceName {
     SpaceName::new("jobs").unwrap()
 }
 
-fn value(access: Option<Access>) -> Option<NewTuple> {
+fn value(attributes: Option<Attributes>) -> Option<NewTuple> {
     let tuple = key::tuple("k", Some(7_u64.into()));
-    Some(NewTuple { tuple, access })
+    Some(NewTuple { tuple, attributes })
 }
 
 /// Signs and verifies the first write of a key.
@@ -123,9 +123,9 @@ fn write(
 fn key_r81_only_a_swap_with_its_name_writes_a_key() {
     let (cluster, id) = (Cluster::of_four(), key::id(&jobs(), "k", 0));
     let plain = |tuple: Tuple| Some(tuple.into());
-    let secret = Access {
+    let secret = Attributes {
         read: Some(Vec::new()),
-        ..Access::default()
+        ..Attributes::default()
     };
     let deleted_with_value = Tuple(vec!["k".into(), false.into(), 7_u64.into()]);
     for (replacement, why) in [
@@ -174,22 +174,22 @@ fn key_r81_has_the_rights_of_its_space_by_default() {
     assert!(policy.allows(&expiry, Some(&EXPIRING)), "R-8.5");
     policy.spaces.insert(jobs().keys(), SpacePolicy::default());
     assert!(policy.allows(&take, None) && !policy.may_insert(&take.client, &jobs()));
-    assert!(!policy.allows(&take, Some(&Access::PERMANENT)));
-    assert!(!policy.allows(&expiry, Some(&Access::PERMANENT)) && !policy.allows(&expiry, None));
+    assert!(!policy.allows(&take, Some(&Attributes::PERMANENT)));
+    assert!(!policy.allows(&expiry, Some(&Attributes::PERMANENT)) && !policy.allows(&expiry, None));
 }
 
 ///
 #[test]
 fn log_r82_values_are_permanent() {
     let (cluster, id) = (Cluster::of_four(), key::log_id(&jobs(), "k", 0));
-    assert!(write(&cluster, &id, value(Some(Access::PERMANENT))).is_ok());
-    let expiring = Access {
+    assert!(write(&cluster, &id, value(Some(Attributes::PERMANENT))).is_ok());
+    let expiring = Attributes {
         take: Some(Vec::new()),
         ..EXPIRING
     };
     let deleted = NewTuple {
         tuple: key::tuple("k", None),
-        access: Some(Access::PERMANENT),
+        attributes: Some(Attributes::PERMANENT),
     };
     for replacement in [value(None), value(Some(expiring)), Some(deleted)] {
         let refusal = write(&cluster, &id, replacement).err();
@@ -207,7 +207,7 @@ fn expiry_r85_take_has_exactly_one_form() {
         |take| take.session = Session(1),
         |take| take.number = TakeNumber(1),
         |take| take.replacement = value(None),
-        |take| take.replacement.as_mut().unwrap().access = Some(Access::PERMANENT),
+        |take| take.replacement.as_mut().unwrap().attributes = Some(Attributes::PERMANENT),
         |take| take.id = id_in("jobs", take.client, 0),
     ];
     let edited = edits.map(|edit| {

@@ -358,9 +358,9 @@ impl Believed {
             let valid = verifier
                 .certificate(certificate.clone())
                 .map(|valid| format!("{valid:?}"));
-            let lock = verifier.lock(certificate, &self.id);
-            let lock = lock.map(|valid| format!("{valid:?}"));
-            self.said.extend([lock, valid].into_iter().flatten());
+            let prepared = verifier.prepared_certificate(certificate, &self.id);
+            let prepared = prepared.map(|valid| format!("{valid:?}"));
+            self.said.extend([prepared, valid].into_iter().flatten());
         }
         if let Ok(decision) = codec::decode_peer::<Decision>(bytes) {
             self.said.extend(

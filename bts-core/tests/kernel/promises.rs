@@ -39,17 +39,17 @@ impl Scene {
 
     /// Returns a valid promise for ballot 3.
     fn promise(&self) -> PromisePayload {
-        let lock = statement(&entry(), 2, some_hash(9));
+        let said = statement(&entry(), 2, some_hash(9));
         PromisePayload {
             id: entry(),
             ballot: Ballot(3),
             first: Some(self.take.hash()),
-            lock: Some(self.lock(VoteKind::Prepare, &lock)),
+            prepared: Some(self.prepared(VoteKind::Prepare, &said)),
             takes: vec![self.take.hash()],
         }
     }
 
-    fn lock(&self, kind: VoteKind, said: &Statement) -> Certificate {
+    fn prepared(&self, kind: VoteKind, said: &Statement) -> Certificate {
         self.cluster.certificate(kind, said, 0..3)
     }
 
@@ -121,19 +121,19 @@ fn promise_ill_formed_is_refused() {
 }
 
 #[test]
-fn promise_e9_lock_is_a_certificate_of_a_lower_ballot_of_this_instance() {
+fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     let scene = Scene::new();
     let with = |kind, said: &Statement| {
-        let lock = Some(scene.lock(kind, said));
+        let prepared = Some(scene.prepared(kind, said));
         scene.fault(&PromisePayload {
-            lock,
+            prepared,
             ..scene.promise()
         })
     };
     let take = some_hash(9);
     assert_eq!(scene.fault(&scene.promise()), None);
     assert_eq!(with(VoteKind::First, &statement(&entry(), 0, take)), None);
-    let wrong = Some(PromiseFault::BadLock(Forgery::WrongInstance));
+    let wrong = Some(PromiseFault::BadCertificate(Forgery::WrongInstance));
     let prepare = VoteKind::Prepare;
     assert_eq!(
         with(prepare, &statement(&entry(), 3, take)),
@@ -152,15 +152,18 @@ fn promise_e9_lock_is_a_certificate_of_a_lower_ballot_of_this_instance() {
         "of another space"
     );
     let commits = with(VoteKind::Commit, &statement(&entry(), 2, take));
-    assert_eq!(commits, Some(PromiseFault::BadLock(Forgery::NotALock)));
+    assert_eq!(
+        commits,
+        Some(PromiseFault::BadCertificate(Forgery::NotPrepared))
+    );
 
     let mut few = scene.promise();
-    few.lock.as_mut().unwrap().votes.pop();
-    let fault = PromiseFault::BadLock(Forgery::TooFewVotes(2));
+    few.prepared.as_mut().unwrap().votes.pop();
+    let fault = PromiseFault::BadCertificate(Forgery::TooFewVotes(2));
     assert_eq!(scene.fault(&few), Some(fault));
     let mut forged = scene.promise();
-    forged.lock.as_mut().unwrap().votes[1].1.signature[0] ^= 1;
-    let fault = PromiseFault::BadLock(Forgery::BadSignature(scene.cluster.key(1)));
+    forged.prepared.as_mut().unwrap().votes[1].1.signature[0] ^= 1;
+    let fault = PromiseFault::BadCertificate(Forgery::BadSignature(scene.cluster.key(1)));
     assert_eq!(scene.fault(&forged), Some(fault));
 }
 

@@ -6,7 +6,7 @@ use crate::signed_statements::{Pick, ReportedVotes, Statements};
 
 /// Returns every value that may be proposed after these promises. Cases a and b give at most one value.
 pub(crate) fn permitted(signed: &Statements, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
-    let a = highest_locks(promises);
+    let a = highest_prepared(promises);
     if !a.is_empty() {
         return a;
     }
@@ -17,17 +17,17 @@ pub(crate) fn permitted(signed: &Statements, promises: &[ReportedVotes]) -> BTre
     free(signed, promises)
 }
 
-/// Case a: the promises contain a lock.
-fn highest_locks(promises: &[ReportedVotes]) -> BTreeSet<Pick> {
+/// Case a: the promises contain a prepared certificate.
+fn highest_prepared(promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     let mut highest = 0;
     for promise in promises {
-        if let Some((ballot, _)) = promise.lock {
+        if let Some((ballot, _)) = promise.prepared {
             highest = highest.max(ballot);
         }
     }
     let mut values = BTreeSet::new();
     for promise in promises {
-        if let Some((ballot, value)) = promise.lock
+        if let Some((ballot, value)) = promise.prepared
             && ballot == highest
         {
             values.insert(value);

@@ -2,7 +2,7 @@
 
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Access, Content, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
@@ -42,7 +42,7 @@ impl Samples {
             true.into(),
             vec![0_u8, 255].into(),
         ]);
-        entry.access = Some(Access {
+        entry.attributes = Some(Attributes {
             read: None,
             take: Some(vec![client.public()]),
             expiry: None,
@@ -88,7 +88,7 @@ impl Samples {
             id: self.id(),
             ballot: Ballot(2),
             first: Some(self.take.hash()),
-            lock: Some(self.lock()),
+            prepared: Some(self.prepared()),
             takes: vec![self.take.hash()],
         };
         signed(&self.cluster.replicas[1], Kind::Promise, &promise)
@@ -121,7 +121,7 @@ impl Samples {
         batch
     }
 
-    fn lock(&self) -> Certificate {
+    fn prepared(&self) -> Certificate {
         let said = self.said(0, self.take.hash());
         self.cluster.certificate(VoteKind::First, &said, 0..3)
     }

@@ -23,8 +23,8 @@ pub(crate) type Pick = u8;
 pub(crate) struct ReportedVotes {
     /// The Take of its first vote.
     pub(crate) first: Option<u8>,
-    /// Ballot and Take of its lock.
-    pub(crate) lock: Option<(u32, Pick)>,
+    /// Ballot and Take of its prepared certificate.
+    pub(crate) prepared: Option<(u32, Pick)>,
     /// Further Takes it names.
     pub(crate) takes: Vec<u8>,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Statements {
     pub(crate) id: EntryId,
     takes: Vec<Verified<TakePayload>>,
     allowed: Vec<bool>,
-    locks: RefCell<BTreeMap<(u32, Pick), ValidCertificate>>,
+    certificates: RefCell<BTreeMap<(u32, Pick), ValidCertificate>>,
     promises: RefCell<BTreeMap<(u16, u32, ReportedVotes), TakePromise>>,
 }
 
@@ -53,7 +53,7 @@ impl Statements {
             id,
             takes,
             allowed: allowed.to_vec(),
-            locks: RefCell::default(),
+            certificates: RefCell::default(),
             promises: RefCell::default(),
         }
     }
@@ -81,7 +81,7 @@ impl Statements {
         pick.expect("a Take of this entry")
     }
 
-    pub(crate) fn lock(&self, ballot: u32, pick: Pick) -> ValidCertificate {
+    pub(crate) fn prepared(&self, ballot: u32, pick: Pick) -> ValidCertificate {
         let make = || {
             let kind = match ballot {
                 0 => VoteKind::First,
@@ -90,10 +90,13 @@ impl Statements {
             let said = statement(&self.id, ballot, self.hash(pick));
             let q = self.cluster.configuration.size().ack_quorum() as u16;
             let certificate = self.cluster.certificate(kind, &said, 0..q);
-            let lock = self.cluster.verifier.lock(certificate, &self.id);
-            lock.expect("well-formed, and enough votes")
+            let prepared = self
+                .cluster
+                .verifier
+                .prepared_certificate(certificate, &self.id);
+            prepared.expect("well-formed, and enough votes")
         };
-        self.locks
+        self.certificates
             .borrow_mut()
             .entry((ballot, pick))
             .or_insert_with(make)
@@ -136,12 +139,14 @@ impl Statements {
         ballot: u32,
         told: &ReportedVotes,
     ) -> Result<TakePromise, PromiseFault> {
-        let lock = told.lock.map(|(ballot, pick)| self.lock(ballot, pick));
+        let prepared = told
+            .prepared
+            .map(|(ballot, pick)| self.prepared(ballot, pick));
         let payload = PromisePayload {
             id: self.id.clone(),
             ballot: Ballot(ballot),
             first: told.first.map(|number| self.hash(number)),
-            lock: lock.map(|lock| lock.certificate().clone()),
+            prepared: prepared.map(|prepared| prepared.certificate().clone()),
             takes: told.takes.iter().map(|number| self.hash(*number)).collect(),
         };
         let signer = &self.cluster.replicas[usize::from(replica)];

@@ -95,7 +95,7 @@ pub(crate) fn entry_payload(writer: &Signer, seq: u64) -> EntryPayload {
     EntryPayload {
         id: id_in("jobs", writer.public(), seq),
         tuple: Tuple(vec!["task".into(), 17u64.into()]),
-        access: None,
+        attributes: None,
     }
 }
 

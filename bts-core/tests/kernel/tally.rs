@@ -1,4 +1,5 @@
-//! Tests of counting votes: one per replica and kind, quorums for locks and decisions, and evidence only against faulty replicas.
+//! Tests of counting votes: one per replica and kind, quorums for prepared certificates and decisions, and evidence only against
+//! faulty replicas.
 
 use bts_core::consensus::certificate::{CertificateKind, SealedVote, Statement, VoteKind};
 use bts_core::consensus::tally::Votes;
@@ -67,19 +68,21 @@ fn tally_makes_valid_decisions() {
     }
 }
 
-/// `q` first votes or `q` prepare votes of one ballot make a lock. Prepare votes are for a higher ballot, so their lock replaces
-/// the other.
+/// `q` first votes or `q` prepare votes of one ballot make a prepared certificate. Prepare votes are for a higher ballot, so
+/// their certificate replaces the other.
 #[test]
-fn tally_makes_the_highest_lock() {
+fn tally_makes_the_highest_prepared_certificate() {
     let cluster = Cluster::of_four();
     let size = cluster.configuration.size();
     let mut votes = votes_of(&cluster, &[0, 1, 3], VoteKind::First, &said(0, 1));
-    let lock = votes.lock(size).expect("q first votes");
-    assert_eq!(lock.statement(), &said(0, 1));
-    assert_eq!(lock.meaning(), CertificateKind::Lock);
+    let prepared = votes.prepared(size).expect("q first votes");
+    assert_eq!(prepared.statement(), &said(0, 1));
+    assert_eq!(prepared.meaning(), CertificateKind::Prepared);
     for replica in [1, 2, 3] {
         assert_eq!(
-            votes.lock(size).map(|lock| lock.statement().ballot),
+            votes
+                .prepared(size)
+                .map(|prepared| prepared.statement().ballot),
             Some(Ballot(0))
         );
         count(
@@ -90,8 +93,8 @@ fn tally_makes_the_highest_lock() {
             &said(2, 2),
         );
     }
-    let lock = votes.lock(size).expect("q prepare votes");
-    assert_eq!(lock.statement(), &said(2, 2));
+    let prepared = votes.prepared(size).expect("q prepare votes");
+    assert_eq!(prepared.statement(), &said(2, 2));
     assert_eq!(votes.decision(size), None);
 }
 
@@ -104,7 +107,7 @@ fn tally_votes_in_different_ballots_are_no_equivocation() {
         let mut votes = votes_of(&cluster, &[0, 1], kind, &said(1, 1));
         assert_eq!(count(&mut votes, &cluster, 0, kind, &said(2, 2)), None);
         assert_eq!(count(&mut votes, &cluster, 2, kind, &said(1, 1)), None);
-        assert_eq!((votes.lock(size), votes.decision(size)), (None, None));
+        assert_eq!((votes.prepared(size), votes.decision(size)), (None, None));
     }
 }
 
@@ -115,5 +118,5 @@ fn tally_votes_of_other_kinds_do_not_count() {
     let size = cluster.configuration.size();
     let mut votes = votes_of(&cluster, &[0, 1], VoteKind::Prepare, &said(1, 1));
     count(&mut votes, &cluster, 2, VoteKind::Commit, &said(1, 1));
-    assert_eq!((votes.lock(size), votes.decision(size)), (None, None));
+    assert_eq!((votes.prepared(size), votes.decision(size)), (None, None));
 }

@@ -3,7 +3,7 @@
 
 use bts_core::codec;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Access, EntryPayload};
+use bts_core::content::{Attributes, EntryPayload};
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{ClientRef, EntryId, PublicKey, Seq, Session, SpaceName};
 use bts_core::limits::{
@@ -19,20 +19,26 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 use crate::signed_messages::{Client, any, read, task};
 use crate::support::{Plan, RESERVATION, World};
 
-fn write(world: &mut World, writer: &Client, seq: u64, tuple: Tuple, access: Option<Access>) {
+fn write(
+    world: &mut World,
+    writer: &Client,
+    seq: u64,
+    tuple: Tuple,
+    attributes: Option<Attributes>,
+) {
     let space = SpaceName::new("jobs").expect("a good name");
     let payload = EntryPayload {
         id: EntryId::written(space, writer.at.key, writer.at.session, Seq(seq)),
         tuple,
-        access,
+        attributes,
     };
     let entry = writer.signer.sign(Kind::Entry, codec::encode(&payload));
     let answer = world.ask(writer, 0, ClientBody::Out { entry });
     assert_eq!(answer, Some(ReplyBody::Ack));
 }
 
-fn only(read: Option<PublicKey>, take: Option<PublicKey>) -> Option<Access> {
-    Some(Access {
+fn only(read: Option<PublicKey>, take: Option<PublicKey>) -> Option<Attributes> {
+    Some(Attributes {
         read: read.map(|key| vec![key]),
         take: take.map(|key| vec![key]),
         expiry: None,
@@ -68,11 +74,11 @@ fn crowds_h1_restricted_entries_do_not_hide_others() {
     let mut world = World::with_real(&[0]);
     let (writer, reader, taker) = (world.client(1), world.client(2), world.client(3));
     for seq in 0..200 {
-        let access = match seq % 2 {
+        let attributes = match seq % 2 {
             0 => only(Some(writer.at.key), None),
             _ => only(None, Some(writer.at.key)),
         };
-        write(&mut world, &writer, seq, task(seq), access);
+        write(&mut world, &writer, seq, task(seq), attributes);
     }
     assert_eq!(named(&mut world, &reader, ReadMode::Inp).len(), 0);
     write(&mut world, &writer, 900, task(900), None);

@@ -2,7 +2,7 @@
 
 use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Access, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
@@ -17,14 +17,14 @@ use crate::merge::{log_of, merged};
 use crate::signed_messages::{Client, Target, bare, proposal, task};
 use crate::support::{Plan, World};
 
-fn ttl(ttl_ms: u64) -> Option<Access> {
+fn ttl(ttl_ms: u64) -> Option<Attributes> {
     let expiry = Some(Expiry {
         ttl_ms,
         written_at_ms: 0,
     });
-    Some(Access {
+    Some(Attributes {
         expiry,
-        ..Access::default()
+        ..Attributes::default()
     })
 }
 
@@ -35,7 +35,7 @@ fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
     let payload = EntryPayload {
         id: client.id_in("jobs", 1),
         tuple: task(1),
-        access: ttl(ttl_ms),
+        attributes: ttl(ttl_ms),
     };
     let target = world.target(client.signer.sign(Kind::Entry, codec::encode(&payload)));
     for i in real {
@@ -106,7 +106,7 @@ fn expiry_r85_writer_that_may_not_take_cannot_retract_its_tuple() {
     let second = EntryPayload {
         id: id.clone(),
         tuple: task(1),
-        access: ttl(0),
+        attributes: ttl(0),
     };
     let second = world.target(client.signer.sign(Kind::Entry, codec::encode(&second)));
     for i in ALL {

@@ -1,6 +1,6 @@
 //! Tests of the journal that watches read: pages, cursors, notices and gaps.
 
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
 use bts_core::tuple::Tuple;
 
@@ -95,15 +95,15 @@ fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
     let start = scene.end();
     let three = scene.take(&two, Some(task(3).into()));
     scene.out(4);
-    let access = Some(Access {
+    let attributes = Some(Attributes {
         read: Some(Vec::new()),
-        ..Access::default()
+        ..Attributes::default()
     });
     scene.take(
         &three,
         Some(NewTuple {
             tuple: task(5),
-            access,
+            attributes,
         }),
     );
     scene

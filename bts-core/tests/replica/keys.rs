@@ -1,7 +1,7 @@
 //! Tests of keys, logs, and reads of them.
 
 use bts_core::configuration::Allow;
-use bts_core::content::{Access, NewTuple, TakePayload};
+use bts_core::content::{Attributes, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{ContentHash, EntryId, SpaceName, TakeNumber};
 use bts_core::message::{ClientBody, Refused, ReplyBody};
@@ -30,7 +30,12 @@ fn log_index(index: u64) -> Version {
 
 impl Client {
     /// Returns a Take that writes its own number to a key.
-    pub(crate) fn put(&self, old: &Version, number: u64, access: Option<Access>) -> SignedBytes {
+    pub(crate) fn put(
+        &self,
+        old: &Version,
+        number: u64,
+        attributes: Option<Attributes>,
+    ) -> SignedBytes {
         let tuple = key::tuple("k", Some(number.into()));
         let take = TakePayload {
             client: self.at.key,
@@ -38,13 +43,13 @@ impl Client {
             number: TakeNumber(number),
             id: old.0.clone(),
             content: old.1,
-            replacement: Some(NewTuple { tuple, access }),
+            replacement: Some(NewTuple { tuple, attributes }),
         };
         self.signer.sign(Kind::Take, codec::encode(&take))
     }
 
     fn append(&self, index: u64) -> SignedBytes {
-        self.put(&log_index(index), 10 + index, Some(Access::PERMANENT))
+        self.put(&log_index(index), 10 + index, Some(Attributes::PERMANENT))
     }
 }
 
@@ -190,7 +195,7 @@ fn log_r82_index_waits_for_the_previous_one() {
     world.pass(A_WHILE);
     world.submit(
         &client,
-        &client.put(&first, 1, Some(Access::PERMANENT)),
+        &client.put(&first, 1, Some(Attributes::PERMANENT)),
         &ALL,
     );
     world.pass(A_WHILE);

@@ -83,8 +83,9 @@ fn vote(world: &mut World, client: &Client, take: &SignedBytes, at: &[u16]) {
     }
 }
 
-/// These replicas lock a Take, because they have received the votes of s0, s1 and s3 for it. No other message arrives.
-fn lock(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, at: &[u16]) {
+/// These replicas give commit votes for a Take, because they have received the votes of s0, s1 and s3 for it. No other message
+/// arrives.
+fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, at: &[u16]) {
     let kind = match ballot {
         0 => VoteKind::First,
         _ => VoteKind::Prepare,
@@ -116,7 +117,7 @@ fn scene() -> (World, Client, Target) {
 fn merge_a8_votes_decide_a_take_without_the_replaced_replica() {
     let (mut world, client, target) = scene();
     let take = client.take(&target, 1);
-    lock(&mut world, &client, 0, &take, &[0, 1, 3]);
+    prepare(&mut world, &client, 0, &take, &[0, 1, 3]);
     for lost in [0, 1, 3] {
         let merged = truthful(&world, &[lost]);
         assert!(!merged.is_present(&target.id), "without s{lost}");
@@ -156,13 +157,13 @@ fn merge_b2_entry_without_enough_votes_stays_present() {
     assert!(merged.is_present(&target.id));
 }
 
-/// One replica has locked a Take in ballot 1, another one an earlier Take in ballot 0: the higher ballot counts.
+/// One replica has a prepared certificate of ballot 1, another one for an earlier Take in ballot 0: the higher ballot counts.
 #[test]
-fn merge_c7_highest_lock_wins() {
+fn merge_c7_highest_prepared_certificate_wins() {
     let (mut world, client, target) = scene();
     let [low, high] = [1, 2].map(|number| client.take(&target, number));
-    lock(&mut world, &client, 0, &low, &[1]);
-    lock(&mut world, &client, 1, &high, &[2]);
+    prepare(&mut world, &client, 0, &low, &[1]);
+    prepare(&mut world, &client, 1, &high, &[2]);
     let merged = truthful(&world, &[]);
     let hash = merged.recovered.get(&target.id).map(|take| take.hash());
     assert_eq!(hash, Some(world.hash(&high)));
@@ -369,20 +370,20 @@ fn merge_a12_forged_records_are_detected() {
     let other = client.take(&target, 2);
     let value = world.hash(&take);
     let said = statement(&target.id, 0, value);
-    let locked = |kind, by: &[u16], take: &SignedBytes| {
-        Record::Locked(world.certificate(kind, &said, by), take.clone())
+    let record = |kind, by: &[u16], take: &SignedBytes| {
+        Record::CommitVote(world.certificate(kind, &said, by), take.clone())
     };
     let forged = |record: Record| match snapshot(&world, 0, &[record]) {
         Err(InvalidSnapshot::Forged(Lsn(1), forgery)) => forgery,
         other => panic!("{other:?}"),
     };
-    let lock = |take| locked(VoteKind::First, &[0, 1, 2], take);
-    assert!(snapshot(&world, 0, &[lock(&take)]).is_ok());
-    assert_eq!(forged(lock(&other)), Forgery::TakeMismatch);
-    let few = locked(VoteKind::First, &[0, 1], &take);
+    let prepared = |take| record(VoteKind::First, &[0, 1, 2], take);
+    assert!(snapshot(&world, 0, &[prepared(&take)]).is_ok());
+    assert_eq!(forged(prepared(&other)), Forgery::TakeMismatch);
+    let few = record(VoteKind::First, &[0, 1], &take);
     assert_eq!(forged(few), Forgery::TooFewVotes(2));
-    let commits = locked(VoteKind::Commit, &[0, 1, 2], &take);
-    assert_eq!(forged(commits), Forgery::NotALock);
+    let commits = record(VoteKind::Commit, &[0, 1, 2], &take);
+    assert_eq!(forged(commits), Forgery::NotPrepared);
     let mut decision = world.decision(&take);
     decision.certificate.votes.pop();
     let few = forged(Record::Decided(decision));

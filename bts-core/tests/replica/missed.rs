@@ -387,9 +387,9 @@ fn missed_r42d_announcements_of_forgotten_decisions_free_their_memory() {
     );
 }
 
-/// A replica that is behind receives split first votes and a lock for version 1 of an entry. Then it skips this version, because
-/// others have forgotten it. A Take of version 1 that arrives late must not make it log anything about that version: the replica
-/// could not restart from such a log.
+/// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it skips this
+/// version, because others have forgotten it. A Take of version 1 that arrives late must not make it log anything about that
+/// version: the replica could not restart from such a log.
 #[test]
 fn missed_r45_skipped_version_is_not_voted_on() {
     let mut world = World::with_real(&[0]);

@@ -77,10 +77,10 @@ fn recover_e3_proposal_causes_a_promise() {
     assert_eq!((promise.ballot, promise.first), (Ballot(1), Some(hash)));
 }
 
-/// R-5.1b, E3: a replica that enters a ballot because of a lock also sends a promise for it. The others need this promise to
-/// start the ballot timeout.
+/// R-5.1b, E3: a replica that enters a ballot because of a prepared certificate also sends a promise for it. The others need this
+/// promise to start the ballot timeout.
 #[test]
-fn recover_e3_lock_causes_a_promise() {
+fn recover_e3_prepared_certificate_causes_a_promise() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
     world.ask(&client, 0, ClientBody::Take(bare(&take)));
@@ -88,7 +88,7 @@ fn recover_e3_lock_causes_a_promise() {
     world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &said);
     let promise = world.first_promise();
     assert_eq!(promise.ballot, Ballot(7));
-    assert_eq!(promise.lock, None, "what it held before");
+    assert_eq!(promise.prepared, None, "what it held before");
 }
 
 /// Two different promises of one replica for one ballot are evidence against it.
@@ -114,12 +114,12 @@ fn recover_contradicting_promises_are_evidence() {
 }
 
 #[test]
-fn recover_promise_with_an_invalid_lock_is_reported() {
+fn recover_promise_with_an_invalid_prepared_certificate_is_reported() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
     let said = statement(&target.id, 0, world.hash(&take));
     let promise = PromisePayload {
-        lock: Some(world.certificate(VoteKind::First, &said, &[1, 2])),
+        prepared: Some(world.certificate(VoteKind::First, &said, &[1, 2])),
         ..promise_of(&target.id, 1, &[world.hash(&take)])
     };
     let message = promised(&world, 3, &promise, &[&take]);

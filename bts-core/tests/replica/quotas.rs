@@ -1,7 +1,7 @@
 //! Tests of quotas: how much each client key may store, and for whom an entry counts that another client or a replica
 //! sends.
 
-use bts_core::content::{Access, EntryPayload};
+use bts_core::content::{Attributes, EntryPayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
 use bts_core::limits::FORGOTTEN_RANGE_BYTES;
@@ -55,7 +55,7 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
     let payload = EntryPayload {
         id,
         tuple: text(3),
-        access: Some(Access {
+        attributes: Some(Attributes {
             read: Some(keys),
             take: None,
             expiry: None,

@@ -212,7 +212,9 @@ impl RandomHistory {
                         let take = self.world.verifier.take(take.clone()).expect("logged");
                         take.hash() == statement.hash && take.id == statement.id
                     }
-                    (VoteKind::Commit, Record::Locked(lock, _)) => said(lock) == *statement,
+                    (VoteKind::Commit, Record::CommitVote(prepared, _)) => {
+                        said(prepared) == *statement
+                    }
                     _ => false,
                 })
         };
@@ -252,8 +254,8 @@ impl Truth {
                         let voters = firsts.entry((take.id.clone(), take.hash())).or_default();
                         voters.insert(*i);
                     }
-                    Record::Locked(lock, _) => {
-                        commits.entry(said(lock)).or_default().insert(*i);
+                    Record::CommitVote(prepared, _) => {
+                        commits.entry(said(prepared)).or_default().insert(*i);
                     }
                     Record::Entry(entry, _) => {
                         let entry = world.verifier.entry(entry.clone()).expect("logged");

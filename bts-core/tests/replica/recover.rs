@@ -75,8 +75,8 @@ fn recover_client_crashed_after_one_vote() {
     assert_eq!(ends(&world, &target), vec![won; 4]);
 }
 
-/// three of four replicas have voted for a Take. They lock and decide it when the missing vote is late, without their
-/// client and without a higher ballot.
+/// three of four replicas have voted for a Take. They decide it by commit votes when the missing vote is late, without
+/// their client and without a higher ballot.
 #[test]
 fn recover_q_first_votes_are_decided_without_their_client() {
     let mut world = World::of_four();
@@ -208,10 +208,10 @@ fn recover_d2_everything_is_repeated() {
     assert_eq!(ends(&world, &target), vec![Some(won); 3]);
 }
 
-/// The promise of a faulty replica contains a valid lock, but the replica keeps the locked Take secret. The owner uses the
-/// promises of the others.
+/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its Take secret. The owner uses
+/// the promises of the others.
 #[test]
-fn recover_lock_without_its_take_is_ignored() {
+fn recover_prepared_certificate_without_its_take_is_ignored() {
     let mut world = World::with_real(&[1, 2, 3]);
     let (client, hidden) = (world.client(1), world.client(2));
     let target = owned_by(&mut world, &client, 1, &[1, 2, 3]);
@@ -219,7 +219,7 @@ fn recover_lock_without_its_take_is_ignored() {
     let secret = hidden.take(&target, 1);
     let said = statement(&target.id, 0, world.hash(&secret));
     let promise = PromisePayload {
-        lock: Some(world.certificate(VoteKind::First, &said, &[0, 2, 3])),
+        prepared: Some(world.certificate(VoteKind::First, &said, &[0, 2, 3])),
         ..promise_of(&target.id, 1, &[world.hash(&take)])
     };
     let message = promised(&world, 0, &promise, &[&take]);

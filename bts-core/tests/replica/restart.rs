@@ -9,7 +9,7 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 
 use crate::forget::{A_WHILE, ALL, swap};
-use crate::random_history::said as locked;
+use crate::random_history::said as statement_of;
 use crate::signed_messages::{Client, any, bare, owned_by, proposal, read, statement, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
@@ -108,9 +108,10 @@ fn restart_timers_of_pending_instances_continue() {
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
 }
 
-/// A lock is kept: a replica repeats its commit vote after a restart, and reports the lock in its next promise.
+/// A prepared certificate is kept: a replica repeats its commit vote after a restart, and reports the certificate in its next
+/// promise.
 #[test]
-fn restart_lock_is_kept() {
+fn restart_prepared_certificate_is_kept() {
     let (mut world, one, _) = alone();
     let target = world.out(&one, 1, task(1), &[0]);
     let take = one.take(&target, 1);
@@ -129,8 +130,8 @@ fn restart_lock_is_kept() {
         std::slice::from_ref(&said)
     );
     world.pass(BALLOT_TIMEOUT.times(2));
-    let lock = world.first_promise().lock.clone();
-    assert_eq!(lock.map(|lock| locked(&lock)), Some(said));
+    let prepared = world.first_promise().prepared.clone();
+    assert_eq!(prepared.map(|prepared| statement_of(&prepared)), Some(said));
 }
 
 /// After a restart, a swap is still applied as a whole.

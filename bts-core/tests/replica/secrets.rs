@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bts_core::codec;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Access, Decision, EntryPayload, NewTuple};
+use bts_core::content::{Attributes, Decision, EntryPayload, NewTuple};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::SpaceName;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
@@ -29,7 +29,7 @@ struct Scene {
 }
 
 impl Scene {
-    fn new(policy: Policy, access: impl Fn(&Client) -> Option<Access>) -> Self {
+    fn new(policy: Policy, attributes: impl Fn(&Client) -> Option<Attributes>) -> Self {
         let mut world = World::new(Plan {
             real: vec![0],
             policy,
@@ -39,7 +39,7 @@ impl Scene {
         let target = world.out(&alice, 1, task(1), &[0]);
         let replacement = NewTuple {
             tuple: Tuple(vec![SECRET.into()]),
-            access: access(&alice),
+            attributes: attributes(&alice),
         };
         let take = alice.take_or_swap(&target, 1, Some(replacement));
         Self {
@@ -102,8 +102,8 @@ impl Scene {
 }
 
 /// Returns an access list with only these readers.
-fn only(readers: &[&Client]) -> Option<Access> {
-    Some(Access {
+fn only(readers: &[&Client]) -> Option<Attributes> {
+    Some(Attributes {
         read: Some(readers.iter().map(|reader| reader.at.key).collect()),
         take: None,
         expiry: None,
@@ -189,7 +189,7 @@ fn secrets_g1_each_content_has_its_own_readers() {
     let payload = EntryPayload {
         id: scene.target.id.clone(),
         tuple: Tuple(vec![SECRET.into()]),
-        access: only(&[&scene.alice]),
+        attributes: only(&[&scene.alice]),
     };
     let entry = scene
         .alice
@@ -236,7 +236,7 @@ fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
 fn secrets_replacement_is_sent_to_its_readers() {
     let for_alice_to_take = |alice: &Client| {
         let take = Some(vec![alice.at.key]);
-        Some(Access {
+        Some(Attributes {
             read: None,
             take,
             expiry: None,

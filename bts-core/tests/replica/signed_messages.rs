@@ -67,7 +67,7 @@ impl Client {
         let payload = EntryPayload {
             id: self.id_in(space, seq),
             tuple,
-            access: None,
+            attributes: None,
         };
         self.signer.sign(Kind::Entry, codec::encode(&payload))
     }
@@ -161,13 +161,13 @@ pub(crate) fn statement(id: &EntryId, ballot: u32, hash: TakeHash) -> Statement 
     }
 }
 
-/// Returns a promise without first vote and lock.
+/// Returns a promise without first vote and prepared certificate.
 pub(crate) fn promise_of(id: &EntryId, ballot: u32, takes: &[TakeHash]) -> PromisePayload {
     PromisePayload {
         id: id.clone(),
         ballot: Ballot(ballot),
         first: None,
-        lock: None,
+        prepared: None,
         takes: takes.to_vec(),
     }
 }
@@ -183,7 +183,7 @@ pub(crate) fn owned_by(world: &mut World, client: &Client, owner: u16, at: &[u16
     world.out(client, seq, task(seq), at)
 }
 
-/// Returns a valid proposal of this Take. The promises behind it contain no votes or locks.
+/// Returns a valid proposal of this Take. The promises behind it contain no votes or prepared certificates.
 pub(crate) fn proposal(
     world: &World,
     id: &EntryId,

@@ -96,7 +96,7 @@ fn votes_a3_client_cannot_write_a_replacement() {
     let payload = bts_core::content::EntryPayload {
         id: target.id.next(),
         tuple: task(2),
-        access: None,
+        attributes: None,
     };
     let entry = client.signer.sign(
         bts_core::crypto::sign::Kind::Entry,
@@ -280,9 +280,10 @@ fn votes_a11_choice_is_checked() {
     assert_eq!(prepared(&world), 1);
 }
 
-/// A11: a replica accepts no lock of a ballot below the one that it has promised, and no lock that would replace a higher one.
+/// A11: a replica accepts no prepared certificate of a ballot below the one that it has promised, and no certificate that would
+/// replace a higher one.
 #[test]
-fn votes_a11_lock_below_the_promise_is_refused() {
+fn votes_a11_prepared_certificate_below_the_promise_is_refused() {
     let (mut world, client) = alone();
     let target = world.out(&client, 1, task(1), &[0]);
     let take = client.take(&target, 1);
@@ -298,9 +299,9 @@ fn votes_a11_lock_below_the_promise_is_refused() {
 }
 
 /// a replica that lacks the Take that votes name, and the content that the Take names, asks its peers for both. Then
-/// it locks the Take.
+/// it gives a commit vote.
 #[test]
-fn votes_r54_lock_waits_for_the_take_and_its_content() {
+fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     let (mut world, client) = alone();
     let target = world.target(client.entry(1, task(1)));
     let take = client.take(&target, 1);
@@ -359,10 +360,10 @@ fn votes_r43_winner_is_told_when_it_repeats_its_take() {
     }
 }
 
-/// `q` equal first votes are locked at once if `F` cannot be reached, because this replica voted for another Take.
-/// Otherwise they are locked when the missing vote is late.
+/// `q` equal first votes cause a commit vote at once if `F` cannot be reached, because this replica voted for another
+/// Take. Otherwise the commit vote follows when the missing vote is late.
 #[test]
-fn votes_r54_q_first_votes_are_locked_if_f_cannot_be_reached() {
+fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
     for has_rival in [true, false] {
         let (mut world, client) = alone();
         let rival = world.client(2);

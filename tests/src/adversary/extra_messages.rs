@@ -242,7 +242,7 @@ fn perjure(hand: &mut Hand) -> Vec<Outgoing> {
                     .as_ref()
                     .map(|(hash, _)| *hash)
                     .filter(|_| hand.rng.chance(500)),
-                lock: false_lock(hand, &id),
+                prepared: false_prepared_certificate(hand, &id),
                 takes: first.iter().map(|(hash, _)| *hash).collect(),
             };
             let promise = PeerMessage::Promise {
@@ -255,7 +255,7 @@ fn perjure(hand: &mut Hand) -> Vec<Outgoing> {
 }
 
 /// Returns a real certificate for this entry, of any ballot, or none.
-fn false_lock(hand: &mut Hand, id: &EntryId) -> Option<Certificate> {
+fn false_prepared_certificate(hand: &mut Hand, id: &EntryId) -> Option<Certificate> {
     if !hand.rng.chance(300) {
         return None;
     }

@@ -30,14 +30,14 @@ enum Lie {
     Omit(u64),
     /// Leaves out the end of the log.
     Cut,
-    /// Leaves out all votes, promises and locks.
+    /// Leaves out all votes, promises and prepared certificates.
     Unbound,
     /// Leaves out all decisions.
     Undecided,
     /// Claims a first vote for each known Take.
     Voted,
-    /// Adds locks of other replicas.
-    Locked,
+    /// Adds prepared certificates of other replicas.
+    Prepared,
     /// Claims that this many entries in 1000 are gone, and that their decisions were forgotten.
     Gone(u64),
     /// Claims that all sessions have settled all their Takes.
@@ -59,7 +59,7 @@ impl Lie {
             2 | 3 => Self::Unbound,
             4 => Self::Undecided,
             5 | 6 => Self::Voted,
-            7 => Self::Locked,
+            7 => Self::Prepared,
             8 | 9 => Self::Gone(often(rng)),
             10 => Self::Settled,
             11 => Self::Mixed,
@@ -119,10 +119,11 @@ impl StoppedLogs {
                 records.retain(|record| !binds(record));
                 records.extend(takes.into_iter().map(Record::FirstVote));
             }
-            Lie::Locked => {
-                let locks = self.all().filter(|r| matches!(r, Record::Locked(..)));
-                let locks: Vec<_> = locks.filter(|_| rng.chance(500)).cloned().collect();
-                records.extend(locks);
+            Lie::Prepared => {
+                let certificates = self.all().filter(|r| matches!(r, Record::CommitVote(..)));
+                let certificates: Vec<_> =
+                    certificates.filter(|_| rng.chance(500)).cloned().collect();
+                records.extend(certificates);
             }
             Lie::Gone(often) => {
                 let ids = self.all().filter_map(entry_of);
@@ -166,18 +167,21 @@ impl StoppedLogs {
 fn binds(record: &Record) -> bool {
     matches!(
         record,
-        Record::FirstVote(_) | Record::Entered(..) | Record::Prepared(..) | Record::Locked(..)
+        Record::FirstVote(_)
+            | Record::Entered(..)
+            | Record::PrepareVote(..)
+            | Record::CommitVote(..)
     )
 }
 
 /// Returns the Takes in a record.
 pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
     match record {
-        Record::FirstVote(take) | Record::Locked(_, take) => vec![take.clone()],
+        Record::FirstVote(take) | Record::CommitVote(_, take) => vec![take.clone()],
         Record::Entered(_, takes) => takes.clone(),
         Record::Decided(decision) => vec![decision.take.clone()],
         Record::Entry(..)
-        | Record::Prepared(..)
+        | Record::PrepareVote(..)
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
@@ -197,10 +201,10 @@ fn entry_of(record: &Record) -> Option<EntryId> {
             let said = codec::decode_payload::<Statement>(&decision.certificate.payload).ok()?;
             Some(said.id)
         }
-        Record::Prepared(id, ..) => Some(id.clone()),
+        Record::PrepareVote(id, ..) => Some(id.clone()),
         Record::FirstVote(_)
         | Record::Entered(..)
-        | Record::Locked(..)
+        | Record::CommitVote(..)
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
@@ -226,9 +230,9 @@ fn forge(record: &mut Record, rng: &mut Rng) {
         | Record::FirstVote(signed)
         | Record::Entered(signed, _)
         | Record::Ended(signed) => &mut signed.payload,
-        Record::Locked(certificate, _) => &mut certificate.payload,
+        Record::CommitVote(certificate, _) => &mut certificate.payload,
         Record::Decided(decision) => &mut decision.certificate.payload,
-        Record::Prepared(..)
+        Record::PrepareVote(..)
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Stopped(_)

@@ -123,7 +123,7 @@ impl ClientForge {
         let payload = EntryPayload {
             id,
             tuple,
-            access: None,
+            attributes: None,
         };
         self.signer.sign(Kind::Entry, codec::encode(&payload))
     }

@@ -3,7 +3,7 @@
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Access, Content, Decision, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, EntryId, Lsn, Session, TakeNumber};
 use bts_core::key;
@@ -98,7 +98,7 @@ pub(super) fn expire_early(hand: &mut Hand) -> Option<Vec<Outgoing>> {
         id: said.id.clone(),
         ballot: Ballot(1),
         first: Some(said.hash),
-        lock: None,
+        prepared: None,
         takes: vec![said.hash],
     });
     let promise = PeerMessage::Promise {
@@ -187,25 +187,25 @@ fn latest_write(
 
 /// Draws the next content of a key. It may be missing, have another name, or have access lists that the key does not allow.
 fn replacement(name: &str, rng: &mut Rng) -> Option<NewTuple> {
-    let (name, access) = match rng.below(10) {
+    let (name, attributes) = match rng.below(10) {
         0 => return None,
         1 => ("another", None),
         2 => (
             name,
-            Some(Access {
+            Some(Attributes {
                 read: Some(Vec::new()),
-                ..Access::default()
+                ..Attributes::default()
             }),
         ),
         3 => (
             name,
-            Some(Access {
+            Some(Attributes {
                 expiry: Some(keys::draw_expiry(rng)),
-                ..Access::PERMANENT
+                ..Attributes::PERMANENT
             }),
         ),
-        _ => (name, (name == LOG).then_some(Access::PERMANENT)),
+        _ => (name, (name == LOG).then_some(Attributes::PERMANENT)),
     };
     let tuple = key::tuple(name, Some(rng.below(1000).into()));
-    Some(NewTuple { tuple, access })
+    Some(NewTuple { tuple, attributes })
 }

@@ -189,8 +189,8 @@ impl Knowledge {
         let replica = configuration.replica_of(&signed.signer);
         let promise = codec::decode_payload::<PromisePayload>(&signed.payload);
         if let (Some(replica), Ok(promise)) = (replica, promise) {
-            if let Some(lock) = &promise.lock {
-                self.learn_certificate(lock);
+            if let Some(prepared) = &promise.prepared {
+                self.learn_certificate(prepared);
             }
             let key = (promise.id, promise.ballot);
             self.promises

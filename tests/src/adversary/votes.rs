@@ -141,7 +141,7 @@ pub(super) fn show_late(hand: &mut Hand) -> Option<Outgoing> {
             let (take, _) = knowledge.takes.get(&said.hash)?.clone();
             PeerMessage::Decide(Decision { certificate, take })
         }
-        CertificateKind::Lock => {
+        CertificateKind::Prepared => {
             let vote = (kind, (*said).clone());
             PeerMessage::Votes(hand.forge.votes(vec![vote]))
         }

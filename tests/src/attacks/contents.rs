@@ -1,7 +1,7 @@
 //! An attack with many contents for one entry.
 
 use bts_core::codec;
-use bts_core::content::{Access, EntryPayload};
+use bts_core::content::{Attributes, EntryPayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 
 use super::attacker::{Attacker, answered, space_name};
@@ -16,7 +16,7 @@ const CONTENTS: u64 = 1000;
 pub(super) async fn contents(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut hand = attacker.session(&all).await;
-    let access = Some(Access {
+    let attributes = Some(Attributes {
         read: None,
         take: Some(vec![attacker.key()]),
         expiry: None,
@@ -27,7 +27,7 @@ pub(super) async fn contents(attacker: &Attacker) {
             codec::encode(&EntryPayload {
                 id: id.clone(),
                 tuple: correct_client::foreign_job(number),
-                access: access.clone(),
+                attributes: attributes.clone(),
             })
         };
         let payloads: Vec<_> = (0..CONTENTS).map(payload).collect();

@@ -12,7 +12,7 @@ use super::Schedule;
 use super::restarts::cut_power;
 use super::stage::{FAULTY, Item, Stage};
 use super::steps::{
-    first_vote_after, half_voted, lock_carried_on, play, promises_of, propose_both,
+    first_vote_after, half_voted, play, prepared_carried_on, promises_of, propose_both,
 };
 
 pub(super) const ALL: &[Schedule] = &[
@@ -20,13 +20,13 @@ pub(super) const ALL: &[Schedule] = &[
     Schedule::new("fast_then_rival", fast_then_rival),
     Schedule::new("fast_then_too_few_promises", fast_then_too_few_promises),
     Schedule::new("fast_then_promise_twice", fast_then_promise_twice),
-    Schedule::new("decision_of_a_lock", decision_of_a_lock),
+    Schedule::new("prepared_as_decision", prepared_as_decision),
     Schedule::new("first_vote_too_late", first_vote_too_late),
-    Schedule::new("lock_below_promise", lock_below_promise),
-    Schedule::new("lock_hidden_by_votes", lock_hidden_by_votes),
-    Schedule::new("lock_not_told", lock_not_told),
-    Schedule::new("lock_replaced", lock_replaced),
-    Schedule::new("lock_of_two", lock_of_two),
+    Schedule::new("prepared_below_promise", prepared_below_promise),
+    Schedule::new("prepared_hidden_by_votes", prepared_hidden_by_votes),
+    Schedule::new("prepared_not_told", prepared_not_told),
+    Schedule::new("prepared_replaced", prepared_replaced),
+    Schedule::new("two_prepared_certificates", two_prepared_certificates),
     Schedule::new("commit_votes_on_a_lie", commit_votes_on_a_lie),
     Schedule::new(
         "commit_votes_on_an_unsigned_vote",
@@ -112,7 +112,7 @@ fn first_vote_too_late() {
 }
 
 /// The faulty replica presents 3 first votes for A as a decision, while B is decided in ballot 1.
-fn decision_of_a_lock() {
+fn prepared_as_decision() {
     play(|s| {
         let half = half_voted(s);
         let said = s.says(&half.item, 1, &half.b);
@@ -123,29 +123,30 @@ fn decision_of_a_lock() {
 }
 
 /// s1 and s2 receive 3 first votes for A after they have entered ballot 1, where B has its prepare votes.
-fn lock_below_promise() {
+fn prepared_below_promise() {
     play(|s| {
         let half = half_voted(s);
         let said = s.says(&half.item, 1, &half.b);
         let votes = s.propose(&said, &half.promises, &[&half.a, &half.b], &[0, 1]);
         s.certify(&votes, false).expect("a free choice");
-        let commits = s.lock(&s.says(&half.item, 0, &half.a), &[1, 2]);
+        let commits = s.commit_votes(&s.says(&half.item, 0, &half.a), &[1, 2]);
         let one = s.certify(&commits, false)?;
-        let commits = s.lock(&said, &[0, 1]);
+        let commits = s.commit_votes(&said, &[0, 1]);
         let other = s.certify(&commits, false)?;
         s.reveal((&one, &half.a), (&other, &half.b));
         Some(())
     });
 }
 
-/// A is decided by a lock of ballot 0 that s1 and s2 accept. The promises tell of this lock, and of more votes for B.
-fn lock_hidden_by_votes() {
+/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises tell of this certificate, and of
+/// more votes for B.
+fn prepared_hidden_by_votes() {
     play(|s| {
         let item = s.item();
         let (b, a) = s.rivals(&item);
         s.ask_votes(s.signer_of(&b), &b, &[2]);
         s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
-        let commits = s.lock(&s.says(&item, 0, &a), &[1, 2]);
+        let commits = s.commit_votes(&s.says(&item, 0, &a), &[1, 2]);
         let one = s.certify(&commits, false).expect("nobody promised more");
         let [zero, two] = s.climb(&item, 1, &[&a, &b], [0, 2]);
         let lie = s.lie(&item, 1, Some(&b), &[&b]);
@@ -156,20 +157,21 @@ fn lock_hidden_by_votes() {
     });
 }
 
-/// A is decided by a lock of ballot 0. The promise of a replica that accepted this lock must tell of it.
-fn lock_not_told() {
-    play(|s| lock_carried_on(s, |_| {}));
+/// A is decided after a prepared certificate of ballot 0. The promise of a replica that accepted this certificate must tell of
+/// it.
+fn prepared_not_told() {
+    play(|s| prepared_carried_on(s, |_| {}));
 }
 
-/// B is decided in ballot 1. Then s1, which holds the lock for B, restarts and receives 3 first votes for A.
-fn lock_replaced() {
+/// B is decided in ballot 1. Then s1, which holds the prepared certificate for B, restarts and receives 3 first votes for A.
+fn prepared_replaced() {
     play(|s| {
         let half = half_voted(s);
         let said = s.says(&half.item, 1, &half.b);
         let one = s.ballot(&said, &half.promises, &[&half.a, &half.b], &[0, 1]);
         let one = one.expect("a free choice");
         cut_power(s, &[1]);
-        s.lock(&s.says(&half.item, 0, &half.a), &[1]);
+        s.commit_votes(&s.says(&half.item, 0, &half.a), &[1]);
         let [two, three] = s.climb(&half.item, 3, &[&half.a, &half.b], [1, 2]);
         let lie = s.lie(&half.item, 3, None, &[&half.a]);
         let after = s.says(&half.item, 3, &half.a);
@@ -179,13 +181,14 @@ fn lock_replaced() {
     });
 }
 
-/// s0 accepts a lock of ballot 0 for A. B is decided in ballot 1. The promises for ballot 3 tell of both locks.
-fn lock_of_two() {
+/// s0 accepts a prepared certificate of ballot 0 for A. B is decided in ballot 1. The promises for ballot 3 tell of both
+/// certificates.
+fn two_prepared_certificates() {
     play(|s| {
         let item = s.item();
         let (b, a) = s.rivals(&item);
         s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
-        s.lock(&s.says(&item, 0, &a), &[0]);
+        s.commit_votes(&s.says(&item, 0, &a), &[0]);
         let promises = promises_of(s, &item, [1, 2], &[&b]);
         let said = s.says(&item, 1, &b);
         let one = s.ballot(&said, &promises, &[&a, &b], &[1, 2]);
@@ -207,7 +210,7 @@ fn commit_votes_on_a_lie() {
         let (a, b) = s.rivals(&item);
         s.ask_votes(s.signer_of(&b), &b, &[2]);
         s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
-        let commits = s.lock(&s.says(&item, 0, &a), &[0, 1]);
+        let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
         let one = s.certify(&commits, false).expect("3 equal first votes");
         s.decide(&one, &a, &[0]);
         let [one, two] = s.climb(&item, 1, &[&a, &b], [1, 2]);
@@ -220,7 +223,7 @@ fn commit_votes_on_a_lie() {
 }
 
 /// As [`commit_votes_on_a_lie`], but the faulty replica's vote for A has a wrong signature. s0 and s1 must not count it, because
-/// they could not prove their lock.
+/// they could not prove their prepared certificate.
 fn commit_votes_on_an_unsigned_vote() {
     play(|s| {
         let item = s.item();
@@ -256,7 +259,7 @@ fn commit_votes_on_unequal_votes() {
         s.ask_votes(s.signer_of(&b), &b, &[2]);
         s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
         s.pass_votes(VoteKind::First, &s.says(&item, 0, &b), &[1]);
-        let commits = s.lock(&s.says(&item, 0, &a), &[0, 1]);
+        let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
         assert!(
             s.certify(&commits, false).is_none(),
             "s1 knows 2 votes for A"
@@ -265,7 +268,7 @@ fn commit_votes_on_unequal_votes() {
     });
 }
 
-/// A Take that all replicas have prepared in ballot 1, and that no replica has locked.
+/// A Take with the prepare votes of all replicas in ballot 1, and without commit votes.
 struct Prepared {
     item: Item,
     take: SignedBytes,
@@ -288,7 +291,7 @@ fn prepared(s: &mut Stage) -> Prepared {
     let said = s.says(&item, 3, &rival);
     let decision = s.ballot(&said, &[two, three, lie], &takes, &[0, 1]);
     Prepared {
-        decision: decision.expect("no lock forbids it"),
+        decision: decision.expect("no prepared certificate forbids it"),
         item,
         take,
         votes,
@@ -346,7 +349,7 @@ fn votes_for_another() {
 }
 
 /// All replicas prepare A in ballot 1. B is decided in ballot 3. In its promise for ballot 5, the faulty replica presents the
-/// votes of ballot 1 as a lock of ballot 4.
+/// votes of ballot 1 as a prepared certificate of ballot 4.
 fn votes_of_another_ballot() {
     play(|s| {
         let Prepared {
@@ -358,8 +361,8 @@ fn votes_of_another_ballot() {
         } = prepared(s);
         let takes = [&take, &rival];
         let [one, two] = s.climb(&item, 5, &takes, [1, 2]);
-        let lock = relabel(&votes, |said| said.ballot = Ballot(4));
-        let lie = s.lie_with_lock(&item, 5, lock, &takes);
+        let forged = relabel(&votes, |said| said.ballot = Ballot(4));
+        let lie = s.lie_with_prepared_certificate(&item, 5, forged, &takes);
         let said = s.says(&item, 5, &take);
         let other = s.ballot(&said, &[one, two, lie], &takes, &[1, 2])?;
         s.reveal((&decision, &rival), (&other, &take));

@@ -1,7 +1,7 @@
 //! Schedules with keys, expiry and watches that random runs rarely produce.
 
 use bts_core::client::{Op, Outcome};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{EntryId, ReplicaId};
 use bts_core::key;
@@ -143,7 +143,7 @@ fn r87_late_replica() {
 fn write(id: EntryId) -> Op {
     let new = NewTuple {
         tuple: key::tuple("a", Some(true.into())),
-        access: Some(Access::PERMANENT),
+        attributes: Some(Attributes::PERMANENT),
     };
     Op::CompareAndSwap {
         id,
@@ -162,9 +162,9 @@ fn expiring_tuple() -> (Cluster, usize) {
     });
     let new = NewTuple {
         tuple: tuple("lease"),
-        access: Some(Access {
+        attributes: Some(Attributes {
             expiry,
-            ..Access::default()
+            ..Attributes::default()
         }),
     };
     c.start(

@@ -32,7 +32,10 @@ pub(super) const ALL: &[Schedule] = &[
     Schedule::new("given_unverified", given_unverified),
     Schedule::new("skipped_version_is_forgotten", skipped_version_is_forgotten),
     Schedule::new("rd_beside_swaps", rd_beside_swaps),
-    Schedule::new("reads_postpone_no_lock", reads_postpone_no_lock),
+    Schedule::new(
+        "reads_postpone_no_commit_vote",
+        reads_postpone_no_commit_vote,
+    ),
     Schedule::new("votes_lost_without_recovery", votes_lost_without_recovery),
 ];
 
@@ -93,7 +96,7 @@ fn rd_beside_swaps() {
 
 /// One replica is silent. A client reads entries while another client takes them. The reads must not make the replicas wait
 /// longer for the votes of the silent one.
-fn reads_postpone_no_lock() {
+fn reads_postpone_no_commit_vote() {
     let mut setup = Setup::calm(4, 1);
     setup.ballot_timeout = Span::from_millis(200);
     let mut c = Cluster::of(setup, &[3]);

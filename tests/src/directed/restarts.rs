@@ -5,7 +5,7 @@ use bts_core::ids::ReplicaId;
 
 use super::Schedule;
 use super::stage::Stage;
-use super::steps::{decide_twice, first_vote_after, lock_carried_on, play, propose_both};
+use super::steps::{decide_twice, first_vote_after, play, prepared_carried_on, propose_both};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = &[
@@ -13,7 +13,7 @@ pub(super) const ALL: &[Schedule] = &[
     Schedule::new("a10_prepare_vote_forgotten", a10_prepare_vote_forgotten),
     Schedule::new("a11_first_vote_forgotten", a11_first_vote_forgotten),
     Schedule::new("a11_promise_forgotten", a11_promise_forgotten),
-    Schedule::new("lock_forgotten", lock_forgotten),
+    Schedule::new("prepared_forgotten", prepared_forgotten),
     Schedule::new(
         "a8_power_cut_between_two_takes",
         a8_power_cut_between_two_takes,
@@ -77,9 +77,10 @@ fn a10_prepare_vote_forgotten() {
     play(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
 }
 
-/// The power of a replica fails after it has accepted a lock. Its promise for ballot 1 must tell of the lock.
-fn lock_forgotten() {
-    play(|s| lock_carried_on(s, |s| cut_power(s, &[0])));
+/// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must tell of the
+/// certificate.
+fn prepared_forgotten() {
+    play(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));
 }
 
 /// s0, s1 and the faulty replica decide A. The power of s0 fails. Then the faulty replica asks s0 and s2 to decide B.

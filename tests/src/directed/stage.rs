@@ -36,7 +36,7 @@ pub const FAULTY: u16 = 3;
 /// The time between two steps of an attack. Within it, a vote becomes durable and reaches the faulty replica.
 const STEP_MS: u64 = 20;
 
-/// A replica waits at most this long for missing first votes before it accepts a lock of ballot 0.
+/// A replica waits at most this long for missing first votes before it accepts a prepared certificate of ballot 0.
 const MISSING_MS: u64 = BALLOT_TIMEOUT_MS + STEP_MS;
 
 /// How long a correct replica stays in ballot 0. Attacks in ballot 0 take less time.
@@ -287,7 +287,7 @@ impl Stage {
         panic!("{of:?} do not enter ballot {ballot}");
     }
 
-    /// Returns a promise of the faulty replica with this first vote and without a lock.
+    /// Returns a promise of the faulty replica with this first vote and without a prepared certificate.
     pub fn lie(
         &self,
         item: &Item,
@@ -298,22 +298,22 @@ impl Stage {
         self.promise(item, ballot, (first, None), takes)
     }
 
-    /// Returns a promise of the faulty replica with this lock and without a first vote.
-    pub fn lie_with_lock(
+    /// Returns a promise of the faulty replica with this prepared certificate and without a first vote.
+    pub fn lie_with_prepared_certificate(
         &self,
         item: &Item,
         ballot: u32,
-        lock: Certificate,
+        prepared: Certificate,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
-        self.promise(item, ballot, (None, Some(lock)), takes)
+        self.promise(item, ballot, (None, Some(prepared)), takes)
     }
 
     fn promise(
         &self,
         item: &Item,
         ballot: u32,
-        (first, lock): (Option<&SignedBytes>, Option<Certificate>),
+        (first, prepared): (Option<&SignedBytes>, Option<Certificate>),
         takes: &[&SignedBytes],
     ) -> SignedBytes {
         let ops = takes.iter().map(|take| self.hash(take));
@@ -321,7 +321,7 @@ impl Stage {
             id: item.id.clone(),
             ballot: Ballot(ballot),
             first: first.map(|take| self.hash(take)),
-            lock,
+            prepared,
             takes: ops.take(2).collect(),
         };
         self.c.forge(FAULTY).promise(&payload)
@@ -349,8 +349,8 @@ impl Stage {
         self.votes(VoteKind::Prepare, said)
     }
 
-    /// Delivers the votes that make this lock to these replicas. Returns the commit votes for it.
-    pub fn lock(&mut self, said: &Statement, to: &[u16]) -> Vec<SealedVote> {
+    /// Delivers the votes that make this prepared certificate to these replicas. Returns the commit votes for it.
+    pub fn commit_votes(&mut self, said: &Statement, to: &[u16]) -> Vec<SealedVote> {
         let kind = match said.ballot {
             Ballot::ZERO => VoteKind::First,
             _ => VoteKind::Prepare,
@@ -420,7 +420,7 @@ impl Stage {
     ) -> Option<Certificate> {
         let prepared = self.propose(said, promises, takes, to);
         self.certify(&prepared, false)?;
-        let commits = self.lock(said, to);
+        let commits = self.commit_votes(said, to);
         self.certify(&commits, false)
     }
 

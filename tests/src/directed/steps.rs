@@ -44,7 +44,8 @@ pub(super) fn half_voted(s: &mut Stage) -> HalfVoted {
     }
 }
 
-/// Lets two replicas enter ballot 1. Returns their promises, and one of the faulty replica without votes and locks.
+/// Lets two replicas enter ballot 1. Returns their promises, and one of the faulty replica without votes and prepared
+/// certificates.
 pub(super) fn promises_of(
     s: &mut Stage,
     item: &Item,
@@ -65,20 +66,20 @@ pub(super) fn first_vote_after(s: &mut Stage, between: impl FnOnce(&mut Stage)) 
     between(s);
     let votes = s.ask_votes(s.signer_of(&half.a), &half.a, &[2]);
     let fast = s.certify(&votes, true)?;
-    let commits = s.lock(&said, &[0, 1]);
+    let commits = s.commit_votes(&said, &[0, 1]);
     let other = s.certify(&commits, false)?;
     s.reveal((&fast, &half.a), (&other, &half.b));
     Some(())
 }
 
-/// s0 and s1 accept a lock of ballot 0 for A, and their commit votes decide. After `between`, s0 and s2 enter ballot 1, where the
-/// faulty replica proposes B. The promise of s0 must tell of the lock.
-pub(super) fn lock_carried_on(s: &mut Stage, between: impl FnOnce(&mut Stage)) -> Option<()> {
+/// s0 and s1 accept a prepared certificate of ballot 0 for A, and their commit votes decide. After `between`, s0 and s2 enter
+/// ballot 1, where the faulty replica proposes B. The promise of s0 must tell of the prepared certificate.
+pub(super) fn prepared_carried_on(s: &mut Stage, between: impl FnOnce(&mut Stage)) -> Option<()> {
     let item = s.item();
     let (b, a) = s.rivals(&item);
     s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
     let before = s.says(&item, 0, &a);
-    let commits = s.lock(&before, &[0, 1]);
+    let commits = s.commit_votes(&before, &[0, 1]);
     let one = s.certify(&commits, false).expect("nobody promised more");
     between(s);
     let promises = promises_of(s, &item, [0, 2], &[&b]);
@@ -115,7 +116,7 @@ pub(super) fn decide_twice(s: &mut Stage, between: impl FnOnce(&mut Stage)) -> O
     Some(())
 }
 
-/// Lets these replicas and the faulty replica give first votes, accept them as a lock, and give commit votes.
+/// Lets these replicas and the faulty replica give first votes, accept them as a prepared certificate, and give commit votes.
 fn decide_slowly(
     s: &mut Stage,
     item: &Item,
@@ -124,6 +125,6 @@ fn decide_slowly(
 ) -> Option<Certificate> {
     let votes = s.ask_votes(s.signer_of(take), take, of);
     s.certify(&votes, false)?;
-    let commits = s.lock(&s.says(item, 0, take), of);
+    let commits = s.commit_votes(&s.says(item, 0, take), of);
     s.certify(&commits, false)
 }

@@ -1,7 +1,7 @@
 //! Messages and operations about keys, expiry and watches. The bytes determine them.
 
 use bts_core::client::Op;
-use bts_core::content::{Access, NewTuple, TakePayload};
+use bts_core::content::{Attributes, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::ids::{EntryId, Lsn, PublicKey, Session, SpaceName, TakeNumber};
@@ -30,20 +30,20 @@ impl Speaker<'_, '_> {
         if !id.is_key() || self.draw.once_in(8) {
             return self.draw.once_in(2).then(|| NewTuple {
                 tuple: self.tuple(),
-                access: self.draw.once_in(4).then(|| Access {
+                attributes: self.draw.once_in(4).then(|| Attributes {
                     read: Some(vec![author]),
-                    ..Access::default()
+                    ..Attributes::default()
                 }),
             });
         }
         let value = (!self.draw.once_in(4)).then(|| u64::from(self.draw.byte()).into());
-        let access = match self.draw.below(3) {
+        let attributes = match self.draw.below(3) {
             0 => None,
-            1 => Some(Access::PERMANENT),
+            1 => Some(Attributes::PERMANENT),
             _ => Some(self.expiring()),
         };
         let tuple = key::tuple(NAME, value);
-        Some(NewTuple { tuple, access })
+        Some(NewTuple { tuple, attributes })
     }
 
     /// Returns the expiry Take of the content that this Take names.
@@ -57,14 +57,14 @@ impl Speaker<'_, '_> {
         }))
     }
 
-    fn expiring(&mut self) -> Access {
+    fn expiring(&mut self) -> Attributes {
         let expiry = Some(Expiry {
             ttl_ms: self.number(),
             written_at_ms: self.number(),
         });
-        Access {
+        Attributes {
             expiry,
-            ..Access::default()
+            ..Attributes::default()
         }
     }
 

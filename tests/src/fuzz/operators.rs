@@ -243,8 +243,8 @@ fn invented(speaker: &mut Speaker<'_, '_>) -> Record {
         0 => Record::Entry(speaker.entry(), None),
         1 => Record::FirstVote(speaker.take()),
         2 => Record::Entered(speaker.promise(), speaker.takes()),
-        3 => Record::Prepared(id, speaker.ballot(), speaker.take_hash()),
-        4 => Record::Locked(speaker.certificate(), speaker.take()),
+        3 => Record::PrepareVote(id, speaker.ballot(), speaker.take_hash()),
+        4 => Record::CommitVote(speaker.certificate(), speaker.take()),
         5 => Record::Decided(speaker.decision()),
         6 => gone(speaker, &id),
         7..=9 => Record::Settled(client(speaker), TakeNumber(u64::from(speaker.draw.byte()))),
@@ -290,10 +290,10 @@ fn bound_in(record: &Record) -> Option<EntryId> {
             let take = codec::decode_payload::<bts_core::content::TakePayload>(&take.payload);
             take.ok().map(|take| take.id)
         }
-        Record::Prepared(id, ..) => Some(id.clone()),
+        Record::PrepareVote(id, ..) => Some(id.clone()),
         Record::Entry(..)
         | Record::Entered(..)
-        | Record::Locked(..)
+        | Record::CommitVote(..)
         | Record::Decided(_)
         | Record::Forgot(..)
         | Record::Settled(..)

@@ -208,8 +208,10 @@ impl Claim<'_> {
             let voters: BTreeSet<_> = votes.iter().map(|(replica, _)| *replica).collect();
             assert!(voters.len() == votes.len() && voters.len() >= 3);
             let said = valid.statement();
-            let lock = self.verifier.lock(valid.certificate().clone(), &said.id);
-            assert_eq!(lock.is_ok(), valid.kind() != VoteKind::Commit);
+            let prepared = self
+                .verifier
+                .prepared_certificate(valid.certificate().clone(), &said.id);
+            assert_eq!(prepared.is_ok(), valid.kind() != VoteKind::Commit);
         }
     }
 

@@ -308,7 +308,7 @@ impl Speaker<'_, '_> {
             id: self.id(),
             ballot: self.ballot(),
             first: self.draw.once_in(2).then(|| self.take_hash()),
-            lock: self.draw.once_in(3).then(|| self.certificate()),
+            prepared: self.draw.once_in(3).then(|| self.certificate()),
             takes: (0..self.draw.below(3)).map(|_| self.take_hash()).collect(),
         };
         let forge = self.draw.pick(self.replicas).expect("somebody can promise");

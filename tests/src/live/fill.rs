@@ -81,7 +81,7 @@ impl Iterator for Share {
         let payload = EntryPayload {
             id: EntryId::written(space, self.key, self.session, Seq(self.written)),
             tuple: tuple(self.written),
-            access: None,
+            attributes: None,
         };
         Some(self.signer.sign(Kind::Entry, codec::encode(&payload)))
     }

@@ -29,7 +29,7 @@ pub(super) struct Stored {
 
 impl Stored {
     pub(super) fn ttl_ms(&self) -> Option<u64> {
-        Some(self.new.access.as_ref()?.expiry?.ttl_ms)
+        Some(self.new.attributes.as_ref()?.expiry?.ttl_ms)
     }
 }
 
@@ -47,8 +47,11 @@ impl Contents {
     pub(super) fn on_record(&mut self, now_us: u64, record: &Record) -> Result<(), String> {
         match record {
             Record::Entry(signed, ..) => {
-                let EntryPayload { id, tuple, access } =
-                    codec::decode_payload(&signed.payload).expect("a logged entry");
+                let EntryPayload {
+                    id,
+                    tuple,
+                    attributes,
+                } = codec::decode_payload(&signed.payload).expect("a logged entry");
                 if id.is_key() {
                     return Err(format!("stores the tuple {id} among keys"));
                 }
@@ -56,7 +59,7 @@ impl Contents {
                     now_us,
                     (Kind::Entry, signed),
                     id,
-                    NewTuple { tuple, access },
+                    NewTuple { tuple, attributes },
                 );
             }
             Record::Decided(decision) => {

@@ -8,7 +8,7 @@ use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Access, TakePayload};
+use bts_core::content::{Attributes, TakePayload};
 use bts_core::ids::{Ballot, TakeNumber};
 use bts_core::message::{EntryStatus, FetchKey, PeerMessage, Proposal, Refused, ReplyBody, Since};
 use bts_core::quorum::ClusterSize;
@@ -26,7 +26,7 @@ pub const DEMANDED: &[&str] = &[
     "converged at once",
     "converged later",
     "applied",
-    "choice (a): a lock",
+    "choice (a): a prepared certificate",
     "choice (b): first votes",
     "choice (c): any Take",
     "client reports a fault",
@@ -189,8 +189,8 @@ impl Coverage {
         let promises: Vec<_> = promises.collect();
         let votes = |hash| promises.iter().filter(|p| p.first == Some(hash)).count();
         let may_be_decided = |hash| size.may_be_decided(votes(hash), promises.len());
-        self.mark(if promises.iter().any(|p| p.lock.is_some()) {
-            "choice (a): a lock"
+        self.mark(if promises.iter().any(|p| p.prepared.is_some()) {
+            "choice (a): a prepared certificate"
         } else if promises.iter().filter_map(|p| p.first).any(may_be_decided) {
             "choice (b): first votes"
         } else {
@@ -233,20 +233,21 @@ impl Coverage {
         }
     }
 
-    /// Counts a decided Take of a content with these access lists.
+    /// Counts a decided Take of a content with these attributes.
     pub(super) fn note_winner(
         &mut self,
         take: &TakePayload,
-        access: Option<&Access>,
+        attributes: Option<&Attributes>,
         ballot: Ballot,
     ) {
-        let expires = |access: Option<&Access>| access.is_some_and(|it| it.expiry.is_some());
+        let expires =
+            |attributes: Option<&Attributes>| attributes.is_some_and(|it| it.expiry.is_some());
         self.mark(match (take.is_expiry(), take.id.is_key()) {
             (true, _) if ballot > Ballot::ZERO => "expiry recovered",
             (true, true) => "key expired",
             (true, false) => "tuple expired",
             (false, true) if take.id.seq().0 > 0 => "log grows",
-            _ if expires(access) && expires(take.replacement_access()) => {
+            _ if expires(attributes) && expires(take.replacement_attributes()) => {
                 "renewed before its expiry"
             }
             _ => return,

@@ -2,7 +2,7 @@
 //! needs no search to find a linearization.
 
 use bts_core::client::{KeyVersion, Outcome};
-use bts_core::content::{Access, TakePayload};
+use bts_core::content::{Attributes, TakePayload};
 use bts_core::ids::{ContentHash, EntryId, PublicKey, Seq};
 use bts_core::key;
 use bts_core::message::Refused;
@@ -51,7 +51,10 @@ impl World {
                 "has another name",
             );
         }
-        ensure(new.access == Some(Access::PERMANENT), "is not permanent")?;
+        ensure(
+            new.attributes == Some(Attributes::PERMANENT),
+            "is not permanent",
+        )?;
         let previous = key::log_id(id.space(), name, index.saturating_sub(1));
         ensure(
             self.observer.decided_on(&previous).is_some(),
@@ -148,7 +151,7 @@ fn is_in_log(id: &EntryId) -> bool {
 }
 
 fn takers(version: &KeyVersion) -> Option<&Vec<PublicKey>> {
-    version.content.as_ref()?.access.as_ref()?.take.as_ref()
+    version.content.as_ref()?.attributes.as_ref()?.take.as_ref()
 }
 
 fn ensure(holds: bool, otherwise: &'static str) -> Result<(), &'static str> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::client::{Handle, KeyVersion, Op, Outcome};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::PublicKey;
 use bts_core::key;
 
@@ -150,21 +150,21 @@ impl KeyPlan {
 
     /// Draws a content that is permanent, held by this client for a time, deleted, or plain.
     fn content(&mut self, me: PublicKey) -> NewTuple {
-        let held = Access {
+        let held = Attributes {
             read: None,
             take: Some(vec![me]),
             expiry: Some(keys::draw_expiry(&mut self.rng)),
         };
         let value = Some(self.rng.below(1 << 40).into());
-        let (value, access) = match (self.name, self.rng.below(12)) {
-            (LOG, _) | (_, 0) => (value, Some(Access::PERMANENT)),
+        let (value, attributes) = match (self.name, self.rng.below(12)) {
+            (LOG, _) | (_, 0) => (value, Some(Attributes::PERMANENT)),
             (_, 1..=6) => (value, Some(held)),
             (_, 7) => (None, None),
             _ => (value, None),
         };
         NewTuple {
             tuple: key::tuple(self.name, value),
-            access,
+            attributes,
         }
     }
 }

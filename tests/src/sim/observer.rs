@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
-use bts_core::content::{Access, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, TakeHash};
 use bts_core::message::FoundEntry;
@@ -56,7 +56,7 @@ pub struct Observer {
     known: HashSet<Mark>,
     takes: BTreeMap<TakeHash, SeenTake>,
     sent_entries: Vec<SentEntry>,
-    contents: BTreeMap<ContentHash, (Tuple, Option<Access>)>,
+    contents: BTreeMap<ContentHash, (Tuple, Option<Attributes>)>,
     decided: BTreeMap<EntryId, TakeHash>,
     votes: BTreeMap<(ReplicaId, VoteKind, EntryId, Ballot), TakeHash>,
     /// Signatures of promises that a correct replica sent.
@@ -209,8 +209,8 @@ impl Observer {
                 Record::Stopped(_)
                 | Record::Entry(..)
                 | Record::Entered(..)
-                | Record::Prepared(..)
-                | Record::Locked(..)
+                | Record::PrepareVote(..)
+                | Record::CommitVote(..)
                 | Record::Decided(_) => {}
             }
         }
@@ -226,12 +226,12 @@ impl Observer {
                         let voting = (id, VoteKind::First, take.id, Ballot::ZERO);
                         self.votes.contains_key(&voting)
                     }),
-                Record::Prepared(entry, ballot, _) => {
+                Record::PrepareVote(entry, ballot, _) => {
                     let voting = (id, VoteKind::Prepare, entry.clone(), *ballot);
                     self.votes.contains_key(&voting)
                 }
                 Record::Entered(promise, _) => self.promised.contains(&parts::mark(promise)),
-                Record::Locked(..)
+                Record::CommitVote(..)
                 | Record::Entry(..)
                 | Record::Decided(_)
                 | Record::Forgot(..)
@@ -308,7 +308,7 @@ impl Observer {
             return;
         };
         self.secrets.note_entry(&entry);
-        let content = (entry.tuple.clone(), entry.access);
+        let content = (entry.tuple.clone(), entry.attributes);
         self.contents.insert(ContentHash(hash), content);
         if self.trusts(&signed.signer) {
             self.sent_entries.push(SentEntry {
@@ -350,22 +350,22 @@ impl Observer {
         let Some(SeenTake { payload: take, .. }) = self.takes.get(&said.hash) else {
             return;
         };
-        let access = self.access_of(take).cloned();
+        let attributes = self.attributes_of(take).cloned();
         self.coverage
-            .note_winner(take, access.as_ref(), said.ballot);
-        if !self.policy.allows(take, access.as_ref()) {
+            .note_winner(take, attributes.as_ref(), said.ballot);
+        if !self.policy.allows(take, attributes.as_ref()) {
             self.objections
                 .push(format!("{from} says {said}, which the policy forbids"));
         }
     }
 
-    /// Returns the access lists of the entry that a Take names, if they are known.
-    fn access_of(&self, take: &TakePayload) -> Option<&Access> {
+    /// Returns the attributes of the entry that a Take names, if they are known.
+    fn attributes_of(&self, take: &TakePayload) -> Option<&Attributes> {
         match take.id.previous() {
             None => self.contents.get(&take.content)?.1.as_ref(),
             Some(previous) => {
                 let swap = self.takes.get(self.decided.get(&previous)?)?;
-                swap.payload.replacement_access()
+                swap.payload.replacement_attributes()
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::configuration::{Allow, SpacePolicy};
-use bts_core::content::Access;
+use bts_core::content::Attributes;
 use bts_core::ids::PublicKey;
 
 use super::setup::{Setup, public};
@@ -30,13 +30,13 @@ pub struct Lists {
 }
 
 impl Lists {
-    /// Returns the access lists of the next entry.
-    pub fn draw(&self, rng: &mut Rng) -> Option<Access> {
+    /// Returns the attributes of the next entry.
+    pub fn draw(&self, rng: &mut Rng) -> Option<Attributes> {
         if self.per_mille == 0 || !rng.chance(self.per_mille) {
             return None;
         }
         let mut list = || rng.chance(600).then(|| self.some(rng, 500));
-        Some(Access {
+        Some(Attributes {
             read: list(),
             take: list(),
             expiry: None,
@@ -44,8 +44,8 @@ impl Lists {
     }
 
     /// Returns access lists that hide an entry from all clients but the final ones.
-    pub(super) fn hide(&self) -> Access {
-        Access {
+    pub(super) fn hide(&self) -> Attributes {
+        Attributes {
             read: Some(self.final_clients.clone()),
             take: None,
             expiry: None,

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bts_core::codec;
 use bts_core::configuration::Policy;
-use bts_core::content::{Access, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, EntryPayload, TakePayload};
 use bts_core::ids::{EntryId, PublicKey, SpaceName};
 use bts_core::message::{FoundEntry, ReplyBody, TupleChange};
 use bts_core::tuple::Tuple;
@@ -20,7 +20,7 @@ use crate::kit::parts::{self, Part};
 pub(super) struct Secrets {
     policy: Policy,
     /// A faulty client can sign the same tuple for one id with different lists.
-    lists: BTreeMap<(EntryId, Tuple), Vec<Option<Access>>>,
+    lists: BTreeMap<(EntryId, Tuple), Vec<Option<Attributes>>>,
 }
 
 impl Secrets {
@@ -31,36 +31,36 @@ impl Secrets {
         }
     }
 
-    /// Records the access lists of a signed entry.
+    /// Records the attributes of a signed entry.
     pub(super) fn note_entry(&mut self, entry: &EntryPayload) {
-        self.note(entry.id.clone(), &entry.tuple, entry.access.as_ref());
+        self.note(entry.id.clone(), &entry.tuple, entry.attributes.as_ref());
     }
 
-    /// Records the access lists of what a swap puts in place.
+    /// Records the attributes of what a swap puts in place.
     pub(super) fn note_take(&mut self, take: &TakePayload) {
         if let Some(replacement) = &take.replacement {
             self.note(
                 take.id.next(),
                 &replacement.tuple,
-                replacement.access.as_ref(),
+                replacement.attributes.as_ref(),
             );
         }
     }
 
-    fn note(&mut self, id: EntryId, tuple: &Tuple, access: Option<&Access>) {
+    fn note(&mut self, id: EntryId, tuple: &Tuple, attributes: Option<&Attributes>) {
         let lists = self.lists.entry((id, tuple.clone())).or_default();
-        if !lists.iter().any(|known| known.as_ref() == access) {
-            lists.push(access.cloned());
+        if !lists.iter().any(|known| known.as_ref() == attributes) {
+            lists.push(attributes.cloned());
         }
     }
 
     /// Returns the entries that match, and that an operation of this client must not find.
     pub(super) fn hidden_from(&self, client: &PublicKey, operation: &Operation) -> Vec<FoundEntry> {
         let takes = matches!(operation.call, Call::Take(_) | Call::Swap(_));
-        let is_hidden = |(id, lists): (&EntryId, &Vec<Option<Access>>)| {
-            let may = |access: &Option<Access>| {
-                let access = access.as_ref();
-                self.policy.may(client, id.space(), access, takes)
+        let is_hidden = |(id, lists): (&EntryId, &Vec<Option<Attributes>>)| {
+            let may = |attributes: &Option<Attributes>| {
+                let attributes = attributes.as_ref();
+                self.policy.may(client, id.space(), attributes, takes)
             };
             !lists.iter().all(may)
         };
@@ -78,15 +78,15 @@ impl Secrets {
     /// Describes the tuples in a message that this client has no right to read. What it signed itself is no secret.
     pub(super) fn leaks(&self, client: &PublicKey, message: &Message) -> Vec<String> {
         let mut leaks = Vec::new();
-        let mut look = |space: &SpaceName, tuple: &Tuple, access: Option<&Access>| {
-            if !self.policy.may_read(client, space, access) {
+        let mut look = |space: &SpaceName, tuple: &Tuple, attributes: Option<&Attributes>| {
+            if !self.policy.may_read(client, space, attributes) {
                 leaks.push(short(tuple));
             }
         };
         parts::visit(message, &mut |part| match part {
             Part::Entry(signed) if signed.signer != *client => {
                 if let Ok(entry) = codec::decode_payload::<EntryPayload>(&signed.payload) {
-                    look(entry.id.space(), &entry.tuple, entry.access.as_ref());
+                    look(entry.id.space(), &entry.tuple, entry.attributes.as_ref());
                 }
             }
             Part::Take(signed) if signed.signer != *client => {
@@ -96,7 +96,7 @@ impl Secrets {
                         look(
                             take.id.space(),
                             &replacement.tuple,
-                            replacement.access.as_ref(),
+                            replacement.attributes.as_ref(),
                         )
                     });
                 }
@@ -107,8 +107,9 @@ impl Secrets {
             && let ReplyBody::Journal(page) = &reply.body
         {
             for TupleChange { id, tuple, .. } in &page.changes {
-                let may = |access: &Option<Access>| {
-                    self.policy.may_read(client, id.space(), access.as_ref())
+                let may = |attributes: &Option<Attributes>| {
+                    self.policy
+                        .may_read(client, id.space(), attributes.as_ref())
                 };
                 let lists = self.lists.get(&(id.clone(), tuple.clone()));
                 if !lists.map_or(may(&None), |lists| lists.iter().any(may)) {

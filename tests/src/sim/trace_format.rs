@@ -150,10 +150,13 @@ fn promise_of(signed: &SignedBytes) -> String {
             let first = promise
                 .first
                 .map_or("-".to_owned(), |hash| hash.to_string());
-            let lock = promise.lock.as_ref().map_or("-".to_owned(), certificate);
+            let prepared = promise
+                .prepared
+                .as_ref()
+                .map_or("-".to_owned(), certificate);
             let (id, ballot) = (&promise.id, promise.ballot);
             format!(
-                "{id} {ballot} first {first} lock {lock} by {}",
+                "{id} {ballot} first {first} lock {prepared} by {}",
                 signed.signer
             )
         }

@@ -181,6 +181,6 @@ impl WatchCheck {
         let policy = self.configuration.policy();
         *id.space() == self.space
             && self.template.matches(&new.tuple)
-            && policy.may_read(&self.client, &self.space, new.access.as_ref())
+            && policy.may_read(&self.client, &self.space, new.attributes.as_ref())
     }
 }

@@ -2,7 +2,7 @@
 //! keys, operations compete. In most runs, the number identifies the operation that wrote a tuple.
 
 use bts_core::client::{Op, With};
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
@@ -118,8 +118,8 @@ impl Workload {
         let wait = rng.chance(waiting_per_mille);
         let drawn = rng.below(out + read + take + swap + list);
         if drawn < out {
-            let access = self.access(rng);
-            return self.write(rng, space, number, access);
+            let attributes = self.attributes(rng);
+            return self.write(rng, space, number, attributes);
         }
         let template = self.template(rng);
         match drawn - out {
@@ -167,16 +167,16 @@ impl Workload {
         }
     }
 
-    /// Returns an `out` with these access lists.
+    /// Returns an `out` with these attributes.
     pub fn write(
         &self,
         rng: &mut Rng,
         space: SpaceName,
         number: u64,
-        access: Option<Access>,
+        attributes: Option<Attributes>,
     ) -> Op {
         let tuple = self.tuple(rng, number);
-        let new = NewTuple { tuple, access };
+        let new = NewTuple { tuple, attributes };
         Op::Out { space, new }
     }
 
@@ -211,12 +211,12 @@ impl Workload {
         }
     }
 
-    fn access(&self, rng: &mut Rng) -> Option<Access> {
-        let mut access = self.lists.draw(rng);
+    fn attributes(&self, rng: &mut Rng) -> Option<Attributes> {
+        let mut attributes = self.lists.draw(rng);
         if self.expiring_per_mille > 0 && rng.chance(self.expiring_per_mille) {
-            access.get_or_insert_default().expiry = Some(draw_expiry(rng));
+            attributes.get_or_insert_default().expiry = Some(draw_expiry(rng));
         }
-        access
+        attributes
     }
 
     fn tuple(&self, rng: &mut Rng, number: u64) -> Tuple {
@@ -237,8 +237,8 @@ impl Workload {
     fn swap(&self, rng: &mut Rng, number: u64) -> With {
         let tuple = self.tuple(rng, number + 1_000_000);
         let declines = rng.chance(150);
-        let access = self.access(rng);
-        let new = NewTuple { tuple, access };
+        let attributes = self.attributes(rng);
+        let new = NewTuple { tuple, attributes };
         With::Swap(Box::new(move |tuple| {
             let odd = matches!(tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);
             (!(declines && odd)).then(|| new.clone())

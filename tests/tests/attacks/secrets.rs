@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bts_core::client::{Op, Outcome, With};
 use bts_core::codec;
-use bts_core::content::{Access, NewTuple};
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
 use bts_tests::kit::node::{Message, Node, replica};
 use bts_tests::sim::cluster::{Cluster, read, space, take, template, tuple};
@@ -24,7 +24,7 @@ const TIMEOUT_MS: u64 = 1_000;
 fn secret_swap(c: &Cluster, alice: usize) -> Op {
     let replacement = NewTuple {
         tuple: tuple(SECRET),
-        access: Some(Access {
+        attributes: Some(Attributes {
             read: Some(vec![public(&c.world.setup.client_key(alice))]),
             take: None,
             expiry: None,

@@ -166,7 +166,7 @@ pub(crate) fn promise_of_s3(
         id: entry.id.clone(),
         ballot: Ballot(ballot),
         first: voted.then_some(hash),
-        lock: None,
+        prepared: None,
         takes: vec![hash],
     })
 }

@@ -1,13 +1,13 @@
 //! Proves that nothing matched at the instant when the client sent round 2 (R-4.2c), by a double collect. Before that instant,
 //! `q` replicas had answered "empty" to round 1. In round 2, each of them answers that nothing has matched since (B3).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::client::replies::Replies;
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
-use crate::ids::{AbsenceCheckId, ReplicaId, RequestId};
+use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId};
 use crate::message::{ClientBody, Since};
 use crate::time::{Span, Time};
 
@@ -29,7 +29,7 @@ struct Round2 {
     at: Time,
     /// The replicas that had answered "empty" before, each with its absence check.
     asked: BTreeMap<ReplicaId, AbsenceCheckId>,
-    confirmed: BTreeSet<ReplicaId>,
+    confirmed: ReplicaSet,
 }
 
 impl Absence {
@@ -137,7 +137,7 @@ impl Absence {
             request,
             at: step.now,
             asked,
-            confirmed: BTreeSet::new(),
+            confirmed: ReplicaSet::default(),
         });
         if self.rounds.len() > ROUNDS_MAX {
             let given_up = self.rounds.remove(0);

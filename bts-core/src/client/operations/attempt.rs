@@ -1,7 +1,7 @@
 //! One attempt to take one entry (R-4.3b). The client sends its Take to all replicas and counts their replies. It stops
 //! only when the replicas have decided, never because time passed: its Take may still win.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::client::contents::UnverifiedContent;
@@ -9,7 +9,7 @@ use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
 use crate::content::{Content, HeldContent, TakePayload};
-use crate::ids::{EntryId, ReplicaId, RequestId, TakeHash};
+use crate::ids::{EntryId, ReplicaId, ReplicaSet, RequestId, TakeHash};
 use crate::limits::SESSION_LINGERS_MS;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeRequest};
 use crate::time::{Span, Time};
@@ -20,8 +20,8 @@ const AGAIN: Span = Span::from_millis(200);
 /// Minimum repetition interval after `q` replicas have voted.
 const AGAIN_AFTER_QUORUM: Span = Span::from_millis(10);
 
-/// After this time without an answer, another client with the same key may have ended the session. Other clients wait twice as
-/// long, because clocks differ.
+/// After this time without an answer, another client with the same client key may have ended the session. Other clients wait
+/// twice as long, because clocks differ.
 const AWAY: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 #[derive(Debug)]
@@ -30,12 +30,12 @@ pub(in crate::client) struct Attempt {
     take: Verified<TakePayload>,
     began: Time,
     request: RequestId,
-    voted: BTreeSet<ReplicaId>,
-    won: BTreeSet<ReplicaId>,
-    lost: BTreeSet<ReplicaId>,
+    voted: ReplicaSet,
+    won: ReplicaSet,
+    lost: ReplicaSet,
     refusals: Refusals,
     /// Replicas that have refused the Take for now.
-    postponed_by: BTreeSet<ReplicaId>,
+    postponed_by: ReplicaSet,
     again: Backoff,
     is_repeated: bool,
     /// When each replica last replied.
@@ -81,11 +81,11 @@ impl Attempt {
             content,
             take,
             began: step.now,
-            voted: BTreeSet::new(),
-            won: BTreeSet::new(),
-            lost: BTreeSet::new(),
+            voted: ReplicaSet::default(),
+            won: ReplicaSet::default(),
+            lost: ReplicaSet::default(),
             refusals: Refusals::default(),
-            postponed_by: BTreeSet::new(),
+            postponed_by: ReplicaSet::default(),
             again: Backoff::starting(step.now + step.timeout().max(AGAIN), AGAIN.doubled(1)),
             is_repeated: false,
             heard: BTreeMap::new(),
@@ -204,7 +204,7 @@ impl Attempt {
     /// Returns the replicas that have not told this client that they voted.
     fn missing(&self, step: &Step<'_>) -> Vec<ReplicaId> {
         let all = step.everyone();
-        all.filter(|replica| !self.voted.contains(replica))
+        all.filter(|replica| !self.voted.contains(*replica))
             .collect()
     }
 
@@ -238,7 +238,7 @@ fn request_of(take: &Verified<TakePayload>, content: Option<Content>) -> ClientB
     })
 }
 
-/// Returns the verified content in wire format. Accuses replicas that sent an invalid proof.
+/// Returns the verified content in wire format. Reports replicas that sent an invalid proof.
 fn verified(
     step: &mut Step<'_>,
     content: &mut Option<UnverifiedContent>,

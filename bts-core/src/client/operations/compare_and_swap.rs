@@ -1,11 +1,12 @@
 //! Replaces or removes one known version of an entry, with a single Take. All writes of keys use this operation.
 
-use super::attempt::{Attempt, AttemptOutcome};
+use super::attempt::AttemptOutcome;
+use super::pending_take::PendingTake;
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::{NewTuple, TakePayload};
-use crate::crypto::sign::{Kind, SignedBytes};
+use crate::content::NewTuple;
+use crate::crypto::sign::SignedBytes;
 use crate::ids::{ContentHash, EntryId, ReplicaId};
 use crate::message::ReplyBody;
 
@@ -13,10 +14,7 @@ use crate::message::ReplyBody;
 pub(in crate::client) enum CompareAndSwap {
     /// The operation waits while another one of this client tries to take the same version.
     Waiting(EntryId, ContentHash, Option<NewTuple>),
-    /// The Take waits to be signed.
-    Signing(TakePayload),
-    /// The Take was sent to the replicas.
-    Engaged(Box<Attempt>),
+    Taking(PendingTake),
 }
 
 impl CompareAndSwap {
@@ -26,28 +24,23 @@ impl CompareAndSwap {
                 if step.shared.taken_entries.has_taken(id) {
                     return Some(Outcome::None);
                 }
-                if step.shared.taken_entries.leave_to_other(id, step.key) {
+                if step.shared.taken_entries.leave_to_other(id, step.op_id) {
                     return None;
                 }
                 match step.begin_take(id.clone(), *hash, replacement.take()) {
-                    Ok(payload) => *self = Self::Signing(payload),
+                    Ok(payload) => *self = Self::Taking(PendingTake::new(payload)),
                     Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
                 }
             }
-            Self::Signing(_) => {}
-            Self::Engaged(attempt) => attempt.advance(step, wake),
+            Self::Taking(take) => take.advance(step, wake),
         }
         None
     }
 
     pub(super) fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        if let Self::Signing(payload) = self {
-            let take = step
-                .shared
-                .verifier
-                .own(Kind::Take, payload.clone(), signed);
+        if let Self::Taking(take) = self {
             // Replicas that lack the version fetch it from their peers.
-            *self = Self::Engaged(Box::new(Attempt::begin(step, None, take, &[])));
+            take.send(step, signed, None, &[]);
         }
     }
 
@@ -57,26 +50,21 @@ impl CompareAndSwap {
         from: ReplicaId,
         body: ReplyBody,
     ) -> Option<Outcome> {
-        let Self::Engaged(attempt) = self else {
+        let Self::Taking(take) = self else {
             return None;
         };
-        let end = attempt.on_reply(step, from, body)?;
-        step.end_take(attempt.take());
-        Some(match end {
-            AttemptOutcome::Won { .. } => {
-                step.shared.taken_entries.on_taken(&attempt.take().id);
-                Outcome::Replaced(ContentHash(attempt.hash().0))
-            }
+        Some(match take.on_reply(step, from, body)? {
+            AttemptOutcome::Won { .. } => Outcome::Replaced(ContentHash(take.attempt()?.hash().0)),
             AttemptOutcome::Lost => Outcome::None,
             AttemptOutcome::Refused(refused) => Outcome::Refused(refused),
         })
     }
 
-    /// Cancels the operation. A Take that may already have won finishes in the background. Returns whether there is one.
+    /// Cancels the operation. Returns whether a Take must finish in the background, because it may still win.
     pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> bool {
-        if let Self::Signing(payload) = self {
-            step.end_take(payload);
+        match self {
+            Self::Waiting(..) => false,
+            Self::Taking(take) => take.cancel(step),
         }
-        matches!(self, Self::Engaged(_))
     }
 }

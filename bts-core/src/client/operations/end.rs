@@ -1,13 +1,13 @@
-//! Ends sessions: the client's own when it closes, and those of crashed clients with the same key. Any `q` replicas
-//! include a correct one that is connected to each working client. So if `q` replicas have not seen a session for a minute, its
-//! client has crashed or is disconnected.
+//! Ends sessions: the client's own when it closes, and those of crashed clients with the same client key. Any `q`
+//! replicas include a correct one that is connected to each working client. So if `q` replicas have not seen a session for a
+//! minute, its client has crashed or is disconnected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ReplicaId, RequestId, Session};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session};
 use crate::limits::SESSIONS_ENDED_AT_ONCE_MAX;
 use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 
@@ -16,16 +16,16 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 pub(in crate::client) struct EndSessions {
     /// Whether the client's own session ends too. Then the operation does not wait for replicas that have just started.
     own: bool,
-    /// The request for the sessions of this key, until enough replicas have answered.
+    /// The request for the sessions of this client key, until enough replicas have answered.
     question: Option<RequestId>,
     reports: BTreeMap<ReplicaId, SessionReport>,
     /// Number of ends that wait to be signed.
     unsigned: usize,
     /// The ends that were sent, and the replicas that have acknowledged each.
-    sent: BTreeMap<RequestId, BTreeSet<ReplicaId>>,
+    sent: BTreeMap<RequestId, ReplicaSet>,
 }
 
-/// The sessions of this key that one replica reports.
+/// The sessions of this client key that one replica reports.
 #[derive(Debug)]
 struct SessionReport {
     present: BTreeSet<Session>,
@@ -33,7 +33,7 @@ struct SessionReport {
 }
 
 impl EndSessions {
-    /// Requests the sessions of this key. With `own`, also ends the client's own session.
+    /// Requests the sessions of this client key. With `own`, also ends the client's own session.
     pub(super) fn begin(step: &mut Step<'_>, own: bool) -> Self {
         if own {
             step.sign_end(step.shared.me.session);
@@ -50,7 +50,7 @@ impl EndSessions {
     pub(super) fn on_signed(&mut self, step: &mut Step<'_>, end: SignedBytes) {
         self.unsigned -= 1;
         let request = step.ask_all(ClientBody::EndSession(end));
-        self.sent.insert(request, BTreeSet::new());
+        self.sent.insert(request, ReplicaSet::default());
     }
 
     pub(super) fn on_reply(

@@ -1,20 +1,20 @@
 //! Reads a key. The client returns the highest version among `q` replies. It needs no write-back, because the decision
 //! proves that the version was written. So the read takes one round trip, even while others write the key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::client::contents::UnverifiedContent;
 use crate::client::op::{KeyVersion, Outcome};
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
 use crate::message::{ClientBody, Disclosed, ReplyBody};
 
 #[derive(Debug)]
 pub(in crate::client) struct Get {
     id: EntryId,
-    answered: BTreeSet<ReplicaId>,
+    answered: ReplicaSet,
     /// The versions above 0 that replicas have reported.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
     refusals: Refusals,
@@ -25,7 +25,7 @@ impl Get {
         step.ask_all(ClientBody::Get { id: id.clone() });
         Self {
             id,
-            answered: BTreeSet::new(),
+            answered: ReplicaSet::default(),
             written: BTreeMap::new(),
             refusals: Refusals::default(),
         }
@@ -76,7 +76,7 @@ impl Get {
             if is_valid {
                 let content = Some(NewTuple {
                     tuple: content.tuple,
-                    access: content.access,
+                    attributes: content.attributes,
                 });
                 return KeyVersion { id, hash, content };
             }

@@ -112,7 +112,7 @@ impl List {
                 step.close(request);
             }
         }
-        self.candidates.keep_listed(step, &finished);
+        self.candidates.keep_listed(step, finished);
     }
 
     fn ask(&mut self, step: &mut Step<'_>, replica: ReplicaId, after: Option<Digest>) {

@@ -8,6 +8,7 @@ mod get;
 mod inspect;
 mod list;
 mod out;
+mod pending_take;
 mod read;
 mod take;
 mod take_prefetch;
@@ -17,7 +18,7 @@ mod watch_tally;
 use crate::client::op::{Op, Outcome};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::crypto::sign::SignedBytes;
 use crate::forgery::IllFormed;
 use crate::ids::ReplicaId;
@@ -45,7 +46,7 @@ pub(super) enum Operation {
     Watch(Box<Watch>),
 }
 
-/// The fate of a cancelled operation.
+/// The result of cancelling an operation.
 #[derive(Debug)]
 pub(super) enum Cancelled {
     Ended(Outcome),
@@ -181,10 +182,10 @@ impl Operation {
         }
     }
 
-    /// Returns the access lists of the tuple that the operation took, if it has any.
-    pub(super) fn won_access(&self) -> Option<&Access> {
+    /// Returns the attributes of the tuple that the operation took, if it has any.
+    pub(super) fn won_attributes(&self) -> Option<&Attributes> {
         match self {
-            Self::Take(take) => take.won_access(),
+            Self::Take(take) => take.won_attributes(),
             _ => None,
         }
     }

@@ -1,15 +1,13 @@
 //! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry for now, the client repeats the
 //! request later.
 
-use std::collections::BTreeSet;
-
 use crate::client::op::Outcome;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::forgery::IllFormed;
-use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, SpaceName};
 use crate::message::{ClientBody, ReplyBody};
 
 #[derive(Debug)]
@@ -17,7 +15,7 @@ pub(in crate::client) struct Out {
     id: EntryId,
     /// The hash of the entry, once it is signed.
     hash: Option<ContentHash>,
-    acknowledged: BTreeSet<ReplicaId>,
+    acknowledged: ReplicaSet,
     refusals: Refusals,
 }
 
@@ -31,7 +29,7 @@ impl Out {
         Ok(Self {
             id: step.sign_entry(space, new)?,
             hash: None,
-            acknowledged: BTreeSet::new(),
+            acknowledged: ReplicaSet::default(),
             refusals: Refusals::default(),
         })
     }

@@ -40,9 +40,9 @@ struct Stragglers {
     wait: Span,
     wait_until: Time,
     is_wait_over: bool,
-    /// When the client asks replicas again whose answers may change, if there is a candidate.
+    /// When to repeat round 1 if there is a candidate.
     again: Backoff,
-    /// When the client asks replicas again if there is no candidate.
+    /// When to repeat round 1 if there is no candidate.
     again_if_none: Backoff,
 }
 
@@ -316,7 +316,7 @@ impl Reading {
         self.absence.set_timeouts(wait, took);
     }
 
-    /// Returns whether the client no longer waits for replies before it acts on those that it has.
+    /// Returns whether the client has waited long enough for further replies.
     fn is_wait_over(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> bool {
         let Some(stragglers) = &mut self.stragglers else {
             return false;
@@ -341,7 +341,7 @@ impl Reading {
         stragglers.is_wait_over
     }
 
-    /// Asks replicas again whose answers may change, at growing intervals.
+    /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
     fn ask_anew(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         let Some(stragglers) = &mut self.stragglers else {
             return;

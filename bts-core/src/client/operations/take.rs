@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::attempt::{Attempt, AttemptOutcome};
+use super::pending_take::PendingTake;
 use super::read::{Reading, Verdict};
 use super::take_prefetch::TakePrefetch;
 use crate::client::candidates::ChosenEntry;
 use crate::client::op::{Op, Outcome, With};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::{Access, NewTuple, TakePayload};
-use crate::crypto::sign::{Kind, SignedBytes};
+use crate::content::{Attributes, NewTuple};
+use crate::crypto::sign::SignedBytes;
 use crate::ids::{EntryId, ReplicaId, SpaceName};
 use crate::message::{ReadMode, Refused, Reply};
 use crate::template::Template;
@@ -23,9 +24,9 @@ pub(in crate::client) struct Take {
     stage: Stage,
     refused: BTreeMap<EntryId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
-    is_abandoned: bool,
-    /// The access lists of the tuple that was taken.
-    won_access: Option<Access>,
+    is_cancelled: bool,
+    /// The attributes of the tuple that was taken.
+    won_attributes: Option<Attributes>,
     /// Saves time for this take and the next ones. The operation would also work without it.
     prefetch: TakePrefetch,
 }
@@ -34,10 +35,8 @@ pub(in crate::client) struct Take {
 enum Stage {
     /// The client looks for an entry.
     Choosing,
-    /// The Take of an entry waits to be signed.
-    Signing(Box<(ChosenEntry, TakePayload)>),
-    /// The Take was sent to the replicas.
-    Engaged(Box<Attempt>, Box<ChosenEntry>),
+    /// The client tries to take this entry.
+    Taking(PendingTake, Box<ChosenEntry>),
     /// The function declined the tuple. The operation checks that the tuple was present.
     Declining(Box<Reading>),
 }
@@ -66,8 +65,8 @@ impl Take {
             with,
             stage: Stage::Choosing,
             refused: BTreeMap::new(),
-            is_abandoned: false,
-            won_access: None,
+            is_cancelled: false,
+            won_attributes: None,
             prefetch,
         }
     }
@@ -83,14 +82,14 @@ impl Take {
             return None;
         }
         match &mut self.stage {
-            Stage::Engaged(attempt, _) if attempt.owns(reply.request) => {
-                let end = attempt.on_reply(step, from, reply.body)?;
+            Stage::Taking(take, _) if take.attempt().is_some_and(|it| it.owns(reply.request)) => {
+                let end = take.on_reply(step, from, reply.body)?;
                 return self.on_end(step, end);
             }
             Stage::Declining(reading) if reading.owns(reply.request) => {
                 reading.on_reply(step, from, reply);
             }
-            Stage::Choosing | Stage::Signing(_) | Stage::Engaged(..) | Stage::Declining(_) => {
+            Stage::Choosing | Stage::Taking(..) | Stage::Declining(_) => {
                 self.reading.on_reply(step, from, reply);
             }
         }
@@ -100,11 +99,10 @@ impl Take {
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         loop {
             match &mut self.stage {
-                Stage::Engaged(attempt, _) => {
-                    attempt.advance(step, wake);
+                Stage::Taking(take, _) => {
+                    take.advance(step, wake);
                     return None;
                 }
-                Stage::Signing(_) => return None,
                 Stage::Declining(reading) => {
                     if let Some(found) = reading.candidates.present(step, wake) {
                         return self.finish(step, Outcome::Declined(found));
@@ -132,21 +130,17 @@ impl Take {
         }
     }
 
-    /// Cancels the operation. A Take that may already have won finishes in the background. Returns whether there is one.
+    /// Cancels the operation. Returns whether a Take must finish in the background, because it may still win.
     pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> bool {
         self.reading.close(step);
-        self.is_abandoned = true;
+        self.is_cancelled = true;
         match &mut self.stage {
             Stage::Choosing => false,
-            Stage::Signing(signing) => {
-                step.end_take(&signing.1);
-                false
-            }
+            Stage::Taking(take, _) => take.cancel(step),
             Stage::Declining(reading) => {
                 reading.close(step);
                 false
             }
-            Stage::Engaged(..) => true,
         }
     }
 
@@ -154,8 +148,8 @@ impl Take {
         matches!(self.with, Some(With::Swap(_)))
     }
 
-    pub(super) fn won_access(&self) -> Option<&Access> {
-        self.won_access.as_ref()
+    pub(super) fn won_attributes(&self) -> Option<&Attributes> {
+        self.won_attributes.as_ref()
     }
 
     fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<ChosenEntry> {
@@ -183,7 +177,7 @@ impl Take {
             Some(With::Swap(swap)) => swap(&choice.tuple).map(Some),
         };
         match accepted {
-            Some(replacement) => self.engage(step, choice, replacement),
+            Some(replacement) => self.begin_take(step, choice, replacement),
             None => {
                 self.decline(step, &choice);
                 None
@@ -191,7 +185,7 @@ impl Take {
         }
     }
 
-    fn engage(
+    fn begin_take(
         &mut self,
         step: &mut Step<'_>,
         choice: ChosenEntry,
@@ -201,24 +195,23 @@ impl Take {
             Ok(payload) => payload,
             Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
         };
-        self.stage = Stage::Signing(Box::new((choice, payload)));
+        self.stage = Stage::Taking(PendingTake::new(payload), Box::new(choice));
         None
     }
 
     /// Sends the signed Take, unless the entry has been removed meanwhile.
     pub(super) fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        let Stage::Signing(signing) = std::mem::replace(&mut self.stage, Stage::Choosing) else {
+        let Stage::Taking(take, choice) = &mut self.stage else {
             return;
         };
-        let (choice, payload) = *signing;
         let Some(view) = self.reading.candidates.view(&choice.id) else {
-            return step.end_take(&payload);
+            take.cancel(step);
+            self.stage = Stage::Choosing;
+            return;
         };
-        let take = step.shared.verifier.own(Kind::Take, payload, signed);
         let holders: Vec<_> = view.holders(choice.hash).collect();
         let content = view.contents.get(&choice.hash).cloned();
-        let attempt = Attempt::begin(step, content, take, &holders);
-        self.stage = Stage::Engaged(Box::new(attempt), Box::new(choice));
+        take.send(step, signed, content, &holders);
         self.prefetch.on_sent(step);
     }
 
@@ -232,30 +225,27 @@ impl Take {
     }
 
     fn on_end(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
-        let Stage::Engaged(mut attempt, choice) =
-            std::mem::replace(&mut self.stage, Stage::Choosing)
+        let Stage::Taking(take, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
         else {
             return None;
         };
-        attempt.close(step);
-        step.end_take(attempt.take());
         let id = &choice.id;
         if !matches!(end, AttemptOutcome::Won { .. }) {
             self.prefetch.on_failed(step, id);
         }
         match end {
             AttemptOutcome::Won { at_once } => {
-                return self.on_won(step, &attempt, &choice, at_once);
+                return self.on_won(step, take.attempt()?, &choice, at_once);
             }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
-            AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_abandoned => {
+            AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_cancelled => {
                 return self.finish(step, Outcome::Refused(Refused::SessionEnded));
             }
             AttemptOutcome::Refused(refused) => {
                 self.refused.insert(id.clone(), refused);
             }
         }
-        if self.is_abandoned {
+        if self.is_cancelled {
             return Some(Outcome::Unknown);
         }
         self.reading.hasten(step.now);
@@ -269,36 +259,35 @@ impl Take {
         choice: &ChosenEntry,
         at_once: bool,
     ) -> Option<Outcome> {
-        step.shared.taken_entries.on_taken(&choice.id);
-        if !self.is_abandoned {
+        if !self.is_cancelled {
             let rest = self.reading.rest();
             self.prefetch.on_won(step, rest, attempt, at_once);
         }
         if self.is_swap() {
             return self.finish(step, Outcome::Swapped(choice.found()));
         }
-        if self.is_abandoned {
+        if self.is_cancelled {
             put_back(step, choice);
         }
-        self.won_access.clone_from(&choice.access);
+        self.won_attributes.clone_from(&choice.attributes);
         self.finish(step, Outcome::Found(choice.found()))
     }
 
     fn finish(&mut self, step: &mut Step<'_>, outcome: Outcome) -> Option<Outcome> {
-        if !self.is_abandoned {
+        if !self.is_cancelled {
             self.reading.close(step);
         }
         Some(outcome)
     }
 }
 
-/// Writes a tuple again that was taken after its operation was cancelled.
+/// Returns a tuple to its space, because a cancelled operation has taken it.
 fn put_back(step: &mut Step<'_>, choice: &ChosenEntry) {
     step.shared.background.push(Op::Out {
         space: choice.id.space().clone(),
         new: NewTuple {
             tuple: choice.tuple.clone(),
-            access: choice.access.clone(),
+            attributes: choice.attributes.clone(),
         },
     });
 }

@@ -122,7 +122,7 @@ impl TakePrefetch {
         let me = &step.shared.me.key;
         let policy = step.shared.options.configuration.policy();
         let is_usable = template.matches(&replacement.tuple)
-            && policy.may_take(me, id.space(), replacement.access.as_ref());
+            && policy.may_take(me, id.space(), replacement.attributes.as_ref());
         is_usable.then(|| ReadyEntry::of_replacement(replacement, id, hash, step.everyone()))
     }
 

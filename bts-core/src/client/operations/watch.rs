@@ -12,13 +12,13 @@ use crate::ids::{ReplicaId, RequestId};
 use crate::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
 use crate::time::{Span, Time};
 
-/// How long the start of a watch waits for the other replicas after `q` have answered. Later ones have a gap.
+/// How long the start of a watch waits for the other replicas after `q` have answered. A later answer counts as a gap.
 const START_WAIT: Span = Span::from_millis(100);
 /// Minimum time between two requests to a replica. It lets changes form batches, and limits the work that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);
 /// Maximum time between two requests to a replica, because the notice of a change may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// How long journals that the client has not read to the end can delay a warning. Malicious writers could keep them growing.
+/// Maximum time by which unread journal pages can delay a warning. Malicious writers could otherwise delay it forever.
 const LAG_MAX: Span = Span::from_millis(30_000);
 /// Maximum number of unconsumed events before fetching pauses.
 const UNCONSUMED_MAX: usize = 256;

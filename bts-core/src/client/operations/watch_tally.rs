@@ -96,7 +96,7 @@ impl WatchTally {
         while let Some(change) = self.delayed_removals.pop_if(is_overdue) {
             self.events.push(WatchEvent::Changed(change));
         }
-        if self.gaps.len() == 0 || !is_overdue(self.checked_until) {
+        if self.gaps.is_empty() || !is_overdue(self.checked_until) {
             return;
         }
         self.checked_until = read_until;
@@ -118,7 +118,7 @@ impl WatchTally {
     }
 
     fn deliver(&mut self, (hash, is_taken): ChangeId, change: TupleChange, now: Time) {
-        let due = match is_taken && self.reporters(&(hash, false)).len() > 0 {
+        let due = match is_taken && !self.reporters(&(hash, false)).is_empty() {
             true => {
                 self.delayed_removals.insert((hash, true), change, now);
                 [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]

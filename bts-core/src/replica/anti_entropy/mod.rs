@@ -10,12 +10,12 @@
 mod pass;
 mod range;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::Room;
 use super::context::Context;
 use super::timers::Timer;
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
 use crate::message::{AntiEntropyProgress, FetchKey, PeerMessage, RangeContents, RangeDigest};
 use crate::time::{Span, Time};
 
@@ -43,7 +43,7 @@ pub(super) struct AntiEntropy {
     /// The peer with which a range was last compared in the background.
     last: Option<ReplicaId>,
     /// Peers that sent something during the current input. Their passes may be able to continue.
-    answered: BTreeSet<ReplicaId>,
+    answered: ReplicaSet,
 }
 
 impl AntiEntropy {
@@ -64,9 +64,9 @@ impl AntiEntropy {
 
     /// Compares the next range in the background, with the next peer.
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
-        let after = |peer: &&ReplicaId| self.last.is_none_or(|last| **peer > last);
+        let after = |peer: &ReplicaId| self.last.is_none_or(|last| *peer > last);
         let next = ctx.connected.iter().find(after);
-        let Some(peer) = next.or(ctx.connected.first()).copied() else {
+        let Some(peer) = next.or(ctx.connected.first()) else {
             return;
         };
         self.last = Some(peer);
@@ -80,7 +80,7 @@ impl AntiEntropy {
 
     /// Continues the pass with a peer, or repeats a request that was not answered.
     pub(super) fn on_pass_timer(&mut self, ctx: &mut Context, peer: ReplicaId) {
-        let is_connected = ctx.connected.contains(&peer);
+        let is_connected = ctx.connected.contains(peer);
         let Some(pass) = self.passes.get_mut(&peer).filter(|_| is_connected) else {
             return;
         };
@@ -294,7 +294,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Asks a peer how entries were removed that it did not list, if they are still present here.
+    /// Asks a peer for the decisions about entries that are present here, but missing from its list.
     pub(super) fn on_maybe_removed_timer(&mut self, ctx: &mut Context, peer: ReplicaId) {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;
@@ -314,9 +314,9 @@ impl AntiEntropy {
     }
 
     /// Returns the progress with each connected peer, for operators.
-    pub(super) fn progress(&self, connected: &BTreeSet<ReplicaId>) -> Vec<AntiEntropyProgress> {
+    pub(super) fn progress(&self, connected: ReplicaSet) -> Vec<AntiEntropyProgress> {
         let passes = self.passes.iter();
-        let passes = passes.filter(|(peer, _)| connected.contains(peer));
+        let passes = passes.filter(|(peer, _)| connected.contains(**peer));
         passes.map(|(peer, pass)| pass.progress(*peer)).collect()
     }
 
@@ -324,7 +324,7 @@ impl AntiEntropy {
     fn share_of(&self, ctx: &Context, peer: ReplicaId) -> (usize, usize) {
         let fast = self.passes.iter().filter(|(_, pass)| pass.is_fast);
         let fast = fast.map(|(peer, _)| *peer);
-        let fast: Vec<_> = fast.filter(|peer| ctx.connected.contains(peer)).collect();
+        let fast: Vec<_> = fast.filter(|peer| ctx.connected.contains(*peer)).collect();
         let position = fast.iter().position(|of| *of == peer);
         (position.unwrap_or(0), fast.len())
     }

@@ -15,14 +15,14 @@ use crate::time::{Span, Time};
 const RANGE_EVERY: Span = Span::from_millis(5);
 /// Burst size of this rate limit.
 const RANGES_AT_ONCE: u64 = 64;
-/// Contents that are requested from a peer at once.
+/// Maximum number of contents that are requested from a peer at once.
 const FETCHES_AT_ONCE: usize = 32;
 /// After this many consecutive ranges in which the peer listed missing contents but sent none, the pass continues in the
 /// background.
 const FRUITLESS_MAX: u32 = 4;
 /// How often a pass at full speed may be repeated because the last one fetched some of the missing contents, but not all.
 const REPEATS_MAX: u32 = 64;
-/// Entries that a peer is asked about at once because they may have been removed: at first, and at most.
+/// Initial and maximum number of possibly removed entries that the replica asks a peer about at once.
 const MAYBE_REMOVED_FIRST: usize = 16;
 const MAYBE_REMOVED_MAX: usize = RANGE_CONTENTS_MAX;
 
@@ -38,9 +38,9 @@ pub(super) struct Pass {
     repeats: u32,
     /// The end of the last range that was compared, or `None` before the first.
     pub(super) after: Option<EntryId>,
-    /// Own entries when the pass began.
+    /// Number of local entries when the pass began.
     pub(super) began_with: u64,
-    /// Own entries that this pass has compared.
+    /// Number of local entries that this pass has compared.
     pub(super) passed: u64,
     /// Missing contents that this pass has fetched (`got`), and those that it could not fetch (`lacked`).
     got: u64,

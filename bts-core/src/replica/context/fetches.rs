@@ -1,11 +1,11 @@
 //! Fetches: requests to peers for what this replica lacks. Each fetch counts for the client or peer whose message made it
 //! necessary.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::Context;
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
 use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchKey, PeerMessage};
 use crate::replica::Principal;
@@ -33,10 +33,10 @@ struct Fetch {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Fetches {
     open: BTreeMap<FetchKey, Fetch>,
-    /// The number of open fetches that each key has caused. It is limited.
+    /// The number of open fetches that each client key or peer has caused. It is limited.
     open_of: Usage<PublicKey>,
     /// Peers whose streams of decisions are paused until there is room for more fetches.
-    pub(in crate::replica) paused: BTreeSet<ReplicaId>,
+    pub(in crate::replica) paused: ReplicaSet,
 }
 
 impl Fetches {

@@ -9,7 +9,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredMessages};
-use super::lifetimes::Lifetimes;
+use super::expiries::Expiries;
 use super::outputs::Effects;
 use super::record::Change;
 use super::store::Store;
@@ -17,7 +17,7 @@ use super::{Event, Options, Outgoing, Principal};
 use crate::content::{HeldContent, TakePayload};
 use crate::crypto::sign::Signer;
 use crate::forgery::Forgery;
-use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, RequestId, TakeHash};
+use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, ReplicaSet, RequestId, TakeHash};
 use crate::message::{PeerMessage, Refused, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::quorum::ClusterSize;
@@ -40,13 +40,13 @@ pub(super) struct Context {
     pub(super) store: Store,
     pub(super) effects: Effects,
     pub(super) fetches: Fetches,
-    pub(super) lifetimes: Lifetimes,
+    pub(super) expiries: Expiries,
     /// Messages that wait until something happens to an entry.
     pub(super) deferred: DeferredMessages,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
     /// for their timers.
     pub(super) urgent: Vec<EntryId>,
-    pub(super) connected: BTreeSet<ReplicaId>,
+    pub(super) connected: ReplicaSet,
     /// Connected clients.
     pub(super) clients: BTreeSet<ClientRef>,
     pub(super) room: Room,
@@ -86,10 +86,10 @@ impl Context {
             store: Store::new(options.limits.journal_removals),
             effects: Effects::default(),
             fetches: Fetches::default(),
-            lifetimes: Lifetimes::default(),
+            expiries: Expiries::default(),
             deferred: DeferredMessages::default(),
             urgent: Vec::new(),
-            connected: BTreeSet::new(),
+            connected: ReplicaSet::default(),
             clients: BTreeSet::new(),
             room: Room::default(),
             refused: 0,
@@ -153,7 +153,7 @@ impl Context {
         self.reply(to, request, ReplyBody::Refused(why));
     }
 
-    /// Returns the key to which the work that this client or replica causes is charged (C3).
+    /// Returns the public key that is charged for the work of this client or replica (C3).
     pub(super) fn key_of(&self, by: Principal) -> Option<PublicKey> {
         match by {
             Principal::Client(client) => Some(client.key),
@@ -274,7 +274,7 @@ impl Context {
         policy.may(
             &client.key,
             content.id.space(),
-            content.access.as_ref(),
+            content.attributes.as_ref(),
             to_take,
         )
     }
@@ -290,14 +290,14 @@ impl Context {
     }
 
     fn is_premature(&self, take: &TakePayload) -> bool {
-        take.is_expiry() && !self.lifetimes.is_agreed(take)
+        take.is_expiry() && !self.expiries.is_agreed(take)
     }
 
     /// Returns whether this replica holds the content, and the policy allows the Take (A4, C6).
     pub(super) fn allows(&self, take: &TakePayload) -> bool {
         let policy = self.options.configuration.policy();
-        let access = self.store.access(&take.id, &take.content);
-        access.is_some_and(|access| policy.allows(take, access.as_ref()))
+        let attributes = self.store.attributes(&take.id, &take.content);
+        attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_premature(take)
     }
 }

@@ -1,8 +1,8 @@
 //! Refusals for lack of room: on the disk, or in the quota of a client.
 //!
-//! As long as the disk has a reserve, the replica refuses only operations that store more than they remove. When nothing can be
-//! logged, it answers requests that change nothing, and refuses or drops all others. Clients and peers repeat what was dropped,
-//! and the other replicas are a quorum without this one.
+//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can
+//! be logged, it answers requests that change nothing, and refuses or drops all others. Clients and peers repeat what was
+//! dropped, and the other replicas are a quorum without this one.
 
 use super::Context;
 use crate::content::TakePayload;
@@ -19,12 +19,12 @@ pub enum Room {
     /// Only the reserve is left. Operations must not store more than they remove.
     Reserve(String),
     /// Nothing can be stored, so the replica logs no more records. All records that it logged before must be durable. If they are
-    /// not, the driver must first restore it from its log.
+    /// not, the driver must first restore the replica from its write-ahead log.
     Nothing(String),
 }
 
 impl Room {
-    /// Returns the reason why there is not enough room, if that is so.
+    /// Returns the reason why there is not enough room, or `None` if there is enough.
     pub fn trouble(&self) -> Option<&String> {
         match self {
             Self::Enough => None,

@@ -2,7 +2,7 @@
 //! and cannot hide them.
 
 use crate::configuration::Policy;
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{PublicKey, SpaceName};
 
@@ -36,7 +36,7 @@ impl Viewer {
     }
 }
 
-/// A group of clients that may see an entry. An entry has one key in an index for each of its audiences.
+/// A group of clients that may see an entry. An entry has one index key for each of its audiences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
     /// Every client may read and take the entry.
@@ -48,9 +48,9 @@ pub(super) enum Audience {
 }
 
 impl Audience {
-    /// Returns the audiences of an entry with these access lists.
-    pub(super) fn of(access: Option<&Access>) -> Vec<Self> {
-        let lists = access.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref()));
+    /// Returns the audiences of an entry with these attributes.
+    pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
+        let lists = attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref()));
         let (readers, takers) = match lists {
             (None, None) => return vec![Self::Everybody],
             // To take an entry, a client must also have the right to read it.

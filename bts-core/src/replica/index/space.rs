@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::audience::{Audience, Projection, Viewer};
 use super::{Projections, Shape};
 use crate::codec;
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
@@ -29,8 +29,8 @@ pub(in crate::replica) trait Positioned: 'static {
     fn compare_positions(&self, other: &Self) -> Ordering {
         self.position().cmp(&other.position())
     }
-    /// Returns its tuple and its access lists.
-    fn body(&self) -> (Tuple, Option<Access>);
+    /// Returns its tuple and its attributes.
+    fn body(&self) -> (Tuple, Option<Attributes>);
 }
 
 /// A space with no more contents than this has no index, because an index would need more memory than the contents.
@@ -81,16 +81,16 @@ impl<T: Positioned> SpaceIndex<T> {
         self.all.len()
     }
 
-    /// Adds a content that has this tuple and these access lists.
+    /// Adds a content that has this tuple and these attributes.
     pub(in crate::replica) fn insert(
         &mut self,
         item: &Arc<T>,
         tuple: &Tuple,
-        access: Option<&Access>,
+        attributes: Option<&Attributes>,
     ) {
         let mut tuple = Projections::of(tuple);
         for (shape, index) in &mut self.shapes {
-            let keys = keys(shape, &mut tuple, access);
+            let keys = keys(shape, &mut tuple, attributes);
             index
                 .positions
                 .extend(keys.map(|key| Indexed::new(key, item)));
@@ -112,10 +112,10 @@ impl<T: Positioned> SpaceIndex<T> {
             self.shapes.clear();
             return;
         }
-        let (tuple, access) = item.body();
+        let (tuple, attributes) = item.body();
         let mut tuple = Projections::of(&tuple);
         for (shape, index) in &mut self.shapes {
-            for key in keys(shape, &mut tuple, access.as_ref()) {
+            for key in keys(shape, &mut tuple, attributes.as_ref()) {
                 index.positions.remove(&Indexed::new(key, item));
             }
         }
@@ -169,8 +169,8 @@ impl<T: Positioned> SpaceIndex<T> {
     /// Does the same as [`Self::matches`], without an index.
     fn scan(&self, template: &Template, viewer: &Viewer, start: Digest) -> Vec<&Arc<T>> {
         let matches = |item: &&Arc<T>| {
-            let (tuple, access) = item.body();
-            let mut audiences = Audience::of(access.as_ref()).into_iter();
+            let (tuple, attributes) = item.body();
+            let mut audiences = Audience::of(attributes.as_ref()).into_iter();
             template.matches(&tuple)
                 && audiences.any(|audience| Audience::including(viewer).contains(&audience))
         };
@@ -243,9 +243,9 @@ impl<T: Positioned> SpaceIndex<T> {
         while spent < chunk.max(1)
             && let Some(Indexed { item, .. }) = rest.next()
         {
-            let (tuple, access) = item.body();
+            let (tuple, attributes) = item.body();
             spent += 1 + codec::encoded_len(&tuple) / LONG_BYTES;
-            let keys = keys(shape, &mut Projections::of(&tuple), access.as_ref());
+            let keys = keys(shape, &mut Projections::of(&tuple), attributes.as_ref());
             positions.extend(keys.map(|key| Indexed::new(key, item)));
             last = Some(item);
         }
@@ -266,10 +266,10 @@ impl<T: Positioned> SpaceIndex<T> {
 fn keys(
     shape: &Shape,
     tuple: &mut Projections<'_>,
-    access: Option<&Access>,
+    attributes: Option<&Attributes>,
 ) -> impl Iterator<Item = Projection> + use<> {
     let bound = tuple.on(shape);
-    let audiences = bound.map_or_else(Vec::new, |_| Audience::of(access));
+    let audiences = bound.map_or_else(Vec::new, |_| Audience::of(attributes));
     audiences
         .into_iter()
         .filter_map(move |audience| Some(audience.key(bound?)))

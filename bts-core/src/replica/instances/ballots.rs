@@ -41,18 +41,19 @@ impl Instances {
         true
     }
 
-    /// Enters a higher ballot (R-5.1b). The promise contains the first vote and the lock. It is logged before it is sent (E3).
+    /// Enters a higher ballot (R-5.1b). The promise contains the first vote and the prepared certificate. It is logged before it
+    /// is sent (E3).
     pub(super) fn enter(&mut self, ctx: &mut Context, id: &EntryId, ballot: Ballot) {
         debug_assert!(!ctx.store.is_removed(id), "{id} is removed");
         let takes = self.takes_to_name(ctx, id);
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
         let payload = PromisePayload::of(id, ctx.store.acceptor(id), ballot, names);
-        let locked = ctx
+        let prepared = ctx
             .store
             .acceptor_state(id)
-            .and_then(|state| state.locked.clone());
-        let takes: Vec<_> = takes.into_iter().chain(locked).collect();
+            .and_then(|state| state.prepared.clone());
+        let takes: Vec<_> = takes.into_iter().chain(prepared).collect();
         let signed = ctx.signer.sign(Kind::Promise, codec::encode(&payload));
         let signed = ctx.verifier.signed_promise(signed);
         let signed = signed.expect("our own promise is well-formed");
@@ -112,7 +113,7 @@ impl Instances {
             let message = PeerMessage::Promise { promise, takes };
             ctx.deferred.keep(&id, Deferred::Peer(from, message));
         }
-        // Even if the promise is valid: the owner and the replicas that check its proposal need the same Takes.
+        // This also applies to a valid promise, because the owner and the replicas that check its proposal need the same Takes.
         lacking.into_iter().for_each(|key| ctx.want(key, by));
         self.advance(ctx, &id);
     }
@@ -142,7 +143,7 @@ impl Instances {
             Ok(promise) => promise,
             Err(fault) => {
                 ctx.count("promise not valid");
-                if let PromiseFault::BadLock(forgery) = fault {
+                if let PromiseFault::BadCertificate(forgery) = fault {
                     ctx.blame(Principal::Replica(replica), forgery);
                 }
                 return false;
@@ -186,11 +187,11 @@ impl Instances {
         if !is_owner || pending.own.is_some() {
             return;
         }
-        // Without the Take that it locks, a promise is of no use. A correct replica sends that Take along.
+        // A promise is useless without the Take of its prepared certificate. A correct replica sends that Take along.
         let is_usable = |promise: &&TakePromise| {
-            let locked = promise.lock().map(|lock| lock.statement().hash);
+            let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot
-                && locked.is_none_or(|hash| self.known_take(&ctx.store, id, &hash).is_some())
+                && prepared.is_none_or(|hash| self.known_take(&ctx.store, id, &hash).is_some())
         };
         let promises = pending.promises.values().map(|promised| &promised.promise);
         let promises = promises.filter(is_usable).take(ctx.size.promise_quorum());
@@ -223,7 +224,7 @@ impl Instances {
         self.check_proposal(ctx, ctx.options.id, proposal);
     }
 
-    /// Sends peers the own proposal, if there is one.
+    /// Sends peers this replica's proposal, if there is one.
     pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &EntryId, to: &[ReplicaId]) {
         let pending = self.pending.get(id);
         if let Some(proposal) = pending.and_then(|pending| pending.own.clone()) {
@@ -247,7 +248,7 @@ impl Instances {
 }
 
 impl Context {
-    /// Sends peers the latest promise in an instance again, as it was.
+    /// Resends the latest promise in an instance to peers, unchanged.
     pub(super) fn repeat_promise(&mut self, id: &EntryId, to: &[ReplicaId]) {
         let state = self.store.acceptor_state(id);
         if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {

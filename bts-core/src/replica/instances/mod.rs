@@ -1,6 +1,6 @@
-//! Pending instances: the entries that somebody tries to take, as long as this replica does not know who won. The acceptor and
-//! the rules that keep agreement are in `consensus`. This component decides when a replica locks a Take, enters a ballot or
-//! proposes. Its state may be lost, because clients and peers repeat what they said.
+//! Pending instances: the consensus instances whose decision this replica does not know yet. The acceptor and
+//! the rules that keep agreement are in `consensus`. This component decides when a replica gives a commit vote, enters a ballot
+//! or proposes. Its state may be lost, because clients and peers repeat their messages.
 
 mod ballots;
 mod pending;
@@ -52,9 +52,9 @@ pub(super) struct Instances {
 }
 
 impl Instances {
-    /// Does what follows from the votes and promises that were received, until there is nothing to do but wait.
+    /// Advances an instance as far as the received votes and promises allow.
     pub(super) fn advance(&mut self, ctx: &mut Context, id: &EntryId) {
-        // Nothing may be logged about a removed entry: the replica could not restart from such a log.
+        // Nothing may be logged about a removed entry: the replica could not restart from such a write-ahead log.
         if ctx.store.is_removed(id) {
             return;
         }
@@ -63,7 +63,7 @@ impl Instances {
             return;
         }
         let missing = self.missing_votes(ctx, id).len();
-        while self.lock(ctx, id, missing) || self.enter_next_ballot(ctx, id, missing) {}
+        while self.commit_vote(ctx, id, missing) || self.enter_next_ballot(ctx, id, missing) {}
         self.propose(ctx, id);
         self.set_timers(ctx, id);
     }
@@ -157,7 +157,7 @@ impl Instances {
         }
     }
 
-    /// Opens the instances again in which the replica had voted or promised before it restarted.
+    /// Reopens the instances in which the replica had voted or promised before it restarted.
     pub(super) fn reopen(&mut self, ctx: &mut Context) {
         let ids: Vec<_> = ctx.store.instances().cloned().collect();
         for id in ids {
@@ -195,7 +195,7 @@ impl Instances {
         self.pending.keys()
     }
 
-    /// Sends peers again what this replica said in an instance: its promise, its proposal and its votes.
+    /// Resends this replica's promise, proposal and votes in an instance to peers.
     pub(super) fn repeat(&mut self, ctx: &mut Context, id: &EntryId, to: &[ReplicaId]) {
         ctx.repeat_promise(id, to);
         self.repeat_proposal(ctx, id, to);
@@ -203,10 +203,10 @@ impl Instances {
     }
 
     /// Sets the timers of an instance in which the replica waits. If nothing has happened within the ballot timeout, the replica
-    /// repeats what it said.
+    /// repeats its messages.
     fn set_timers(&mut self, ctx: &mut Context, id: &EntryId) {
         let promised = ctx.store.promised(id);
-        let has_locked = ctx.store.acceptor(id).locked().is_some();
+        let has_commit_vote = ctx.store.acceptor(id).prepared().is_some();
         let timeout = self.timeout_of(ctx, promised);
         let Some(pending) = self.pending.get_mut(id) else {
             return;
@@ -215,13 +215,14 @@ impl Instances {
             let company = pending.promised_at_least(promised);
             if company >= ctx.size.promise_quorum() {
                 let owner = owner(ctx.size, id, promised);
-                let may_propose = owner == ctx.options.id || ctx.connected.contains(&owner);
-                // Each owner is skipped once at most. Otherwise replicas could race through the ballots while no owner is there.
+                let may_propose = owner == ctx.options.id || ctx.connected.contains(owner);
+                // Each owner is skipped once at most. Otherwise replicas could race through the ballots while no owner is
+                // reachable.
                 let is_skipped = !may_propose && promised.0 as usize <= ctx.size.ballot_owners();
                 let timeout = if is_skipped { Span::default() } else { timeout };
                 pending.times_out_at.get_or_insert(ctx.now + timeout);
             }
-        } else if !has_locked {
+        } else if !has_commit_vote {
             pending.expect_votes(ctx.size, ctx.now, timeout);
         }
         let repeats = pending.repeat_at.is_some_and(|at| at <= ctx.now);

@@ -19,8 +19,8 @@ const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes while somebody waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// Identifies what opened an instance: the peer that sent the message, and a key, which is that of the Take's client or the
-/// peer's own. The number of instances is limited for each such pair (C6).
+/// Identifies what opened an instance: the peer that sent the message, and the public key of the Take's client or of this peer.
+/// The number of instances is limited for each such pair (C6).
 pub(super) type Opener = (PublicKey, ReplicaId);
 
 #[derive(Debug, Default)]
@@ -47,7 +47,7 @@ pub(super) struct Pending {
     pub(super) are_votes_late: bool,
     /// When the ballot times out, once its timeout has begun.
     pub(super) times_out_at: Option<Time>,
-    /// When to repeat everything that the replica said.
+    /// When to repeat the replica's promise, proposal and votes.
     pub(super) repeat_at: Option<Time>,
 }
 
@@ -96,13 +96,13 @@ impl Pending {
         is_stuck.then_some((next, "ballot: votes are split"))
     }
 
-    /// Returns whether the missing first votes are late. If ballot 0 times out and a Take can be locked, the replica locks it,
-    /// because that costs less than a recovery.
+    /// Returns whether the missing first votes are late. If ballot 0 times out and a Take has `q` votes, the replica gives a
+    /// commit vote, because that costs less than a recovery.
     pub(super) fn has_late_votes(&self, own: &Acceptor, size: ClusterSize, now: Time) -> bool {
         let is_over = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        let may_lock = || own.promised() == Ballot::ZERO && self.votes.have_lock(size);
+        let may_commit = || own.promised() == Ballot::ZERO && self.votes.has_prepared(size);
         !self.are_votes_late
-            && (is_over(self.votes_due) || (is_over(self.times_out_at) && may_lock()))
+            && (is_over(self.votes_due) || (is_over(self.times_out_at) && may_commit()))
     }
 
     /// Sets the time after which missing first votes are late. If somebody waits for the end of the instance, and one Take has
@@ -118,7 +118,7 @@ impl Pending {
         }
     }
 
-    /// Drops the Take that a recovery would choose last if too many are known. That of the own first vote stays.
+    /// Drops the Take that a recovery would choose last if too many are known. Keeps the Take of this replica's first vote.
     pub(super) fn drop_worst_take(&mut self, ctx: &Context, first: Option<TakeHash>) {
         if self.takes.len() > TAKES_PER_INSTANCE_MAX {
             let others = self
@@ -198,7 +198,7 @@ impl Pending {
 
 /// Ranks the Takes among which a recovery is free to choose; the lowest rank is best. A Take whose client is connected comes
 /// first, because somebody waits for the entry. Next comes a Take that stores no more than it removes, because replicas with full
-/// disks refuse the others. If the own disk is full, these come last.
+/// disks refuse the others. If this replica's disk is full, Takes that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
     let is_connected = ctx.clients.contains(&take.taker());
     (

@@ -105,7 +105,7 @@ impl Instances {
             return ctx.count("proposal refused");
         }
         if own.voted() != Some((ballot, hash)) {
-            ctx.log(Change::Prepared(proposal));
+            ctx.log(Change::PrepareVote(proposal));
         }
     }
 }

@@ -7,7 +7,7 @@ use super::pending::Pending;
 use crate::consensus::certificate::{
     Statement, ValidCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
-use crate::content::{DecidedTake, LockedTake, TakePayload};
+use crate::content::{DecidedTake, PreparedTake, TakePayload};
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::{FetchKey, PeerMessage};
@@ -19,7 +19,7 @@ use crate::replica::{Outgoing, Principal};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// How long first votes wait for others that are sent with them under one signature. Usually nobody waits for them, because the
+/// Batching delay of first votes, which lets several share one signature. It rarely delays an operation, because the
 /// client has its answer when `F` replicas have told it that they voted.
 const SEND_AFTER: Span = Span::from_millis(5);
 /// If votes name an unknown Take, the replica waits this long for the client to send it. Then it asks its peers.
@@ -43,7 +43,7 @@ pub(in crate::replica) enum FirstVote {
 }
 
 impl Instances {
-    /// R-4.3a: gives the first vote in the instance of an entry, if the acceptor may do so.
+    /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
     pub(in crate::replica) fn first_vote(
         &self,
         ctx: &mut Context,
@@ -99,7 +99,8 @@ impl Instances {
         self.unsent.votes.push((kind, statement));
     }
 
-    /// Notes that somebody waits for the end of this instance. First votes are sent at once, and missing ones are soon late.
+    /// Notes that somebody waits for the end of this instance. First votes are sent at once, and the timeout for missing ones is
+    /// shortened.
     pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &EntryId) {
         if let Some(pending) = self.pending.get_mut(id) {
             self.unsent.send_at = ctx.now;
@@ -164,16 +165,17 @@ impl Instances {
         true
     }
 
-    /// accepts the next lock, and gives a commit vote. Returns whether it did. The replica enters the ballot first, so
-    /// that a promise for it exists.
-    pub(super) fn lock(&mut self, ctx: &mut Context, id: &EntryId, missing: usize) -> bool {
+    /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it did. The replica enters the
+    /// ballot first, so that a promise for it exists.
+    pub(super) fn commit_vote(&mut self, ctx: &mut Context, id: &EntryId, missing: usize) -> bool {
         let own = ctx.store.acceptor(id);
         let pending = self.pending.get(id);
-        let lock = pending.and_then(|pending| pending.votes.next_lock(own, missing, ctx.size));
-        let Some(lock) = lock else {
+        let certificate =
+            pending.and_then(|pending| pending.votes.next_prepared(own, missing, ctx.size));
+        let Some(certificate) = certificate else {
             return false;
         };
-        let Some(take) = self.take_of(ctx, &lock) else {
+        let Some(take) = self.take_of(ctx, &certificate) else {
             return false;
         };
         if !ctx.holds(&take) {
@@ -181,13 +183,14 @@ impl Instances {
             ctx.want(key, Principal::Replica(ctx.options.id));
             return false;
         }
-        let ballot = lock.statement().ballot;
+        let ballot = certificate.statement().ballot;
         if ballot > ctx.store.promised(id) {
             self.enter(ctx, id, ballot);
         }
         ctx.count("locked");
-        let locked = LockedTake::new(lock, take).expect("the lock names this Take");
-        ctx.log(Change::Locked(locked));
+        let prepared =
+            PreparedTake::new(certificate, take).expect("the certificate names this Take");
+        ctx.log(Change::CommitVote(prepared));
         true
     }
 
@@ -207,7 +210,7 @@ impl Instances {
         if let Some(pending) = self.pending.get_mut(id) {
             pending.are_votes_late = true;
             pending.votes_due = None;
-            // The timeout begins again, to leave time for a lock and the commit votes.
+            // The timeout begins again, to leave time for the commit votes.
             pending.times_out_at = pending.times_out_at.map(|_| times_out_at);
         }
         ctx.count("votes late");
@@ -234,7 +237,7 @@ impl Instances {
     }
 
     fn is_in_time(&self, ctx: &Context, peer: ReplicaId) -> bool {
-        ctx.connected.contains(&peer) && !self.stragglers.is_straggler(peer, ctx.now)
+        ctx.connected.contains(peer) && !self.stragglers.is_straggler(peer, ctx.now)
     }
 
     /// Returns the Take that these votes name. If it is not known, the replica asks its peers for it.
@@ -281,7 +284,7 @@ impl Context {
         votes.collect()
     }
 
-    /// Sends peers the own votes in an instance again.
+    /// Resends this replica's votes in an instance to peers.
     pub(super) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
         let votes = self.own_votes(id);
         if !votes.is_empty() {

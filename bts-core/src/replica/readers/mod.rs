@@ -66,7 +66,7 @@ impl SessionState {
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     sessions: BTreeMap<ClientRef, SessionState>,
-    /// Sessions that disconnected lately, by key.
+    /// Sessions that disconnected lately, by client key.
     left: BTreeMap<PublicKey, BTreeMap<Session, Time>>,
     waiters: Waiters,
     pushes: Pushes,
@@ -112,7 +112,7 @@ impl Readers {
         }
     }
 
-    /// Returns the sessions of this key that are connected, or were within the time `lingers`.
+    /// Returns the sessions of this client key that are connected, or were within the time `lingers`.
     pub(super) fn present(&self, key: &PublicKey, now: Time, lingers: Span) -> BTreeSet<Session> {
         let of = |session| ClientRef { key: *key, session };
         let all = of(Session(0))..=of(Session(u64::MAX));
@@ -148,7 +148,7 @@ impl Readers {
         self.waiters.len()
     }
 
-    /// Returns what blocked operations are still to be told.
+    /// Returns the pending pushes to blocked operations.
     pub(super) fn pushes(&self) -> &Pushes {
         &self.pushes
     }
@@ -174,13 +174,13 @@ impl Readers {
         }
     }
 
-    /// Returns the bytes that the blocked operations and absence checks of a key use.
+    /// Returns the bytes that the blocked operations and absence checks of a client key use.
     fn memory_of(&self, key: &PublicKey) -> usize {
         self.memory.of(key)
     }
 
     /// Begins an absence check. The oldest ones of the session make room for it. Returns `None` if that is not enough, because
-    /// other sessions of the key use all of its memory.
+    /// other sessions of the client key use all of its memory.
     fn begin_check(
         &mut self,
         client: &ClientRef,
@@ -247,8 +247,8 @@ impl Readers {
         }
     }
 
-    /// Reserves an entry until `until`. If another client asked for the entry during the last reservation, the key that held this
-    /// reservation must first wait for as long as a reservation lasts.
+    /// Reserves an entry until `until`. If another client asked for the entry during the last reservation, the client key that
+    /// held this reservation must first wait for as long as a reservation lasts.
     fn reserve(&mut self, id: &EntryId, client: ClientRef, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
             return;

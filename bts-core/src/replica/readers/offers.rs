@@ -55,8 +55,8 @@ impl Readers {
         if self.waiters.keys(space, kind).next().is_none() {
             return;
         }
-        let access = content.access.as_ref();
-        let sees = |key: &PublicKey| configuration.policy().may_read(key, space, access);
+        let attributes = content.attributes.as_ref();
+        let sees = |key: &PublicKey| configuration.policy().may_read(key, space, attributes);
         let mut tuple = Projections::of(&content.tuple);
         let named = Arc::new((content.id.clone(), content.hash));
         for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
@@ -93,8 +93,8 @@ impl Readers {
     }
 
     /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that one client hears
-    /// of the entry from a quorum (B4, D4). The waiters of a key take turns too. The offers end when every waiter had its turn,
-    /// or when a client takes the entry.
+    /// of the entry from a quorum (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
+    /// turn, or when a client takes the entry.
     fn offer_next(&mut self, ctx: &mut Context, id: &EntryId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.store.is_contested(id) {
@@ -117,7 +117,7 @@ impl Readers {
             .map(|content| (content, Projections::of(&content.tuple)))
             .collect();
         let encoded = codec::encode(id);
-        // Responsive keys come first, then those with fewer offers, then those with the lower hash.
+        // Responsive client keys come first, then those with fewer offers, then those with the lower hash.
         let mut order = BTreeMap::new();
         for key in keys {
             let start = Hasher::new(Domain::WaiterOrder).part(&encoded).part(&key.0);
@@ -186,7 +186,7 @@ impl Readers {
         self.unreserve(id);
     }
 
-    /// Returns the next waiter of a key, and the content that it may take.
+    /// Returns the next waiter of a client key, and the content that it may take.
     fn next_offer(
         &self,
         ctx: &Context,
@@ -198,7 +198,7 @@ impl Readers {
     ) -> Option<(Turn, Named)> {
         let policy = ctx.options.configuration.policy();
         let next = tuples.iter_mut().filter_map(|(content, tuple)| {
-            let may_take = policy.may_take(key, id.space(), content.access.as_ref());
+            let may_take = policy.may_take(key, id.space(), content.attributes.as_ref());
             let next = || self.waiters.next_taker(key, id.space(), tuple, start, last);
             let turn = may_take.then(next).flatten()?;
             Some((turn, content.hash))

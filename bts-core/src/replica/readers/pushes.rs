@@ -16,14 +16,13 @@ use crate::time::{Span, Time};
 
 /// Time between two rounds, for other work.
 const PAUSE: Span = Span::from_millis(1);
-/// Blocked operations told in one round.
+/// Maximum number of pushes in one round.
 const PUSHES_AT_ONCE: usize = 64;
 
-/// A content that a blocked operation is to be told of.
+/// A content to push to a blocked operation.
 pub(super) type Named = Arc<(EntryId, ContentHash)>;
 
-/// The contents that blocked operations are still to be told of. They are dropped with the operation, so their
-/// number is limited by the limits on blocked operations.
+/// The pending pushes. They are dropped with their operation, so the limits on blocked operations also bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Pushes {
     pending: BTreeMap<WaiterKey, VecDeque<Named>>,
@@ -81,7 +80,7 @@ impl Readers {
         }
     }
 
-    /// Tells a blocked operation of a content, unless one of them is gone. Returns the bytes sent.
+    /// Pushes a content to a blocked operation, if both still exist. Returns the bytes sent.
     fn push(&mut self, ctx: &mut Context, to: WaiterKey, named: &Named) -> usize {
         if self
             .waiters

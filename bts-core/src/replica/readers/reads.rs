@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::waiters::{Waiter, WaiterKind};
 use super::{AbsenceCheck, Readers};
 use crate::codec;
-use crate::content::{Access, NewTuple};
+use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
 use crate::limits::{CANDIDATES_MAX, PUSHES_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
@@ -139,7 +139,9 @@ impl Readers {
     fn was_empty_since(&self, ctx: &Context, client: &ClientRef, check: &AbsenceCheck) -> bool {
         let policy = ctx.options.configuration.policy();
         let (space, template) = (&check.space, &check.template);
-        let sees = |access: Option<&Access>| policy.may(&client.key, space, access, check.is_take);
+        let sees = |attributes: Option<&Attributes>| {
+            policy.may(&client.key, space, attributes, check.is_take)
+        };
         let store = &ctx.store;
         let sought = (space, template, check.is_take);
         check
@@ -265,7 +267,7 @@ impl Readers {
             .map_or(Ok(viewer), Err)
     }
 
-    /// Returns a refusal if a limit does not allow to register this blocked operation.
+    /// Returns a refusal if this blocked operation would exceed a limit.
     pub(super) fn refuses_waiter(
         &self,
         ctx: &Context,
@@ -371,7 +373,7 @@ fn undecided_swap(
     let policy = ctx.options.configuration.policy();
     let matches = |replacement: &NewTuple| {
         template.matches(&replacement.tuple)
-            && policy.may(&client.key, space, replacement.access.as_ref(), is_take)
+            && policy.may(&client.key, space, replacement.attributes.as_ref(), is_take)
     };
     let mut swaps = ctx.store.undecided_swaps(space, until);
     let swap = swaps.find(|swap| swap.replacement.as_ref().is_some_and(matches));

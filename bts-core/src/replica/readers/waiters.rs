@@ -41,7 +41,7 @@ pub(super) struct Waiter {
     pub(super) kind: WaiterKind,
     /// Whether this replica sends it whole contents; the others send hashes.
     pub(super) full: bool,
-    /// How many entries it may still be told of.
+    /// Number of entries that the replica may still push to it.
     pub(super) credit: u32,
 }
 
@@ -155,7 +155,7 @@ impl Waiters {
         of_space.flat_map(move |kinds| kinds[kind as usize].keys())
     }
 
-    /// Returns the blocked `in` of a key whose turn comes after `last`. The turns begin at `start` and go round
+    /// Returns the blocked `in` of a client key whose turn comes after `last`. The turns begin at `start` and go round
     /// once.
     pub(super) fn next_taker(
         &self,

@@ -94,9 +94,9 @@ fn read_journal(
             continue;
         }
         bytes += item.held.bytes();
-        let (tuple, access) = item.held.body();
+        let (tuple, attributes) = item.held.body();
         if watch.template.matches(&tuple)
-            && policy.may_read(&client.key, &watch.space, access.as_ref())
+            && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
             let id = item.held.id();
             page.changes.push(TupleChange {

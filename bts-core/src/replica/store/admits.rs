@@ -1,5 +1,4 @@
-//! Checks whether a record can follow the records before it. During a replay, an error means that the log is wrong, and not this
-//! program.
+//! Checks whether a record can follow the records before it. During a replay, an error means that the write-ahead log is damaged.
 
 use std::cmp::Ordering;
 
@@ -36,7 +35,7 @@ impl Store {
                 let own = self.undecided(&promise.promise.id)?;
                 fits(promise.promise.ballot > own.promised())
             }
-            Change::Prepared(proposal) => {
+            Change::PrepareVote(proposal) => {
                 let Statement { id, ballot, hash } = proposal.statement();
                 let own = self.undecided(id)?;
                 match own.promised().cmp(ballot) {
@@ -45,9 +44,13 @@ impl Store {
                     Ordering::Greater => Err(CONFLICTING_VOTE),
                 }
             }
-            Change::Locked(locked) => {
-                let lock = locked.lock().statement();
-                match self.undecided(&lock.id)?.promised().cmp(&lock.ballot) {
+            Change::CommitVote(prepared) => {
+                let statement = prepared.certificate().statement();
+                match self
+                    .undecided(&statement.id)?
+                    .promised()
+                    .cmp(&statement.ballot)
+                {
                     Ordering::Less => Ok(Admitted::Leftover),
                     Ordering::Equal => Ok(Admitted::Fits),
                     Ordering::Greater => Err(CONFLICTING_VOTE),

@@ -1,6 +1,6 @@
 //! Ended and unended sessions. A session is *unended* if it has not ended and the replica keeps decisions that it won,
 //! whether it is connected or not. The replica remembers the end of a session while it keeps a decision that the session won. It
-//! also remembers the latest 64 other ends of each key.
+//! also remembers the latest 64 other ends of each client key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use super::Store;
 use crate::ids::{ClientRef, Lsn, PublicKey, Session};
 use crate::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 
-/// The ended and the unended sessions of all keys.
+/// The ended and the unended sessions of all client keys.
 #[derive(Debug, Default)]
 pub(super) struct Ends {
     /// Ended sessions, with the records that say so.
@@ -19,7 +19,7 @@ pub(super) struct Ends {
 }
 
 impl Ends {
-    /// Notes that a decision is kept which this session has won.
+    /// Notes that the replica keeps a decision that this session has won.
     pub(super) fn on_kept(&mut self, winner: ClientRef) {
         match self.ended.get(&winner) {
             Some(lsn) => remove_from(&mut self.idle, &winner.key, &(*lsn, winner.session)),
@@ -47,8 +47,8 @@ impl Ends {
         }
     }
 
-    /// Remembers the end of a session that has no kept decisions. If the key has too many of them, drops the oldest one, and
-    /// returns its record.
+    /// Remembers the end of a session that has no kept decisions. If the client key has too many of them, drops the oldest one,
+    /// and returns its record.
     fn add_idle(&mut self, session: ClientRef, lsn: Lsn) -> Option<Lsn> {
         insert_into(&mut self.idle, session.key, (lsn, session.session));
         let idle = self.idle.get_mut(&session.key)?;
@@ -77,12 +77,12 @@ impl Store {
         self.ends.ended.contains_key(session)
     }
 
-    /// Returns the number of unended sessions of this key.
+    /// Returns the number of unended sessions of this client key.
     pub(in crate::replica) fn unended_sessions(&self, key: &PublicKey) -> usize {
         self.ends.unended.get(key).map_or(0, BTreeSet::len)
     }
 
-    /// Returns the unended sessions of this key, the oldest first.
+    /// Returns the unended sessions of this client key, the oldest first.
     pub(in crate::replica) fn unended_sessions_of(
         &self,
         key: PublicKey,

@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::{PresentContent, Store};
-use crate::content::Access;
+use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, Lsn, PublicKey, SpaceName};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
@@ -88,11 +88,11 @@ impl Store {
         since: Lsn,
         space: &SpaceName,
         template: &Template,
-        sees: impl Fn(Option<&Access>) -> bool,
+        sees: impl Fn(Option<&Attributes>) -> bool,
     ) -> bool {
         let matches = |held: &PresentContent| {
-            let (tuple, access) = held.body();
-            template.matches(&tuple) && sees(access.as_ref())
+            let (tuple, attributes) = held.body();
+            template.matches(&tuple) && sees(attributes.as_ref())
         };
         let (cursor, mut bytes) = (Cursor::at(since), 0);
         let mut changes = self.journal.after(space, cursor.after).enumerate();

@@ -1,5 +1,5 @@
 //! Garbage collection of decisions. When the decision that ended an entry is forgotten, only the counter of
-//! the entry is kept, as part of a range. The log may still contain records about the entry.
+//! the entry is kept, as part of a range. The write-ahead log may still contain records about the entry.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -63,7 +63,7 @@ impl Store {
         });
     }
 
-    /// Returns whether a decision is kept that this session has won.
+    /// Returns whether the replica keeps a decision that this session has won.
     pub(in crate::replica) fn has_won(&self, winner: &ClientRef) -> bool {
         self.removed.has_won(winner)
     }
@@ -78,7 +78,7 @@ impl Store {
         self.removed.forgotten()
     }
 
-    /// Returns the forgotten ranges of a session if many records describe them, and fewer should replace these.
+    /// Returns the forgotten ranges of a session if their records should be compacted.
     pub(in crate::replica) fn scattered(&self, session: &WriterSession) -> Option<Vec<(u64, u64)>> {
         self.removed.scattered(session)
     }
@@ -116,7 +116,7 @@ impl Store {
         let mut is_news = false;
         let before = self.removed.ranges_of(session) as u64;
         for (first, last) in ranges {
-            // The log of another replica may name the same entries repeatedly.
+            // The write-ahead log of another replica may name the same entries repeatedly.
             for (first, last) in self.removed.forget_range(session, *first, *last) {
                 is_news = true;
                 self.purge(lsn, session, first, last);

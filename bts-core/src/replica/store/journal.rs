@@ -1,5 +1,6 @@
-//! The journal: the contents that were written and removed in each space, in the order of the log. It contains all present
-//! contents, and the latest removed ones. Watches and absence checks search it, so writes buffer nothing for each reader.
+//! The journal: the contents that were written and removed in each space, in the order of the write-ahead log. It
+//! contains all present contents, and the latest removed ones. Watches and absence checks search it, so writes buffer nothing for
+//! each reader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -19,7 +20,7 @@ pub(in crate::replica) struct Journal {
     removed_bytes: usize,
     /// The watermark of the spaces that are not in `spaces`.
     watermark: Lsn,
-    /// Lower bound on the watermark of every space, after the replay of a compacted log.
+    /// Lower bound on the watermark of every space, after the replay of a compacted write-ahead log.
     replay_watermark: Lsn,
     /// Whether a replay is running, and has found that records are missing.
     is_replay_incomplete: bool,
@@ -162,7 +163,7 @@ impl Journal {
         self.replay_watermark = lsn;
     }
 
-    /// Notes that a record removes something else than the version that its decision names. If earlier records are missing, the
+    /// Notes that a record removes something other than the version that its decision names. If earlier records are missing, the
     /// record may have had another effect before the restart.
     pub(super) fn on_irregular_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {

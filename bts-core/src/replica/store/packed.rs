@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::codec;
-use crate::content::{Access, EntryPayload};
+use crate::content::{Attributes, EntryPayload};
 use crate::crypto::batch::PathStep;
 use crate::crypto::sign::{Seal, SignedBytes};
 use crate::hash::Digest;
@@ -57,7 +57,7 @@ impl Layout {
 }
 
 /// The part of a payload that follows the id.
-type Body = (Tuple, Option<Access>);
+type Body = (Tuple, Option<Attributes>);
 
 /// The parts of the stored bytes.
 struct Parts<'a> {
@@ -74,7 +74,7 @@ impl Parts<'_> {
             return codec::decode_payload(self.rest).ok();
         }
         let value: EntryPayload = codec::decode_payload(self.rest).ok()?;
-        Some((value.tuple, value.access))
+        Some((value.tuple, value.attributes))
     }
 }
 
@@ -119,12 +119,16 @@ impl PackedEntry {
     pub(super) fn unpack(&self) -> Verified<EntryPayload> {
         let id = self.id();
         let (signed, body) = self.apart(&id).expect("they were packed here");
-        let (tuple, access) = body;
-        let value = EntryPayload { id, tuple, access };
+        let (tuple, attributes) = body;
+        let value = EntryPayload {
+            id,
+            tuple,
+            attributes,
+        };
         Verified::restored(value, signed, self.leaf)
     }
 
-    pub(super) fn body(&self) -> (Tuple, Option<Access>) {
+    pub(super) fn body(&self) -> (Tuple, Option<Attributes>) {
         let body = self.parts().and_then(|parts| parts.body());
         body.expect("they were packed here")
     }
@@ -219,12 +223,12 @@ mod tests {
         Signer::new(SigningKey::from_bytes(&[3; 32]), context)
     }
 
-    fn entry(writer: PublicKey, access: Option<Access>) -> EntryPayload {
+    fn entry(writer: PublicKey, attributes: Option<Attributes>) -> EntryPayload {
         let space = SpaceName::new("jobs").expect("a good name");
         EntryPayload {
             id: EntryId::written(space, writer, Session(1 << 50), Seq(300)),
             tuple: [7_u64.into(), "seven".into()].into_iter().collect(),
-            access,
+            attributes,
         }
     }
 
@@ -246,7 +250,7 @@ mod tests {
         assert_eq!(
             (packed.body(), packed.id_parts()),
             (
-                (value.tuple.clone(), value.access.clone()),
+                (value.tuple.clone(), value.attributes.clone()),
                 value.id.parts()
             )
         );
@@ -257,13 +261,13 @@ mod tests {
     fn packed_entry_is_what_it_was() {
         let signer = signer();
         let keys = Some(vec![signer.public(); 3]);
-        let access = Access {
+        let attributes = Attributes {
             read: keys,
             take: Some(Vec::new()),
             expiry: None,
         };
-        for access in [None, Some(access)] {
-            let value = entry(signer.public(), access);
+        for attributes in [None, Some(attributes)] {
+            let value = entry(signer.public(), attributes);
             let payload = codec::encode(&value);
             let one = (Kind::Entry, payload.as_slice());
             for batch in [1, 2, 7] {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::present_content::{At, ById, HASHES, IdKey, Packed, PackedWritten, PresentContent};
 use crate::codec;
-use crate::content::{Access, ContentProof, HeldContent};
+use crate::content::{Attributes, ContentProof, HeldContent};
 use crate::hash::id_hash;
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, Seq, SpaceName};
 use crate::replica::id_map::IdMap;
@@ -24,8 +24,8 @@ pub(super) struct Present {
     many: IdMap<usize>,
     spaces: BTreeMap<SpaceName, SpaceIndex<PresentContent>>,
     entries: u64,
-    /// Whether a log is being replayed. The indexes are filled at the end of the replay with all contents at once, which is much
-    /// faster.
+    /// Whether the write-ahead log is being replayed. The indexes are filled at the end of the replay with all contents at once,
+    /// which is much faster.
     is_loading: bool,
 }
 
@@ -102,7 +102,7 @@ impl Present {
             }
             ContentProof::Replacement(swap) => {
                 let id_hash = id_hash(&codec::encode(id));
-                let charge = charge_of(&content.tuple, content.access.as_ref());
+                let charge = charge_of(&content.tuple, content.attributes.as_ref());
                 let packed = Packed::Replacement(self.session_of(id), Arc::clone(swap));
                 (id_hash.head(), charge, packed)
             }
@@ -111,16 +111,16 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
-            expires: Access::expires(content.access.as_ref()),
+            expires: Attributes::expires(content.attributes.as_ref()),
             written_at,
             packed,
         });
         self.place(Arc::clone(&held));
         if !self.is_loading {
             let index = self.spaces.get_mut(id.space());
-            let access = content.access.as_ref();
+            let attributes = content.attributes.as_ref();
             let index = index.expect("it is placed");
-            index.insert(&held, &content.tuple, access);
+            index.insert(&held, &content.tuple, attributes);
         }
         Some(held)
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::packed::PackedEntry;
 use crate::codec;
-use crate::content::{Access, DecidedTake, EntryPayload, HeldContent};
+use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, SpaceName};
 use crate::replica::index::{Position, Positioned};
@@ -25,7 +25,7 @@ pub(in crate::replica) struct PresentContent {
     /// How many bytes of a quota it uses.
     pub(super) charge: u32,
     pub(super) expires: bool,
-    /// The log record that wrote the content. For a replacement, this is the record of its decision.
+    /// The record that wrote the content. For a replacement, this is the record of its decision.
     pub(super) written_at: Lsn,
     pub(super) packed: Packed,
 }
@@ -56,8 +56,8 @@ impl PackedWritten {
         Self {
             id_hash_head: id_hash(&encoded).head(),
             entry: PackedEntry::pack(entry, session, &encoded),
-            charge: charge_of(&entry.tuple, entry.access.as_ref()),
-            expires: Access::expires(entry.access.as_ref()),
+            charge: charge_of(&entry.tuple, entry.attributes.as_ref()),
+            expires: Attributes::expires(entry.attributes.as_ref()),
         }
     }
 
@@ -88,7 +88,7 @@ impl PresentContent {
         }
     }
 
-    /// Returns the key to which its bytes are charged: its writer, or the client of the swap that wrote it.
+    /// Returns the client key to which its bytes are charged: its writer, or the client of the swap that wrote it.
     pub(super) fn charged_key(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().writer,
@@ -119,13 +119,13 @@ impl PresentContent {
         u64::from(self.charge)
     }
 
-    /// Returns its tuple and its access lists, without unpacking the rest.
-    pub(in crate::replica) fn body(&self) -> (Tuple, Option<Access>) {
+    /// Returns its tuple and its attributes, without unpacking the rest.
+    pub(in crate::replica) fn body(&self) -> (Tuple, Option<Attributes>) {
         match &self.packed {
             Packed::Entry(entry) => entry.body(),
             Packed::Replacement(_, swap) => {
                 let replacement = swap.take().replacement.clone().expect("a swap");
-                (replacement.tuple, replacement.access)
+                (replacement.tuple, replacement.attributes)
             }
         }
     }
@@ -164,7 +164,7 @@ impl Positioned for PresentContent {
         }
     }
 
-    fn body(&self) -> (Tuple, Option<Access>) {
+    fn body(&self) -> (Tuple, Option<Attributes>) {
         Self::body(self)
     }
 }
@@ -191,7 +191,7 @@ impl IdKey for PresentContent {
     }
 }
 
-/// The key of a content to look up.
+/// Identifies a content in a lookup.
 pub(super) struct At<'a>(pub(super) IdParts<'a>, pub(super) ContentHash);
 
 /// The least and the greatest content hash.

@@ -13,7 +13,7 @@ use crate::replica::ranges::{RemovedRanges, WriterSession};
 #[derive(Debug)]
 pub(in crate::replica) struct Kept {
     pub(in crate::replica) decided: Arc<DecidedTake>,
-    /// The number of its record, which is also its number in the own stream.
+    /// The number of its record, which is also its number in this replica's stream.
     pub(in crate::replica) lsn: Lsn,
     /// Peers that have logged it.
     pub(in crate::replica) applied: ReplicaSet,
@@ -21,7 +21,7 @@ pub(in crate::replica) struct Kept {
     pub(in crate::replica) forgot: ReplicaSet,
 }
 
-/// The log records that say which entries of a session were forgotten.
+/// The records that say which entries of a session were forgotten.
 #[derive(Debug, Default)]
 struct RangeRecords {
     needed: Vec<Lsn>,

@@ -231,7 +231,7 @@ impl RandomMessages<'_> {
             id: id.clone(),
             ballot: self.ballot(),
             first: self.take(id).map(|(hash, _)| hash),
-            lock: self.maybe_certificate(id),
+            prepared: self.maybe_certificate(id),
             takes: self.take(id).map(|(hash, _)| hash).into_iter().collect(),
         };
         own.map(|own| own.promise(&payload))

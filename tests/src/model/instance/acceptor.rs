@@ -22,7 +22,7 @@ struct Row {
 }
 
 /// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. Certificates are left out, because
-/// all locks of one Take and ballot have the same one.
+/// all prepared certificates of one Take and ballot have the same one.
 type Known = (u8, ReportedVotes, Option<(u8, Pick)>);
 
 /// All acceptors found so far.
@@ -135,12 +135,12 @@ impl Table {
             is_contested: !acceptor.is_untouched(),
             may_first: set(&|hash| acceptor.may_first_vote(hash).is_ok()),
             may_prepare: [0; BALLOTS_MAX],
-            may_lock: [false; BALLOTS_MAX],
+            may_commit: [false; BALLOTS_MAX],
         };
         for number in 0..=self.ballots {
             let (at, ballot) = (usize::from(number), Ballot(u32::from(number)));
             answers.may_prepare[at] = set(&|hash| acceptor.may_prepare(ballot, hash).is_ok());
-            answers.may_lock[at] = acceptor.may_lock(ballot).is_ok();
+            answers.may_commit[at] = acceptor.may_commit(ballot).is_ok();
         }
         let number = u16::try_from(self.rows.len()).expect("a few hundred acceptors");
         self.rows.push(Row {
@@ -154,10 +154,10 @@ impl Table {
 
     fn known(&self, acceptor: &Acceptor) -> Known {
         let pick = |hash| self.material.pick(hash);
-        let lock = acceptor.locked().map(|lock| lock.statement());
+        let prepared = acceptor.prepared().map(|prepared| prepared.statement());
         let told = ReportedVotes {
             first: acceptor.first().map(pick),
-            lock: lock.map(|said| (said.ballot.0 as u8, pick(said.hash))),
+            prepared: prepared.map(|said| (said.ballot.0 as u8, pick(said.hash))),
         };
         let voted = acceptor.voted();
         let voted = voted.map(|(ballot, hash)| (ballot.0 as u8, pick(hash)));
@@ -172,6 +172,6 @@ fn take_step(acceptor: &mut Acceptor, material: &Material, act: Act) {
         Act::Prepare(ballot, pick) => {
             acceptor.prepare_vote(Ballot(u32::from(ballot)), material.hash(pick));
         }
-        Act::Lock(ballot, pick) => acceptor.lock(material.lock(ballot, pick)),
+        Act::Commit(ballot, pick) => acceptor.commit_vote(material.prepared(ballot, pick)),
     }
 }

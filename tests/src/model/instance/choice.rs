@@ -42,33 +42,38 @@ impl Choices {
     pub(super) fn code(&self, told: ReportedVotes) -> Code {
         let takes = self.bounds.takes;
         let first = told.first.map_or(0, |pick| pick + 1);
-        let lock = told
-            .lock
+        let prepared = told
+            .prepared
             .map_or(0, |(ballot, pick)| 1 + ballot * takes + pick);
-        1 + first + (takes + 1) * lock
+        1 + first + (takes + 1) * prepared
     }
 
     /// Returns the content of the promise with this number.
     pub(super) fn told(&self, code: Code) -> ReportedVotes {
         let takes = self.bounds.takes;
-        let (first, lock) = ((code - 1) % (takes + 1), (code - 1) / (takes + 1));
-        let lock = lock.checked_sub(1);
+        let (first, prepared) = ((code - 1) % (takes + 1), (code - 1) / (takes + 1));
+        let prepared = prepared.checked_sub(1);
         ReportedVotes {
             first: first.checked_sub(1),
-            lock: lock.map(|lock| (lock / takes, lock % takes)),
+            prepared: prepared.map(|prepared| (prepared / takes, prepared % takes)),
         }
     }
 
     /// Returns the Takes that can be proposed in a ballot after correct replicas gave these promises (0 stands for none). The
-    /// owner uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a lock. `locks` contains
-    /// for each ballot the locked Take plus one, or 0.
-    pub(super) fn permitted(&mut self, ballot: u8, mut given: Vec<Code>, locks: &[u8]) -> Picks {
+    /// owner uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared certificate.
+    /// `certificates` contains for each ballot the prepared Take plus one, or 0.
+    pub(super) fn permitted(
+        &mut self,
+        ballot: u8,
+        mut given: Vec<Code>,
+        certificates: &[u8],
+    ) -> Picks {
         given.retain(|code| *code > 0);
         if given.len() + self.bounds.faults < self.promises {
             return 0;
         }
         given.sort_unstable();
-        let lower = &locks[..usize::from(ballot).min(locks.len())];
+        let lower = &certificates[..usize::from(ballot).min(certificates.len())];
         let pack = |bytes: &[u8]| {
             bytes
                 .iter()
@@ -93,13 +98,15 @@ impl Choices {
     }
 
     /// Returns all promises that faulty replicas can give.
-    fn claims(&self, locks: &[u8]) -> Vec<Code> {
-        let ballots = (0..).zip(locks).filter(|(_, lock)| **lock > 0);
-        let locks = ballots.map(|(ballot, lock)| Some((ballot, lock - 1)));
+    fn claims(&self, certificates: &[u8]) -> Vec<Code> {
+        let ballots = (0..)
+            .zip(certificates)
+            .filter(|(_, prepared)| **prepared > 0);
+        let certificates = ballots.map(|(ballot, prepared)| Some((ballot, prepared - 1)));
         let firsts = || self.bounds.picks().map(Some).chain([None]);
-        locks
+        certificates
             .chain([None])
-            .flat_map(|lock| firsts().map(move |first| ReportedVotes { first, lock }))
+            .flat_map(|prepared| firsts().map(move |first| ReportedVotes { first, prepared }))
             .map(|told| self.code(told))
             .collect()
     }

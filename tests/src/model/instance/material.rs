@@ -21,15 +21,15 @@ use crate::model::cluster::{Cluster, session_of, tuple};
 pub(super) struct ReportedVotes {
     /// The Take of its first vote.
     pub(super) first: Option<Pick>,
-    /// Ballot and Take of its lock.
-    pub(super) lock: Option<(u8, Pick)>,
+    /// Ballot and Take of its prepared certificate.
+    pub(super) prepared: Option<(u8, Pick)>,
 }
 
 /// How many votes make a certificate valid, according to the verifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Enough {
-    pub(super) first_lock: usize,
-    pub(super) prepare_lock: usize,
+    pub(super) first_certificate: usize,
+    pub(super) prepare_certificate: usize,
     pub(super) fast: usize,
     pub(super) slow: usize,
 }
@@ -40,7 +40,7 @@ pub(super) struct Material {
     pub(super) contents: Vec<(ContentHash, SignedBytes)>,
     verifier: Verifier,
     takes: Vec<Verified<TakePayload>>,
-    locks: RefCell<BTreeMap<(u8, Pick), ValidCertificate>>,
+    certificates: RefCell<BTreeMap<(u8, Pick), ValidCertificate>>,
     promises: RefCell<BTreeMap<(u16, u8, ReportedVotes), TakePromise>>,
 }
 
@@ -63,7 +63,7 @@ impl Material {
             takes: bounds.picks().map(take).collect(),
             contents,
             verifier,
-            locks: RefCell::default(),
+            certificates: RefCell::default(),
             promises: RefCell::default(),
             cluster,
         }
@@ -120,9 +120,11 @@ impl Material {
         };
         let zero = self.statement(0, 0);
         let one = self.statement(1, 0);
-        let locks = |kind, said: &Statement, votes| {
+        let prepares = |kind, said: &Statement, votes| {
             let certificate = self.cluster.certificate(kind, said, 0..votes);
-            self.verifier.lock(certificate, &self.cluster.id).is_ok()
+            self.verifier
+                .prepared_certificate(certificate, &self.cluster.id)
+                .is_ok()
         };
         let decides = |kind, said: &Statement, votes| {
             let certificate = self.cluster.certificate(kind, said, 0..votes);
@@ -132,15 +134,15 @@ impl Material {
                 .is_ok()
         };
         Enough {
-            first_lock: least(&|votes| locks(VoteKind::First, &zero, votes)),
-            prepare_lock: least(&|votes| locks(VoteKind::Prepare, &one, votes)),
+            first_certificate: least(&|votes| prepares(VoteKind::First, &zero, votes)),
+            prepare_certificate: least(&|votes| prepares(VoteKind::Prepare, &one, votes)),
             fast: least(&|votes| decides(VoteKind::First, &zero, votes)),
             slow: least(&|votes| decides(VoteKind::Commit, &one, votes)),
         }
     }
 
-    /// Returns the lock of a Take in a ballot.
-    pub(super) fn lock(&self, ballot: u8, pick: Pick) -> ValidCertificate {
+    /// Returns the prepared certificate of a Take in a ballot.
+    pub(super) fn prepared(&self, ballot: u8, pick: Pick) -> ValidCertificate {
         let make = || {
             let kind = match ballot {
                 0 => VoteKind::First,
@@ -149,12 +151,14 @@ impl Material {
             let said = self.statement(ballot, pick);
             let voters = 0..self.size().ack_quorum() as u16;
             let certificate = self.cluster.certificate(kind, &said, voters);
-            let lock = self.verifier.lock(certificate, &self.cluster.id);
-            lock.expect("well-formed, and enough votes")
+            let prepared = self
+                .verifier
+                .prepared_certificate(certificate, &self.cluster.id);
+            prepared.expect("well-formed, and enough votes")
         };
-        let mut locks = self.locks.borrow_mut();
-        let lock = locks.entry((ballot, pick)).or_insert_with(make);
-        lock.clone()
+        let mut certificates = self.certificates.borrow_mut();
+        let prepared = certificates.entry((ballot, pick)).or_insert_with(make);
+        prepared.clone()
     }
 
     /// Returns the promise of a replica for a ballot. All promises together name every Take.
@@ -164,7 +168,9 @@ impl Material {
             return promise.clone();
         }
         let takes = &self.takes;
-        let lock = told.lock.map(|(ballot, pick)| self.lock(ballot, pick));
+        let prepared = told
+            .prepared
+            .map(|(ballot, pick)| self.prepared(ballot, pick));
         let named = [usize::from(replica), usize::from(replica) + 1];
         let mut named = named
             .map(|number| takes[number % takes.len()].hash())
@@ -174,7 +180,7 @@ impl Material {
             id: self.cluster.id.clone(),
             ballot: Ballot(u32::from(ballot)),
             first: told.first.map(|pick| self.hash(pick)),
-            lock: lock.map(|lock| lock.certificate().clone()),
+            prepared: prepared.map(|prepared| prepared.certificate().clone()),
             takes: named,
         };
         let signed = self.cluster.replicas[usize::from(replica)].promise(&payload);

@@ -1,5 +1,5 @@
-//! Model check of one consensus instance: ballots, locks, the choice of a Take, and when a reader may return the entry. It uses
-//! the acceptors, promises, certificates and client of bts-core.
+//! Model check of one consensus instance: ballots, prepared certificates, the choice of a Take, and when a reader may return the
+//! entry. It uses the acceptors, promises, certificates and client of bts-core.
 //!
 //! The network delivers any signed message to any replica at any time. So clients and proposers need no state: any certificate or
 //! proposal that can be made of existing signatures may reach any acceptor. All proposers are faulty, and so are `f` acceptors,

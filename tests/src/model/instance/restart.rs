@@ -2,7 +2,7 @@
 //! remembers.
 //!
 //! Each question goes to a new replica. When it connects to a peer, the replica repeats its promise and its votes. A read shows
-//! whether the entry is contested. A Take, a proposal or the votes for a lock show what the replica may still do.
+//! whether the entry is contested. A Take, a proposal or the votes for a prepared certificate show what the replica may still do.
 
 use std::rc::Rc;
 
@@ -57,22 +57,22 @@ impl Restarts {
             promised: said.promised,
             told: ReportedVotes {
                 first: said.first,
-                lock: said.committed,
+                prepared: said.committed,
             },
             is_contested: !replica.names_entry(),
             may_first: 0,
             may_prepare: [0; BALLOTS_MAX],
-            may_lock: [false; BALLOTS_MAX],
+            may_commit: [false; BALLOTS_MAX],
         };
         for take in 0..self.takes {
             answers.may_first |= u8::from(replica.votes_first(take)) << take;
         }
         for ballot in 0..=self.ballots {
             let at = usize::from(ballot);
-            // All locks of one ballot are for the same Take.
+            // All prepared certificates of one ballot are for the same Take.
             let held = said.committed.filter(|(of, _)| *of == ballot);
-            let locked = held.map_or(0, |(_, pick)| pick);
-            answers.may_lock[at] = replica.accepts_lock(&said, ballot, locked);
+            let prepared = held.map_or(0, |(_, pick)| pick);
+            answers.may_commit[at] = replica.accepts_prepared_certificate(&said, ballot, prepared);
             for pick in (0..self.takes).filter(|_| ballot > 0) {
                 let votes = replica.votes_for_proposal(&said, ballot, pick);
                 answers.may_prepare[at] |= u8::from(votes) << pick;
@@ -90,7 +90,7 @@ impl Restarts {
             log.push(self.record(told, *act));
             match *act {
                 Act::First(pick) => told.first = Some(pick),
-                Act::Lock(ballot, pick) => told.lock = Some((ballot, pick)),
+                Act::Commit(ballot, pick) => told.prepared = Some((ballot, pick)),
                 Act::Enter(_) | Act::Prepare(..) => {}
             }
         }
@@ -107,11 +107,11 @@ impl Restarts {
             }
             Act::Prepare(ballot, pick) => {
                 let said = material.statement(ballot, pick);
-                Record::Prepared(said.id, said.ballot, said.hash)
+                Record::PrepareVote(said.id, said.ballot, said.hash)
             }
-            Act::Lock(ballot, pick) => {
-                let lock = material.lock(ballot, pick);
-                Record::Locked(lock.certificate().clone(), material.take(pick))
+            Act::Commit(ballot, pick) => {
+                let prepared = material.prepared(ballot, pick);
+                Record::CommitVote(prepared.certificate().clone(), material.take(pick))
             }
         }
     }
@@ -156,7 +156,7 @@ impl Restarted<'_> {
     }
 
     /// Returns whether the replica votes for this proposal, or repeats its vote for it. The promises contain no votes and no
-    /// locks, so any Take may be proposed.
+    /// prepared certificates, so any Take may be proposed.
     fn votes_for_proposal(&self, before: &Said, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
@@ -178,8 +178,9 @@ impl Restarted<'_> {
         said.prepared == wanted && (before.prepared != wanted || before.promised == ballot)
     }
 
-    /// Returns whether the replica gives a commit vote, or repeats it, when it has received the votes that make this lock.
-    fn accepts_lock(&self, before: &Said, ballot: u8, pick: Pick) -> bool {
+    /// Returns whether the replica gives a commit vote, or repeats it, when it has received the votes that make this prepared
+    /// certificate.
+    fn accepts_prepared_certificate(&self, before: &Said, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let kind = match ballot {
             0 => VoteKind::First,
@@ -198,8 +199,8 @@ impl Restarted<'_> {
         // Without connections, the replica would expect no further votes, and enter ballot 1.
         let connected = others.iter().map(|peer| Input::PeerConnected(*peer, 0));
         let votes = voters.iter().map(|from| vote(from, kind));
-        // The commit vote shows that another replica has locked the Take. So this one no longer waits for further first votes. It
-        // may not know the Take, and then asks its peers for it.
+        // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
+        // votes. It may not know the Take, and then asks its peers for it.
         let commit = vote(&voters[0], VoteKind::Commit);
         let given = PeerMessage::FetchReply(FetchReply::Take(self.material.take(pick)));
         let given = Input::Peer(voters[0], given);

@@ -34,9 +34,9 @@ pub(super) struct Local {
 pub(super) struct Made {
     /// The decided Take plus one, or 0.
     pub(super) decided: u8,
-    /// For each ballot the locked Take plus one, or 0.
-    pub(super) locks: [u8; BALLOTS_MAX],
-    /// Ballots in which no further Take can be locked, by bit.
+    /// For each ballot the prepared Take plus one, or 0.
+    pub(super) certificates: [u8; BALLOTS_MAX],
+    /// Ballots in which no further Take can be prepared, by bit.
     pub(super) closed: u8,
 }
 
@@ -97,7 +97,10 @@ impl Packing {
             packed = packed << self.id_bits | u128::from(*id);
         }
         let made = &state.made;
-        for pick in made.locks[..self.ballots].iter().chain([&made.decided]) {
+        for pick in made.certificates[..self.ballots]
+            .iter()
+            .chain([&made.decided])
+        {
             packed = packed << self.pick_bits | u128::from(*pick);
         }
         packed << self.ballots | u128::from(made.closed)
@@ -116,8 +119,8 @@ impl Packing {
         };
         state.made.closed = take(self.ballots as u32) as u8;
         state.made.decided = take(self.pick_bits) as u8;
-        for lock in state.made.locks[..self.ballots].iter_mut().rev() {
-            *lock = take(self.pick_bits) as u8;
+        for prepared in state.made.certificates[..self.ballots].iter_mut().rev() {
+            *prepared = take(self.pick_bits) as u8;
         }
         for local in state.locals_mut().iter_mut().rev() {
             *local = self.locals[take(self.id_bits) as usize];

@@ -9,7 +9,7 @@ pub(super) enum Act {
     First(Pick),
     Enter(u8),
     Prepare(u8, Pick),
-    Lock(u8, Pick),
+    Commit(u8, Pick),
 }
 
 /// The state of an acceptor that others can observe.
@@ -21,5 +21,5 @@ pub(super) struct Answers {
     pub(super) is_contested: bool,
     pub(super) may_first: Picks,
     pub(super) may_prepare: [Picks; BALLOTS_MAX],
-    pub(super) may_lock: [bool; BALLOTS_MAX],
+    pub(super) may_commit: [bool; BALLOTS_MAX],
 }

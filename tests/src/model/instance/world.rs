@@ -2,7 +2,7 @@
 //!
 //! A state leaves out what can no longer matter:
 //!
-//! - promises for a ballot in which no further Take can be locked, and what replicas may still do there;
+//! - promises for a ballot in which no further Take can be prepared, and what replicas may still do there;
 //! - votes that cannot become a certificate any more, or are part of one already.
 //!
 //! To find out what this is, the model counts the replicas that may still vote. It assumes only that an acceptor never does later
@@ -122,10 +122,10 @@ impl Model for World {
             .iter()
             .map(|local| self.choices.code(told(local)));
         let given = codes.collect();
-        let locks = &state.made.locks[..=usize::from(self.bounds.ballots)];
+        let certificates = &state.made.certificates[..=usize::from(self.bounds.ballots)];
         let permitted = self
             .choices
-            .permitted(self.bounds.ballots + 1, given, locks);
+            .permitted(self.bounds.ballots + 1, given, certificates);
         require(
             permitted & !(1 << decided) == 0,
             "the next ballot may propose another Take than the decided one",
@@ -185,9 +185,9 @@ impl World {
         acts.extend((may.promised + 1..=self.bounds.ballots).map(Act::Enter));
         for ballot in 0..=may.promised {
             let at = usize::from(ballot);
-            let locked = state.made.locks[at].checked_sub(1);
-            let locked = locked.filter(|_| may.may_lock[at]);
-            acts.extend(locked.map(|pick| Act::Lock(ballot, pick)));
+            let prepared = state.made.certificates[at].checked_sub(1);
+            let prepared = prepared.filter(|_| may.may_commit[at]);
+            acts.extend(prepared.map(|pick| Act::Commit(ballot, pick)));
             let is_closed = state.made.closed >> ballot & 1 == 1;
             if ballot == 0 || is_closed || may.may_prepare[at] == 0 {
                 continue;
@@ -202,7 +202,8 @@ impl World {
     fn permitted(&mut self, state: &State, ballot: u8) -> Picks {
         let told = |local: &Local| local.said.told[usize::from(ballot)];
         let given = state.locals().iter().map(told).collect();
-        self.choices.permitted(ballot, given, &state.made.locks)
+        self.choices
+            .permitted(ballot, given, &state.made.certificates)
     }
 
     fn step(&mut self, local: &mut Local, step: Step) -> Result<(), Violation> {
@@ -242,12 +243,12 @@ impl World {
         match act {
             Act::First(pick) => said.firsts |= 1 << pick,
             Act::Prepare(ballot, pick) => said.prepared[usize::from(ballot)] |= 1 << pick,
-            Act::Lock(ballot, pick) => said.commits[usize::from(ballot)] |= 1 << pick,
+            Act::Commit(ballot, pick) => said.commits[usize::from(ballot)] |= 1 << pick,
             Act::Enter(ballot) => said.told[usize::from(ballot)] = self.choices.code(told),
         }
     }
 
-    /// Updates which Takes are locked and decided. Fails if there are two in one ballot, or two decided ones.
+    /// Updates which Takes are prepared and decided. Fails if there are two in one ballot, or two decided ones.
     fn make(&self, state: &mut State) -> Result<(), Violation> {
         let made = state.made;
         let liars = self.bounds.faults;
@@ -256,27 +257,29 @@ impl World {
             voters.count() + liars
         };
         let mut decided = mask(made.decided);
-        let mut locks = made.locks;
-        for (ballot, lock) in locks.iter_mut().enumerate() {
-            let mut locked = mask(*lock);
+        let mut certificates = made.certificates;
+        for (ballot, certificate) in certificates.iter_mut().enumerate() {
+            let mut prepared = mask(*certificate);
             for pick in self.bounds.picks() {
                 let has = |set: Picks| set >> pick & 1 == 1;
-                let is_locked = match ballot {
+                let is_prepared = match ballot {
                     0 => {
                         let firsts = count(&|said| has(said.firsts));
                         decided |= Picks::from(firsts >= self.enough.fast) << pick;
-                        firsts >= self.enough.first_lock
+                        firsts >= self.enough.first_certificate
                     }
-                    _ => count(&|said| has(said.prepared[ballot])) >= self.enough.prepare_lock,
+                    _ => {
+                        count(&|said| has(said.prepared[ballot])) >= self.enough.prepare_certificate
+                    }
                 };
-                locked |= Picks::from(is_locked) << pick;
+                prepared |= Picks::from(is_prepared) << pick;
                 let commits = count(&|said| has(said.commits[ballot]));
                 decided |= Picks::from(commits >= self.enough.slow) << pick;
             }
-            *lock = single(locked).ok_or("two Takes are locked in one ballot")?;
+            *certificate = single(prepared).ok_or("two Takes are prepared in one ballot")?;
         }
         state.made.decided = single(decided).ok_or("two Takes are decided")?;
-        state.made.locks = locks;
+        state.made.certificates = certificates;
         Ok(())
     }
 
@@ -311,21 +314,23 @@ impl World {
             let in_set = |set: Picks| set >> pick & 1 == 1;
             let is_decided = made.decided == pick + 1;
             let firsts = possible(&|said| in_set(said.firsts), &|row| in_set(row.may_first));
-            let locks = firsts >= self.enough.first_lock && made.locks[0] != pick + 1;
+            let prepares =
+                firsts >= self.enough.first_certificate && made.certificates[0] != pick + 1;
             let decides = firsts >= self.enough.fast && !is_decided;
-            keep.firsts |= Picks::from(locks || decides) << pick;
+            keep.firsts |= Picks::from(prepares || decides) << pick;
             for ballot in 0..=usize::from(self.bounds.ballots) {
                 let commits = possible(&|said| in_set(said.commits[ballot]), &|row| {
-                    row.may_lock[ballot]
+                    row.may_commit[ballot]
                 });
                 let decides = commits >= self.enough.slow && !is_decided;
                 keep.commits[ballot] |= Picks::from(decides) << pick;
                 let prepared = possible(&|said| in_set(said.prepared[ballot]), &|row| {
                     in_set(row.may_prepare[ballot])
                 });
-                let locks = prepared >= self.enough.prepare_lock && made.locks[ballot] != pick + 1;
+                let prepares = prepared >= self.enough.prepare_certificate
+                    && made.certificates[ballot] != pick + 1;
                 let is_open = ballot > 0 && made.closed >> ballot & 1 == 0;
-                keep.prepared[ballot] |= Picks::from(locks && is_open) << pick;
+                keep.prepared[ballot] |= Picks::from(prepares && is_open) << pick;
             }
         }
         for ballot in 1..=usize::from(self.bounds.ballots) {
@@ -351,11 +356,14 @@ impl World {
         match act {
             Act::First(pick) => format!("gives its first vote to {}", name(pick)),
             Act::Enter(ballot) => {
-                let ReportedVotes { first, lock } = self.table.answers(local.acceptor).told;
+                let ReportedVotes { first, prepared } = self.table.answers(local.acceptor).told;
                 let first = first.map_or("none".to_owned(), name);
-                let lock = lock.map(|(ballot, pick)| format!("{} in ballot {ballot}", name(pick)));
-                let lock = lock.unwrap_or("none".to_owned());
-                format!("enters ballot {ballot}, promising with first vote {first}, lock {lock}")
+                let prepared =
+                    prepared.map(|(ballot, pick)| format!("{} in ballot {ballot}", name(pick)));
+                let prepared = prepared.unwrap_or("none".to_owned());
+                format!(
+                    "enters ballot {ballot}, promising with first vote {first}, prepared certificate {prepared}"
+                )
             }
             Act::Prepare(ballot, pick) => {
                 let take = name(pick);
@@ -363,9 +371,11 @@ impl World {
                     "accepts the proposal of {take} in ballot {ballot} and gives a prepare vote"
                 )
             }
-            Act::Lock(ballot, pick) => {
+            Act::Commit(ballot, pick) => {
                 let take = name(pick);
-                format!("accepts the lock of {take} in ballot {ballot} and gives a commit vote")
+                format!(
+                    "accepts the prepared certificate of {take} in ballot {ballot} and gives a commit vote"
+                )
             }
         }
     }

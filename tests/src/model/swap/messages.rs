@@ -43,7 +43,7 @@ pub(super) struct Messages {
     rival: SignedBytes,
     swapper: ClientRef,
     pub(super) reader: ClientRef,
-    lock: Certificate,
+    prepared: Certificate,
     pub(super) decision: Decision,
 }
 
@@ -56,10 +56,10 @@ pub(super) enum Before {
     HasX,
     /// It has given its first vote to the swap.
     HasVoted,
-    /// It has also locked it.
-    HasLocked,
-    /// It has given its first vote to another Take, and then locked the swap.
-    HasLockedAfterOther,
+    /// It has also given a commit vote.
+    HasCommitted,
+    /// It has given its first vote to another Take, and then a commit vote to the swap.
+    HasCommittedAfterOther,
 }
 
 impl Messages {
@@ -79,7 +79,7 @@ impl Messages {
             x: (id, hash, entry),
             swapper: session_of(&swapper),
             reader: session_of(&cluster.client(READER)),
-            lock: certificate(VoteKind::First),
+            prepared: certificate(VoteKind::First),
             decision: Decision {
                 certificate: certificate(VoteKind::Commit),
                 take: take.clone(),
@@ -98,13 +98,13 @@ impl Messages {
         let x = Record::Entry(self.x.2.clone(), None);
         let voted = Record::FirstVote(self.take.clone());
         let voted_otherwise = Record::FirstVote(self.rival.clone());
-        let locked = Record::Locked(self.lock.clone(), self.take.clone());
+        let commit = Record::CommitVote(self.prepared.clone(), self.take.clone());
         let log = match before {
             Before::Nothing => Vec::new(),
             Before::HasX => vec![x],
             Before::HasVoted => vec![x, voted],
-            Before::HasLocked => vec![x, voted, locked],
-            Before::HasLockedAfterOther => vec![x, voted_otherwise, locked],
+            Before::HasCommitted => vec![x, voted, commit],
+            Before::HasCommittedAfterOther => vec![x, voted_otherwise, commit],
         };
         let log = (1..).map(Lsn).zip(log);
         let replica = Replica::recover(options, BEGIN, log, &mut replica::Outputs::default());

@@ -147,8 +147,8 @@ impl SwapBounds {
             (Decided::ByFirstVotes, _) => Before::HasX,
             (Decided::WithoutX, 2) => Before::Nothing,
             (Decided::AfterOtherVote, 1) => Before::HasVoted,
-            (Decided::AfterOtherVote, 2) => Before::HasLockedAfterOther,
-            (Decided::WithoutX | Decided::AfterOtherVote, _) => Before::HasLocked,
+            (Decided::AfterOtherVote, 2) => Before::HasCommittedAfterOther,
+            (Decided::WithoutX | Decided::AfterOtherVote, _) => Before::HasCommitted,
         }
     }
 }

@@ -1,12 +1,12 @@
 //! A reimplementation of the rules that make a swap atomic for readers (R-4.2 to R-4.2d), in which each rule can be broken. A
-//! swap replaces x by y while a client reads twice. Every replica votes, locks, applies and answers at any time. Faulty replicas
+//! swap replaces x by y while a client reads twice. Every replica votes, applies and answers at any time. Faulty replicas
 //! say whatever misleads the reader.
 //!
 //! Some replicas may lack x, because only `q` replicas must store it. A read may look for y or z. Since z is taken only after the
 //! swap is complete, one of them is always present, and the reader must not conclude None.
 //!
-//! The model leaves out ballots. Instead, any replica that holds x may accept a lock of the swap at any time, as if a recovery
-//! had chosen it.
+//! The model leaves out ballots. Instead, any replica that holds x may give a commit vote for the swap at any time, as if a
+//! recovery had chosen it.
 
 use std::collections::BTreeMap;
 
@@ -57,10 +57,10 @@ pub enum BrokenSwapRule {
     SwapIgnoredInRound2,
     /// Both rounds ignore them: only entries are deferred.
     ReplacementIgnored,
-    /// First votes for swaps defer nothing, only locks do.
+    /// First votes for swaps defer nothing, only commit votes do.
     FirstVotesIgnored,
-    /// Locks of swaps defer nothing, only first votes do.
-    LocksIgnored,
+    /// Commit votes for swaps defer nothing, only first votes do.
+    CommitVotesIgnored,
     /// Round 2 ignores what arrived since round 1.
     ArrivalsIgnored,
     /// The client stops after round 1.
@@ -109,7 +109,7 @@ impl Default for RuleBounds {
 enum Act {
     GetsX,
     Votes(Vote),
-    Locks,
+    Commits,
     Applies,
     LosesZ,
     AnswersRound1,
@@ -120,7 +120,7 @@ const ACTS: [Act; 8] = [
     Act::GetsX,
     Act::Votes(Vote::Swap),
     Act::Votes(Vote::Other),
-    Act::Locks,
+    Act::Commits,
     Act::Applies,
     Act::LosesZ,
     Act::AnswersRound1,
@@ -274,7 +274,7 @@ impl Rules {
     /// Returns whether the swap is decided: by first votes, or by commit votes.
     fn is_decided(&self, state: &State) -> bool {
         let firsts = self.count(state, |replica| replica.vote == Vote::Swap);
-        let commits = self.count(state, |replica| replica.is_locked);
+        let commits = self.count(state, |replica| replica.has_commit_vote);
         firsts >= self.size.fast_quorum() || commits >= self.size.ack_quorum()
     }
 
@@ -308,9 +308,9 @@ impl Rules {
                 next.vote = vote;
                 replica.has_x && replica.vote == Vote::None
             }
-            Act::Locks => {
-                next.is_locked = true;
-                replica.has_x && !replica.is_locked
+            Act::Commits => {
+                next.has_commit_vote = true;
+                replica.has_x && !replica.has_commit_vote
             }
             Act::Applies => {
                 next.has_applied = true;
@@ -347,9 +347,9 @@ impl Rules {
     ) -> bool {
         let has_first_vote = replica.vote == Vote::Swap;
         let has_voted = match self.bounds.broken {
-            Some(BrokenSwapRule::FirstVotesIgnored) => replica.is_locked,
-            Some(BrokenSwapRule::LocksIgnored) => has_first_vote,
-            _ => has_first_vote || replica.is_locked,
+            Some(BrokenSwapRule::FirstVotesIgnored) => replica.has_commit_vote,
+            Some(BrokenSwapRule::CommitVotesIgnored) => has_first_vote,
+            _ => has_first_vote || replica.has_commit_vote,
         };
         let is_ignored = self.breaks(unless) || self.breaks(BrokenSwapRule::ReplacementIgnored);
         has_voted && !replica.has_applied && sought != Sought::X && !is_ignored
@@ -362,7 +362,8 @@ impl Rules {
             Sought::Y => replica.has_applied,
             Sought::YOrZ => replica.has_applied || replica.has_z,
         };
-        let is_contested = sought == Sought::X && (replica.vote != Vote::None || replica.is_locked);
+        let is_contested =
+            sought == Sought::X && (replica.vote != Vote::None || replica.has_commit_vote);
         let is_named = has_match && (!is_contested || self.breaks(BrokenSwapRule::ContestedNamed));
         let defers = match has_match {
             true => !self.breaks(BrokenSwapRule::EntryNotHeldBack),

@@ -20,7 +20,7 @@ pub(super) struct Replica {
     pub(super) has_x: bool,
     pub(super) has_z: bool,
     pub(super) vote: Vote,
-    pub(super) is_locked: bool,
+    pub(super) has_commit_vote: bool,
     /// It holds y, and x is gone.
     pub(super) has_applied: bool,
     pub(super) has_named: bool,
@@ -36,7 +36,7 @@ impl Replica {
         let bits = [
             self.has_x,
             self.has_z,
-            self.is_locked,
+            self.has_commit_vote,
             self.has_applied,
             self.has_named,
             self.is_empty,
@@ -54,7 +54,7 @@ impl Replica {
         Self {
             has_x: bit(9),
             has_z: bit(8),
-            is_locked: bit(7),
+            has_commit_vote: bit(7),
             has_applied: bit(6),
             has_named: bit(5),
             is_empty: bit(4),
@@ -83,7 +83,7 @@ impl fmt::Display for Replica {
         let facts = [
             (self.has_x, "has x, "),
             (self.has_z, "has z, "),
-            (self.is_locked, "has locked the swap, "),
+            (self.has_commit_vote, "has given a commit vote, "),
             (self.has_applied, "has applied the swap, "),
         ];
         for (_, fact) in facts.iter().filter(|(is_so, _)| *is_so) {

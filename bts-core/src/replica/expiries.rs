@@ -4,41 +4,41 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::content::TakePayload;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaSet};
 use crate::time::Time;
 
 #[derive(Debug, Default)]
-pub(super) struct Lifetimes {
+pub(super) struct Expiries {
     /// An entry has several contents only if its writer is faulty.
-    of_entry: BTreeMap<EntryId, Vec<Lifetime>>,
+    of_entry: BTreeMap<EntryId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
     queues: BTreeMap<PublicKey, BTreeSet<(Time, EntryId, ContentHash)>>,
 }
 
 #[derive(Debug)]
-pub(super) struct Lifetime {
+pub(super) struct ExpiryState {
     hash: ContentHash,
     pub(super) author: PublicKey,
     /// When the replica next tells its peers that the content has expired.
     due: Time,
     /// The replicas that have said so, possibly including this one.
-    pub(super) announced_by: BTreeSet<ReplicaId>,
+    pub(super) announced_by: ReplicaSet,
     /// Whether `q` replicas have said so. Then the replica may vote to remove the content.
     pub(super) is_agreed: bool,
 }
 
-impl Lifetimes {
+impl Expiries {
     pub(super) fn insert(&mut self, id: &EntryId, hash: ContentHash, author: PublicKey, due: Time) {
-        let lifetime = Lifetime {
+        let expiry = ExpiryState {
             hash,
             author,
             due,
-            announced_by: BTreeSet::new(),
+            announced_by: ReplicaSet::default(),
             is_agreed: false,
         };
         let contents = self.of_entry.entry(id.clone()).or_default();
         contents.reserve_exact(1);
-        contents.push(lifetime);
+        contents.push(expiry);
         self.queues
             .entry(author)
             .or_default()
@@ -47,16 +47,16 @@ impl Lifetimes {
 
     /// Forgets the contents of a version that is gone.
     pub(super) fn remove(&mut self, id: &EntryId) {
-        for lifetime in self.of_entry.remove(id).unwrap_or_default() {
-            let queue = self.queues.entry(lifetime.author).or_default();
-            queue.remove(&(lifetime.due, id.clone(), lifetime.hash));
+        for expiry in self.of_entry.remove(id).unwrap_or_default() {
+            let queue = self.queues.entry(expiry.author).or_default();
+            queue.remove(&(expiry.due, id.clone(), expiry.hash));
             if queue.is_empty() {
-                self.queues.remove(&lifetime.author);
+                self.queues.remove(&expiry.author);
             }
         }
     }
 
-    pub(super) fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut Lifetime> {
+    pub(super) fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut ExpiryState> {
         self.of_entry
             .get_mut(id)?
             .iter_mut()
@@ -81,8 +81,8 @@ impl Lifetimes {
         hash: ContentHash,
         due: Time,
     ) -> Option<PublicKey> {
-        let lifetime = self.get_mut(id, hash)?;
-        let (author, before) = (lifetime.author, std::mem::replace(&mut lifetime.due, due));
+        let expiry = self.get_mut(id, hash)?;
+        let (author, before) = (expiry.author, std::mem::replace(&mut expiry.due, due));
         let queue = self.queues.get_mut(&author)?;
         queue.remove(&(before, id.clone(), hash));
         queue.insert((due, id.clone(), hash));

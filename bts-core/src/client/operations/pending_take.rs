@@ -1,0 +1,82 @@
+//! The stages of one Take at its client: the Take is signed, sent, and then settled.
+
+use super::attempt::{Attempt, AttemptOutcome};
+use crate::client::contents::UnverifiedContent;
+use crate::client::step::Step;
+use crate::client::timer::Wake;
+use crate::content::TakePayload;
+use crate::crypto::sign::{Kind, SignedBytes};
+use crate::ids::ReplicaId;
+use crate::message::ReplyBody;
+
+/// A Take that [`Step::begin_take`] has created.
+#[derive(Debug)]
+pub(in crate::client) enum PendingTake {
+    /// The Take waits to be signed.
+    Signing(Box<TakePayload>),
+    /// The Take was sent to the replicas, so it may win.
+    Sent(Box<Attempt>),
+}
+
+impl PendingTake {
+    pub(super) fn new(payload: TakePayload) -> Self {
+        Self::Signing(Box::new(payload))
+    }
+
+    /// Sends the signed Take to all replicas, and the content to those that are not among the `holders`.
+    pub(super) fn send(
+        &mut self,
+        step: &mut Step<'_>,
+        signed: SignedBytes,
+        content: Option<UnverifiedContent>,
+        holders: &[ReplicaId],
+    ) {
+        if let Self::Signing(payload) = self {
+            let payload = TakePayload::clone(payload);
+            let take = step.shared.verifier.own(Kind::Take, payload, signed);
+            *self = Self::Sent(Box::new(Attempt::begin(step, content, take, holders)));
+        }
+    }
+
+    /// Returns the attempt, once the Take was sent.
+    pub(super) fn attempt(&self) -> Option<&Attempt> {
+        match self {
+            Self::Signing(_) => None,
+            Self::Sent(attempt) => Some(attempt),
+        }
+    }
+
+    /// Repeats the Take if it is due.
+    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+        if let Self::Sent(attempt) = self {
+            attempt.advance(step, wake);
+        }
+    }
+
+    /// Counts a reply. Once the outcome is certain, settles the Take and returns the outcome.
+    pub(super) fn on_reply(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        body: ReplyBody,
+    ) -> Option<AttemptOutcome> {
+        let Self::Sent(attempt) = self else {
+            return None;
+        };
+        let outcome = attempt.on_reply(step, from, body)?;
+        attempt.close(step);
+        step.end_take(attempt.take());
+        if matches!(outcome, AttemptOutcome::Won { .. }) {
+            step.shared.taken_entries.on_taken(&attempt.take().id);
+        }
+        Some(outcome)
+    }
+
+    /// Withdraws the Take if it was not sent yet. Returns whether it was sent, and so must finish in the background.
+    pub(super) fn cancel(&self, step: &mut Step<'_>) -> bool {
+        if let Self::Signing(payload) = self {
+            step.end_take(payload);
+        }
+        matches!(self, Self::Sent(_))
+    }
+}
