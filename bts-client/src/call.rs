@@ -8,9 +8,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
-use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
-use bts_core::message::{FoundEntry, Refused};
+use bts_core::message::Refused;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Timeout;
@@ -46,9 +45,6 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 /// How an operation ended.
 #[derive(Debug)]
 pub(crate) enum Ended {
-    /// A tuple was taken, with these access lists. If the caller has dropped the future, the tuple is written again.
-    Taken(FoundEntry, Option<Attributes>),
-    /// Any other outcome.
     Outcome(Outcome),
     Expired {
         after: Duration,
@@ -180,14 +176,6 @@ impl Call {
     }
 }
 
-/// Returns an operation that writes a taken tuple again, for a take that was dropped after it had completed. The state machine
-/// handles takes that are cancelled earlier.
-pub(crate) fn put_back(found: FoundEntry, attributes: Option<Attributes>) -> Op {
-    let (space, tuple) = (found.id.space().clone(), found.tuple);
-    let new = NewTuple { tuple, attributes };
-    Op::Out { space, new }
-}
-
 impl Drop for Call {
     fn drop(&mut self) {
         if self.ended {
@@ -196,7 +184,9 @@ impl Drop for Call {
         // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Taken(found, attributes)) => Command::PutBack(put_back(found, attributes)),
+            Ok(Ended::Outcome(Outcome::Taken(found, attributes))) => {
+                Command::PutBack(Op::put_back(found, attributes))
+            }
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -206,7 +196,9 @@ impl Drop for Call {
 
 #[cfg(test)]
 mod tests {
+    use bts_core::content::Attributes;
     use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+    use bts_core::message::FoundEntry;
     use bts_core::template::Template;
     use bts_core::tuple::Tuple;
     use tokio::sync::mpsc::error::TryRecvError;
@@ -233,7 +225,7 @@ mod tests {
         let space = SpaceName::new("jobs").expect("a good name");
         let id = EntryId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
-        Ended::Taken(FoundEntry { id, tuple }, Some(attributes()))
+        Ended::Outcome(Outcome::Taken(FoundEntry { id, tuple }, Some(attributes())))
     }
 
     fn attributes() -> Attributes {
@@ -296,7 +288,7 @@ mod tests {
             wait: false,
         };
         let (call, answer, mut commands) = started(read);
-        let Ended::Taken(found, _) = found() else {
+        let Ended::Outcome(Outcome::Taken(found, _)) = found() else {
             unreachable!("it was just made");
         };
         let read = Ended::Outcome(Outcome::Found(found));

@@ -189,7 +189,7 @@ impl Client {
             Ended::Outcome(Outcome::Inspected(reports)) => reports,
             Ended::Closed(_) => return Err(Error::Closed),
             Ended::Forked(forked) => return Err(forked.into()),
-            Ended::Outcome(_) | Ended::Taken(..) | Ended::Expired { .. } => Vec::new(),
+            Ended::Outcome(_) | Ended::Expired { .. } => Vec::new(),
         };
         let status = |((replica, member), link): ((ReplicaId, &bts_link::cluster::Member), _)| {
             let position = reports.iter().position(|(other, _)| *other == replica);
@@ -293,7 +293,6 @@ impl Shared {
             Ended::Closed(effect) => Error::GivenUp(effect),
             Ended::Forked(forked) => forked.into(),
             Ended::Outcome(outcome) => error_of_outcome(outcome),
-            Ended::Taken(found, _) => error_of_outcome(Outcome::Found(found)),
         }
     }
 

@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::call::{Command, Ended, Invocation, WatchEvents, put_back};
+use crate::call::{Command, Ended, Invocation, WatchEvents};
 use crate::clock::Clock;
 use crate::config::{Config, Timeout};
 use crate::connection::{Connection, Event};
@@ -47,7 +47,6 @@ struct Waiting {
     timeout: Timeout,
     /// When to check whether the operation takes too long.
     deadline: Option<Time>,
-    is_take: bool,
     events: Option<WatchEvents>,
 }
 
@@ -231,12 +230,8 @@ impl Driver {
             let _ = answer.send(Ended::Closed(Effect::None));
             return;
         }
-        let waits = matches!(
-            op,
-            Op::Read { wait: true, .. } | Op::Take { wait: true, .. } | Op::Watch { .. }
-        );
         let timeout = match timeout {
-            Timeout::ExceptWaiting(duration) if !waits => Timeout::Total(duration),
+            Timeout::ExceptWaiting(duration) if !op.waits() => Timeout::Total(duration),
             timeout => timeout,
         };
         let deadline = timeout
@@ -247,7 +242,6 @@ impl Driver {
             answer,
             timeout,
             deadline,
-            is_take: matches!(op, Op::Take { .. }),
             events,
         };
         if matches!(op, Op::Inspect) {
@@ -265,7 +259,7 @@ impl Driver {
         Some(match done.swap_remove(position).1 {
             Outcome::Cancelled => Ended::Closed(Effect::None),
             Outcome::Unknown => Ended::Closed(Effect::Possible),
-            other => self.ended(handle, other),
+            other => Ended::Outcome(other),
         })
     }
 
@@ -324,21 +318,8 @@ impl Driver {
         while !self.outputs.done.is_empty() {
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
                 self.own.remove(&handle);
-                let ended = self.ended(handle, outcome);
-                self.answer(handle, ended);
+                self.answer(handle, Ended::Outcome(outcome));
             }
-        }
-    }
-
-    fn ended(&mut self, handle: Handle, outcome: Outcome) -> Ended {
-        let waiting = self.calls.get(&handle);
-        let is_take = waiting.is_some_and(|waiting| waiting.is_take);
-        let lists = &mut self.outputs.won_attributes;
-        let position = lists.iter().position(|(other, _)| *other == handle);
-        let attributes = position.map(|position| lists.swap_remove(position).1);
-        match outcome {
-            Outcome::Found(found) if is_take => Ended::Taken(found, attributes),
-            other => Ended::Outcome(other),
         }
     }
 
@@ -384,8 +365,8 @@ impl Driver {
         let Some(waiting) = self.forget(handle) else {
             return;
         };
-        if let Err(Ended::Taken(found, attributes)) = waiting.answer.send(ended) {
-            self.invoke_own(put_back(found, attributes));
+        if let Err(Ended::Outcome(Outcome::Taken(found, attributes))) = waiting.answer.send(ended) {
+            self.invoke_own(Op::put_back(found, attributes));
         }
     }
 

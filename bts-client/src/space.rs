@@ -300,8 +300,9 @@ impl Space {
 
     fn found<Q: Query>(&self, ended: Ended) -> Result<Q::Found, Error> {
         match ended {
-            Ended::Outcome(Outcome::Found(found) | Outcome::Swapped(found))
-            | Ended::Taken(found, _) => read::<Q>(found.tuple),
+            Ended::Outcome(
+                Outcome::Found(found) | Outcome::Swapped(found) | Outcome::Taken(found, _),
+            ) => read::<Q>(found.tuple),
             ended => Err(self.error(ended)),
         }
     }

@@ -338,6 +338,7 @@ impl Verifier {
     }
 
     /// Verifies a signed Take: its signature and form, and that the signer is the client that it names.
+    /// Also accepts an unsigned expiry Take, without checking that the content has expired.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, Forgery> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);

@@ -5,6 +5,7 @@ pub mod codec;
 pub mod configuration;
 pub mod consensus;
 pub mod content;
+pub mod counters;
 pub mod crypto;
 pub mod expiry;
 pub mod forgery;

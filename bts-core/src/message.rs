@@ -92,6 +92,26 @@ pub enum ClientBody {
 }
 
 impl ClientBody {
+    /// Returns whether a replica keeps this request after its reply, until the client cancels it.
+    pub(crate) fn is_waiter(&self) -> bool {
+        match self {
+            Self::Read(read) => read.mode.waits(),
+            Self::Watch(_) => true,
+            Self::Out { .. }
+            | Self::StillEmpty { .. }
+            | Self::WriteBack { .. }
+            | Self::Take(_)
+            | Self::Fetch { .. }
+            | Self::Dropped { .. }
+            | Self::Cancel { .. }
+            | Self::Inspect
+            | Self::List { .. }
+            | Self::EndSession(_)
+            | Self::Sessions
+            | Self::Get { .. } => false,
+        }
+    }
+
     /// Returns whether a replica may have to log something to handle this request.
     pub(crate) fn asks_for_change(&self) -> bool {
         match self {

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bts_client::{AntiEntropyProgress, Client, Config, Report, Space, template};
+use bts_core::counters;
 use bts_core::ids::ReplicaId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -153,7 +154,7 @@ pub async fn run(
     .await?;
     let report = report_of(&operator, AWAY).await?.ok_or("it is gone")?;
     let other = report_of(&operator, 0).await?.ok_or("another is gone")?;
-    back.fetched = counter(&report, "fetched by anti-entropy");
+    back.fetched = counter(&report, counters::FETCHED_BY_ANTI_ENTROPY);
     back.entries = [report.entries, other.entries];
     Ok(back)
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bts_client::{Report, Traffic};
+use bts_core::counters;
 use tokio::task::JoinSet;
 
 use crate::environment::Environment;
@@ -54,7 +55,7 @@ impl Figures {
     /// Returns the share of decisions that took the fast path, or `None` if there were no decisions.
     pub(crate) fn fast_share(&self) -> Option<f64> {
         let count = |name| self.counters.get(name).copied().unwrap_or(0) as f64;
-        let (decided, locked) = (count("decided"), count("locked"));
+        let (decided, locked) = (count(counters::DECIDED), count(counters::LOCKED));
         (decided > 0.0).then(|| (1.0 - locked / decided).max(0.0))
     }
 

@@ -28,7 +28,6 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::content::Attributes;
 use crate::ids::{ReplicaId, Session};
 use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
@@ -74,9 +73,6 @@ pub struct Outputs {
     pub done: Vec<(Handle, Outcome)>,
     /// The events of watches. A watch pauses until [`Input::Consumed`] confirms most of them.
     pub watched: Vec<(Handle, WatchEvent)>,
-    /// The attributes of the tuples that ended operations took, if they have any. A caller that cannot deliver a tuple needs
-    /// them to write it again.
-    pub won_attributes: Vec<(Handle, Attributes)>,
     /// Faults of replicas, to be logged.
     pub events: Vec<(ReplicaId, String)>,
 }
@@ -376,9 +372,6 @@ impl Client {
         let waiting = live
             .handle
             .filter(|handle| self.handles.remove(handle).is_some());
-        if let (Some(handle), Some(attributes)) = (waiting, live.operation.won_attributes()) {
-            out.won_attributes.push((handle, attributes.clone()));
-        }
         out.done.extend(waiting.map(|handle| (handle, outcome)));
     }
 

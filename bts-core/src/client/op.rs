@@ -79,6 +79,43 @@ pub enum Op {
     },
 }
 
+impl Op {
+    /// Returns the operation that writes a taken tuple again, because its caller no longer waits for it.
+    pub fn put_back(taken: FoundEntry, attributes: Option<Attributes>) -> Self {
+        let (space, tuple) = (taken.id.space().clone(), taken.tuple);
+        let new = NewTuple { tuple, attributes };
+        Self::Out { space, new }
+    }
+
+    /// Returns whether the operation waits for matching tuples to appear.
+    pub fn waits(&self) -> bool {
+        match self {
+            Self::Read { wait, .. } | Self::Take { wait, .. } => *wait,
+            Self::Watch { .. } => true,
+            Self::List { .. }
+            | Self::Out { .. }
+            | Self::Inspect
+            | Self::End { .. }
+            | Self::Get { .. }
+            | Self::CompareAndSwap { .. } => false,
+        }
+    }
+
+    pub(super) fn template(&self) -> Option<&Template> {
+        match self {
+            Self::Read { template, .. }
+            | Self::Take { template, .. }
+            | Self::List { template, .. }
+            | Self::Watch { template, .. } => Some(template),
+            Self::Out { .. }
+            | Self::Inspect
+            | Self::End { .. }
+            | Self::Get { .. }
+            | Self::CompareAndSwap { .. } => None,
+        }
+    }
+}
+
 impl fmt::Debug for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -104,8 +141,10 @@ impl fmt::Debug for Op {
 pub enum Outcome {
     /// `q` replicas have stored the entry.
     Written(EntryId, ContentHash),
-    /// The tuple that was read, or taken by `in` or `inp`.
+    /// The tuple that was read.
     Found(FoundEntry),
+    /// The tuple that `in` or `inp` has taken, with the attributes that [`Op::put_back`] needs.
+    Taken(FoundEntry, Option<Attributes>),
     /// The tuple that a swap has replaced.
     Swapped(FoundEntry),
     /// The tuple that the function of a take or swap has declined. It was present at some instant during the operation.

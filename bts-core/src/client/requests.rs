@@ -68,7 +68,7 @@ impl Requests {
         now: Time,
     ) -> Vec<Addressed> {
         let messages = messages(request, &bodies, |_| true);
-        let lasts = bodies.values().any(|body| is_waiter(body));
+        let lasts = bodies.values().any(|body| body.is_waiter());
         let exchange = Exchange {
             bodies,
             answered: ReplicaSet::default(),
@@ -286,11 +286,6 @@ fn messages(
 /// Returns a timer that is due after `every`, then after twice this time, and so on.
 fn repeat_after(every: Span, now: Time) -> Backoff {
     Backoff::starting(now + every, every.doubled(1))
-}
-
-fn is_waiter(body: &ClientBody) -> bool {
-    matches!(body, ClientBody::Read(read) if read.mode.waits())
-        || matches!(body, ClientBody::Watch(_))
 }
 
 /// Returns whether a reply answers the request. Temporary refusals do not, and a push may arrive before the answer.

@@ -28,7 +28,7 @@ pub struct JustifiedProposal(Statement);
 
 impl JustifiedProposal {
     /// Returns the proposal of a logged prepare vote. The replica had checked it before it logged the vote.
-    pub fn from_log(statement: Statement) -> Self {
+    pub(crate) fn from_log(statement: Statement) -> Self {
         Self(statement)
     }
 

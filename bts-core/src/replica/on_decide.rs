@@ -9,6 +9,7 @@ use super::record::Change;
 use super::timers::Timer;
 use super::{Principal, Replica};
 use crate::content::{DecidedTake, Decision};
+use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::key;
 use crate::message::{FetchKey, PeerMessage};
@@ -82,7 +83,7 @@ impl Replica {
         }
         self.readers.announce_removal(&self.ctx, &current);
         self.ctx.log(Change::Decided(Arc::clone(decided)));
-        self.ctx.count("decided");
+        self.ctx.count(counters::DECIDED);
         self.applied(decided);
         self.ctx.effects.arm(Timer::Tell, self.ctx.now + TELL_AFTER);
         self.readers

@@ -5,6 +5,7 @@
 use super::record::Change;
 use super::{Principal, Replica};
 use crate::content::EndPayload;
+use crate::counters;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId, TakeNumber};
 use crate::limits::SESSIONS_PER_CLIENT_MAX;
@@ -95,7 +96,7 @@ impl Replica {
             return false;
         }
         self.ctx.log(Change::Ended(end.clone()));
-        self.ctx.count("session ended");
+        self.ctx.count(counters::SESSION_ENDED);
         let all = TakeNumber(0)..TakeNumber(u64::MAX);
         let won = self.ctx.store.won_between(&session, all);
         let won: Vec<_> = won.cloned().collect();

@@ -74,7 +74,7 @@ impl Replica {
         let by = Principal::Client(from);
         let mut brought = None;
         if let Some(content) = content
-            && !self.ctx.holds(&take)
+            && !self.ctx.is_ready_to_vote(&take)
             && !self.ctx.store.is_removed(&take.id)
         {
             let content = match self.ctx.verifier.content(content, &take.id) {
@@ -100,7 +100,7 @@ impl Replica {
             }
             return None;
         }
-        if !self.ctx.holds(&take) {
+        if !self.ctx.is_ready_to_vote(&take) {
             if let Some(earlier) = self.ctx.store.undecided_before(&take.id) {
                 let checked = TakeRequest {
                     take: take.signed().clone(),

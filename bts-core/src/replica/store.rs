@@ -179,7 +179,7 @@ impl Store {
         self.present.of(id).map(PresentContent::hash)
     }
 
-    /// Returns whether the entry is present with this content.
+    /// Returns whether the entry is present with this content. A vote needs more: see `Context::is_ready_to_vote`.
     pub(super) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }

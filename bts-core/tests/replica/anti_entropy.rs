@@ -2,6 +2,7 @@
 //! can neither keep it busy nor make it believe anything.
 
 use bts_core::content::{Content, Decision};
+use bts_core::counters;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, EntryId, ReplicaId};
 use bts_core::limits::RANGE_CONTENTS_MAX;
@@ -83,7 +84,7 @@ fn anti_entropy_r66_missed_entry_is_fetched() {
     let target = world.out(&client, 1, task(1), &[0, 1, 2]);
     world.pass(PASS_TIME);
     assert!(is_held(&mut world, &client, 3, &target));
-    let fetched = counter(&mut world, &client, 3, "fetched by anti-entropy");
+    let fetched = counter(&mut world, &client, 3, counters::FETCHED_BY_ANTI_ENTROPY);
     assert_eq!(fetched, Some(1));
 }
 

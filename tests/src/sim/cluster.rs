@@ -327,7 +327,7 @@ fn field(word: &str) -> Field {
 
 fn found(outcome: Outcome) -> Option<FoundEntry> {
     match outcome {
-        Outcome::Found(found) => Some(found),
+        Outcome::Found(found) | Outcome::Taken(found, _) => Some(found),
         Outcome::None => None,
         other => panic!("a read or take ended with {other:?}"),
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bts_core::counters;
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
 use bts_core::replica::{Outgoing, Record};
@@ -178,5 +179,5 @@ fn has_deferred(outgoing: &Outgoing) -> bool {
         return false;
     };
     let mut counters = report.counters.iter();
-    counters.any(|(name, _)| name == "read deferred")
+    counters.any(|(name, _)| name == counters::READ_DEFERRED)
 }

@@ -84,7 +84,7 @@ impl Invocation {
     pub(super) fn answer(&self, outcome: &Outcome) -> Answer {
         match outcome {
             Outcome::Written(id, _) => Answer::Written(id.clone()),
-            Outcome::Found(found) => Answer::Found(found.clone()),
+            Outcome::Found(found) | Outcome::Taken(found, _) => Answer::Found(found.clone()),
             Outcome::Swapped(taken) => {
                 let replacement =
                     self.replacement_for(&taken.tuple)

@@ -298,7 +298,7 @@ impl Run {
                     world.outcome(handle).is_some()
                 });
                 match self.world.outcome(handle) {
-                    Some(Outcome::Found(_)) => left += 1,
+                    Some(Outcome::Taken(..)) => left += 1,
                     _ => break,
                 }
             }

@@ -46,7 +46,7 @@ fn a9_entry_lost_by_replicas_can_still_be_taken() {
     }
     c.run_ms(SOON_MS);
     assert!(!c.is_open(handle), "it waits for what nobody else has");
-    assert!(matches!(c.finish(handle), Outcome::Found(_)));
+    assert!(matches!(c.finish(handle), Outcome::Taken(..)));
     c.check_history();
 }
 
@@ -329,7 +329,7 @@ fn e4_blocked_in_does_not_delay_settling() {
     }
     assert!(c.is_open(waiting));
     c.out(client, tuple("never 1"));
-    assert!(matches!(c.finish(waiting), Outcome::Found(_)));
+    assert!(matches!(c.finish(waiting), Outcome::Taken(..)));
     c.check_history();
 }
 
@@ -409,7 +409,7 @@ fn e6_inp_without_the_right_to_take_ends() {
     let handle = c.start(other, take(template("x *"), false));
     c.run_ms(SOON_MS);
     assert!(!c.is_open(handle), "it waits for a right");
-    assert!(!matches!(c.finish(handle), Outcome::Found(_)));
+    assert!(!matches!(c.finish(handle), Outcome::Taken(..)));
     assert!(c.inp(entitled, template("x *")).is_some());
     c.check_history();
 }

@@ -118,7 +118,7 @@ fn all_at_once(
 }
 
 fn is_found(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Found(_))
+    matches!(outcome, Outcome::Found(_) | Outcome::Taken(..))
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn cost_of_inp_of_a_known_tuple() {
     let found = cluster.per_op(OPERATIONS, |cluster| {
         for number in 0..OPERATIONS {
             let taken = cluster.run(1, take(the_one(number), false));
-            assert!(matches!(taken, Outcome::Found(_)), "{taken:?}");
+            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
         }
     });
     demand(
@@ -234,7 +234,7 @@ fn cost_of_inp_in_a_loop() {
     let found = cluster.per_op(OPERATIONS, |cluster| {
         for _ in 0..OPERATIONS {
             let taken = cluster.run(1, take(any(), false));
-            assert!(matches!(taken, Outcome::Found(_)), "{taken:?}");
+            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
         }
     });
     demand(
@@ -272,7 +272,7 @@ fn cost_of_hand_off() {
             let written = cluster.run(0, out(number));
             assert!(matches!(written, Outcome::Written(..)), "{written:?}");
             let taken = cluster.end(waiting);
-            assert!(matches!(taken, Outcome::Found(_)), "{taken:?}");
+            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
         }
     });
     demand(

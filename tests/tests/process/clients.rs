@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bts_client::{Client, Config, template};
+use bts_core::counters;
 use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_tests::check::history::Call;
@@ -170,7 +171,8 @@ async fn clients_r612_end_their_session_when_they_close() {
         let mut knowing = 0;
         for replica in cluster.correct() {
             let report = hand.report(replica).await;
-            let is_it = |(what, count): &&(String, u64)| what == "session ended" && *count > 0;
+            let is_it =
+                |(what, count): &&(String, u64)| what == counters::SESSION_ENDED && *count > 0;
             knowing += report.counters.iter().filter(is_it).count();
         }
         assert!(

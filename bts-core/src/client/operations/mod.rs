@@ -18,7 +18,6 @@ mod watch_tally;
 use crate::client::op::{Op, Outcome};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::Attributes;
 use crate::crypto::sign::SignedBytes;
 use crate::forgery::IllFormed;
 use crate::ids::ReplicaId;
@@ -66,11 +65,7 @@ impl Cancelled {
 impl Operation {
     /// Begins an operation. Fails before anything is sent if a tuple or template is ill-formed.
     pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Self, IllFormed> {
-        if let Op::Read { template, .. }
-        | Op::Take { template, .. }
-        | Op::List { template, .. }
-        | Op::Watch { template, .. } = &op
-        {
+        if let Some(template) = op.template() {
             template.check()?;
         }
         Ok(match op {
@@ -179,14 +174,6 @@ impl Operation {
             Self::List(_) | Self::Get(_) => Cancelled::Ended(Outcome::Cancelled),
             Self::Inspect(inspect) => Cancelled::Ended(inspect.collected()),
             Self::End(_) => Cancelled::Ended(Outcome::Unknown),
-        }
-    }
-
-    /// Returns the attributes of the tuple that the operation took, if it has any.
-    pub(super) fn won_attributes(&self) -> Option<&Attributes> {
-        match self {
-            Self::Take(take) => take.won_attributes(),
-            _ => None,
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::client::candidates::ChosenEntry;
 use crate::client::op::{Op, Outcome, With};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::{Attributes, NewTuple};
+use crate::content::NewTuple;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{EntryId, ReplicaId, SpaceName};
 use crate::message::{ReadMode, Refused, Reply};
@@ -25,8 +25,6 @@ pub(in crate::client) struct Take {
     refused: BTreeMap<EntryId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
     is_cancelled: bool,
-    /// The attributes of the tuple that was taken.
-    won_attributes: Option<Attributes>,
     /// Saves time for this take and the next ones. The operation would also work without it.
     prefetch: TakePrefetch,
 }
@@ -66,7 +64,6 @@ impl Take {
             stage: Stage::Choosing,
             refused: BTreeMap::new(),
             is_cancelled: false,
-            won_attributes: None,
             prefetch,
         }
     }
@@ -146,10 +143,6 @@ impl Take {
 
     fn is_swap(&self) -> bool {
         matches!(self.with, Some(With::Swap(_)))
-    }
-
-    pub(super) fn won_attributes(&self) -> Option<&Attributes> {
-        self.won_attributes.as_ref()
     }
 
     fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<ChosenEntry> {
@@ -267,10 +260,11 @@ impl Take {
             return self.finish(step, Outcome::Swapped(choice.found()));
         }
         if self.is_cancelled {
-            put_back(step, choice);
+            let out = Op::put_back(choice.found(), choice.attributes.clone());
+            step.shared.background.push(out);
         }
-        self.won_attributes.clone_from(&choice.attributes);
-        self.finish(step, Outcome::Found(choice.found()))
+        let taken = Outcome::Taken(choice.found(), choice.attributes.clone());
+        self.finish(step, taken)
     }
 
     fn finish(&mut self, step: &mut Step<'_>, outcome: Outcome) -> Option<Outcome> {
@@ -279,15 +273,4 @@ impl Take {
         }
         Some(outcome)
     }
-}
-
-/// Returns a tuple to its space, because a cancelled operation has taken it.
-fn put_back(step: &mut Step<'_>, choice: &ChosenEntry) {
-    step.shared.background.push(Op::Out {
-        space: choice.id.space().clone(),
-        new: NewTuple {
-            tuple: choice.tuple.clone(),
-            attributes: choice.attributes.clone(),
-        },
-    });
 }

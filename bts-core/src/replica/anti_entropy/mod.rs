@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::Room;
 use super::context::Context;
 use super::timers::Timer;
+use crate::counters;
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
 use crate::message::{AntiEntropyProgress, FetchKey, PeerMessage, RangeContents, RangeDigest};
 use crate::time::{Span, Time};
@@ -215,7 +216,7 @@ impl AntiEntropy {
         let got = fetching.note_received(&ctx.store);
         if got > 0 {
             pass.due = ctx.now + FETCH_WITHIN;
-            ctx.effects.count("fetched by anti-entropy", got);
+            ctx.effects.count(counters::FETCHED_BY_ANTI_ENTROPY, got);
         }
         let is_elsewhere = |item: &Item| self.passes.values().any(|other| other.fetches(item));
         let requests = fetching.next_requests(&ctx.store, ctx.now, is_elsewhere);

@@ -279,9 +279,9 @@ impl Context {
         )
     }
 
-    /// Returns whether this replica holds the content that the Take names (A2). Returns false for an expiry Take until `q`
-    /// replicas have announced the expiry, so that messages about the Take wait like those about a missing content.
-    pub(super) fn holds(&self, take: &TakePayload) -> bool {
+    /// Returns whether this replica knows enough to vote on the Take. It must hold the content that the Take names (A2). For an
+    /// expiry Take, which is unsigned, `q` replicas must also have announced the expiry. Does not check the policy.
+    pub(super) fn is_ready_to_vote(&self, take: &TakePayload) -> bool {
         self.store.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 

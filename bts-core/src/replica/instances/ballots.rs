@@ -105,7 +105,7 @@ impl Instances {
         }
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
-        let lacking = verified.iter().filter(|take| !ctx.holds(take));
+        let lacking = verified.iter().filter(|take| !ctx.is_ready_to_vote(take));
         let lacking: Vec<_> = lacking
             .map(|take| FetchKey::Content(id.clone(), take.content))
             .collect();

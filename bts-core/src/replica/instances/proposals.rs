@@ -64,13 +64,13 @@ impl Instances {
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
         let allows = |take: &Verified<TakePayload>| ctx.allows(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);
-        let lacks = takes.values().filter(|take| !ctx.holds(take));
+        let lacks = takes.values().filter(|take| !ctx.is_ready_to_vote(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         match (justified, takes.get(&proposal.hash)) {
             (Ok((_, Choice::Free(_))), Some(take)) if ctx.exceeds_reserve(take) => {
                 return ctx.count("free choice without room");
             }
-            (Ok((justified, _)), Some(take)) if ctx.holds(take) => {
+            (Ok((justified, _)), Some(take)) if ctx.is_ready_to_vote(take) => {
                 return self.accept_proposal(ctx, justified, &takes);
             }
             (Err(Unjustified::Forged(forgery)), _) => return ctx.blame(by, forgery),

@@ -8,6 +8,7 @@ use crate::consensus::certificate::{
     Statement, ValidCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
 use crate::content::{DecidedTake, PreparedTake, TakePayload};
+use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::{FetchKey, PeerMessage};
@@ -178,7 +179,7 @@ impl Instances {
         let Some(take) = self.take_of(ctx, &certificate) else {
             return false;
         };
-        if !ctx.holds(&take) {
+        if !ctx.is_ready_to_vote(&take) {
             let key = FetchKey::Content(id.clone(), take.content);
             ctx.want(key, Principal::Replica(ctx.options.id));
             return false;
@@ -187,7 +188,7 @@ impl Instances {
         if ballot > ctx.store.promised(id) {
             self.enter(ctx, id, ballot);
         }
-        ctx.count("locked");
+        ctx.count(counters::LOCKED);
         let prepared =
             PreparedTake::new(certificate, take).expect("the certificate names this Take");
         ctx.log(Change::CommitVote(prepared));
@@ -264,7 +265,7 @@ impl Instances {
     ) {
         let id = take.id.clone();
         // The votes prove that a correct replica has allowed this Take. Without the entry, the replica runs no timer.
-        if ctx.holds(&take) {
+        if ctx.is_ready_to_vote(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {
             pending.takes.insert(take.hash(), take);

@@ -6,6 +6,7 @@ use super::waiters::{Waiter, WaiterKind};
 use super::{AbsenceCheck, Readers};
 use crate::codec;
 use crate::content::{Attributes, NewTuple};
+use crate::counters::READ_DEFERRED;
 use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
 use crate::limits::{CANDIDATES_MAX, PUSHES_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
@@ -22,9 +23,6 @@ enum Preference {
     Free,
     Reserved,
 }
-
-/// The counter of reads and listings that wait for the end of an instance.
-const READ_DEFERRED: &str = "read deferred";
 
 /// The entries that match a read.
 #[derive(Debug, Default)]
