@@ -317,3 +317,25 @@ async fn tasks_stop_with_their_worker() {
     let stopped = tokio::time::timeout(5 * LEASE, is_stopped.recv()).await;
     assert!(stopped.is_ok(), "it goes on");
 }
+
+#[tokio::test]
+async fn tasks_operations_time_out_without_a_quorum() {
+    let mut cluster = Cluster::start();
+    let client = cluster.client("alice").await;
+    let space = client.space("farm").expect("a good name");
+    let queue: Tasks<u64, u64> = space.tasks("jobs");
+    let id = queue.push(1).await.expect("a quorum");
+    cluster.stop(0);
+    cluster.stop(1);
+    let queue: Tasks<u64, u64> = space
+        .with_deadline(Duration::from_millis(200))
+        .tasks("jobs");
+    let operations = async {
+        assert!(matches!(queue.push(2).await, Err(TaskError::Space(_))));
+        assert!(matches!(queue.list().await, Err(TaskError::Space(_))));
+        assert!(matches!(queue.cancel(&id).await, Err(TaskError::Space(_))));
+        assert!(matches!(queue.close().await, Err(TaskError::Space(_))));
+    };
+    let ended = tokio::time::timeout(Duration::from_secs(20), operations).await;
+    ended.expect("each operation ends at its deadline");
+}

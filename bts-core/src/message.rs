@@ -80,9 +80,9 @@ pub enum ClientBody {
         /// Where the last page ended, or `None` for the first page.
         after: Option<Digest>,
     },
-    /// Ends a session of the client's key with a signed [`crate::content::EndPayload`]. The replica replies `Ack`.
+    /// Ends a session of the client key with a signed [`crate::content::EndPayload`]. The replica replies `Ack`.
     EndSession(SignedBytes),
-    /// Requests the sessions of the client's key. The replica replies `Sessions`.
+    /// Requests the sessions of the client key. The replica replies `Sessions`.
     Sessions,
     /// Requests the present version of a key. The replica replies `Current`.
     Get { id: EntryId },
@@ -112,7 +112,7 @@ impl ClientBody {
         }
     }
 
-    /// Returns whether a replica may have to log something to handle this request.
+    /// Returns whether a replica may have to store a record to handle this request.
     pub(crate) fn asks_for_change(&self) -> bool {
         match self {
             Self::Out { .. }
@@ -251,7 +251,7 @@ pub enum ReplyBody {
         /// Where the next page starts, or `None` after the last one.
         next: Option<Digest>,
     },
-    /// The sessions of the client's key.
+    /// The sessions of the client key.
     Sessions {
         /// Sessions that are connected to this replica, or were within the last minute.
         present: Vec<Session>,
@@ -353,7 +353,7 @@ pub enum Refused {
     Ended,
     /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
     /// Take.
-    #[error("too many disconnected sessions of this key have not ended yet")]
+    #[error("too many disconnected sessions of this client key have not ended yet")]
     TooManySessions,
 }
 

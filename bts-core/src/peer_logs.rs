@@ -38,13 +38,13 @@ pub struct Presented {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogLoss {
     #[error(
-        "replica {0} has lost log records: it uses another log than before, and may have lost votes. The \
+        "replica {0} has lost records: it uses another log than before, and may have lost votes. The \
          operator must replace it (bts admin replace)"
     )]
     Whole(ReplicaId),
     /// The peer has an older copy of its log.
     #[error(
-        "replica {peer} has lost log records: its log ends at {now}, but was durable up to {before}. It may have \
+        "replica {peer} has lost records: its log ends at {now}, but was durable up to {before}. It may have \
          lost votes. The operator must replace it (bts admin replace)"
     )]
     Part {

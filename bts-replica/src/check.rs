@@ -27,8 +27,8 @@ pub struct Checked {
     report: Option<Box<Report>>,
 }
 
-/// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the log as at a start. The
-/// replica must not be running.
+/// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at a
+/// start. The replica must not be running.
 pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreError> {
     let dir = &match settings {
         Some(settings) => home::store_dir(dir, settings.cluster.configuration().number()),

@@ -1,6 +1,6 @@
 //! Serves an incoming connection, from its Hello to its end.
 //!
-//! Each connection decodes its own frames. An invalid frame ends the connection, and counts against the key.
+//! Each connection decodes its own frames. An invalid frame ends the connection, and counts against the public key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,7 +132,7 @@ fn answer_operator(shared: &Shared, request: &AdminRequest) -> AdminReply {
         }
         AdminRequest::Stop { .. } if shared.log_state() == LogState::Rejected => {
             AdminReply::Refused(
-                "it has lost log records, according to its peers, so its data cannot be used: add --lost for it"
+                "it has lost records, according to its peers, so its data cannot be used: add --lost for it"
                     .into(),
             )
         }
@@ -180,8 +180,8 @@ async fn serve_peer(
     read(shared, &mut reader, &lane, who, decode).await;
 }
 
-/// Returns the positions for a Hello, once the positions of all peers' logs are stored. Returns `None` if the replica stops or
-/// its disk is full.
+/// Returns the positions for a Hello, once the positions of all peers' write-ahead logs are stored. Returns `None` if the replica
+/// stops or its disk is full.
 pub(crate) async fn log_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<LogPositions> {
     let (answer, answered) = oneshot::channel();
     lane.tell(Arrival::PositionsRequest(peer, answer));
@@ -221,7 +221,7 @@ async fn read(
                 return broke(reader, &format!("you sent an invalid message: {error}"));
             }
         }
-        // Reserves room for a long frame before it arrives. This bounds the memory that all connections of one key use for
+        // Reserves room for a long frame before it arrives. This bounds the memory that all connections of one public key use for
         // unfinished frames.
         let long = reader.begun_bytes().filter(|bytes| *bytes > BATCH_BYTES);
         if let (None, Some(bytes)) = (&long_frame, long) {

@@ -78,7 +78,7 @@ where
         let mut out = Outputs::default();
         let (machine, position) = factory.make(&mut store, Time::ZERO, &mut out)?;
         let started = Instant::now();
-        // A cluster of one replica has no peers that could accept the log.
+        // A cluster of one replica has no peers that could accept the write-ahead log.
         let next_commit = Commit {
             accepted: shared.acceptance.borrow().must_store(),
             ..Commit::default()

@@ -12,14 +12,14 @@ use std::time::{Duration, Instant};
 use bts_core::ids::PublicKey;
 use bts_core::message::Report;
 
-/// Limit on the lines for one kind of event and one key: the burst, and the time after which one more line is allowed.
+/// Limit on the lines for one kind of event and one public key: the burst, and the time after which one more line is allowed.
 const OWN_BUDGET: (u32, Duration) = (5, Duration::from_secs(10));
 /// Limit on all lines together.
 const ALL_BUDGET: (u32, Duration) = (100, Duration::from_millis(200));
-/// Maximum number of keys that are counted separately, for each kind of event. All others share one count. Since the limit
+/// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Since the limit
 /// applies to each kind, many keys that cause one kind of event cannot hide who causes another.
 const KEYS_MAX: usize = 1024;
-/// Maximum number of keys that a report names, for each kind of event.
+/// Maximum number of public keys that a report names, for each kind of event.
 const REPORTED_KEYS_MAX: usize = 16;
 
 /// The kind of an event, named after what the client or peer did.

@@ -1,8 +1,8 @@
 //! Checks the Hello, the first message on each connection, in both directions.
 //!
-//! TLS has proved the key of the other side, and that the deployment's authority issued its certificate. The checks here decide
-//! whether the configuration admits this key in its role, and whether both sides have the same configuration. They also reject a
-//! replica that returns with a new log or a shorter one, because it may have lost votes (A8).
+//! TLS has proved the public key of the other side, and that the deployment's authority issued its certificate. The checks here
+//! decide whether the configuration admits this public key in its role, and whether both sides have the same configuration. They
+//! also reject a replica that returns with a new write-ahead log or a shorter one, because it may have lost votes (A8).
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -42,20 +42,20 @@ pub(crate) enum HelloError {
     Policy,
     #[error("you connect as a client, but your certificate is that of a {0}")]
     NotAClient(Role),
-    #[error("you connect as a client, but your key is that of replica {0}")]
+    #[error("you connect as a client, but your public key is that of replica {0}")]
     KeyOfReplica(ReplicaId),
     #[error(
-        "the policy of this cluster does not admit your key: see policy.clients in the cluster file"
+        "the policy of this cluster does not admit your public key: see policy.clients in the cluster file"
     )]
     NotAdmitted,
     #[error(
-        "your key is not that of an operator: see policy.operators in the cluster file. Replicas read \
+        "your public key is not that of an operator: see policy.operators in the cluster file. Replicas read \
          this file only when they start"
     )]
     NotAnOperator,
     #[error("you connect as replica {claimed}, but your certificate is that of a {role}")]
     NotAReplica { claimed: ReplicaId, role: Role },
-    #[error("you connect as replica {0}, but your key is not the one in the cluster file")]
+    #[error("you connect as replica {0}, but your public key is not the one in the cluster file")]
     KeyOfAnother(ReplicaId),
     #[error("you connect as replica {0}, but this replica has the same index")]
     Myself(ReplicaId),

@@ -1,12 +1,12 @@
 //! Queues received messages for the driver. The queues are bounded and fair.
 //!
-//! Each key has a lane, bounded in bytes. If a lane is full, its connections wait, and flow control makes their senders wait too.
-//! No other connection waits.
+//! Each public key has a lane, bounded in bytes. If a lane is full, its connections wait, and flow control makes their senders
+//! wait too. No other connection waits.
 //!
 //! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that
-//! has used the least time, so a key with expensive requests mostly delays itself. Replicas and clients share the time in the
-//! same way: many clients cannot keep the replicas from finishing what they began, and a faulty replica cannot keep the clients
-//! from starting.
+//! has used the least time, so a public key with expensive requests mostly delays itself. Replicas and clients share the time in
+//! the same way: many clients cannot keep the replicas from finishing what they began, and a faulty replica cannot keep the
+//! clients from starting.
 
 mod schedule;
 
@@ -156,10 +156,10 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T> Lane<T> {
-    /// Waits until this key may receive another long frame. The room is free again when the permit is dropped.
+    /// Waits until this public key may receive another long frame. The room is free again when the permit is dropped.
     ///
     /// Long frames that are arriving have their own room. So connections that leave frames unfinished do not keep other
-    /// connections of the key from sending short ones.
+    /// connections of the public key from sending short ones.
     pub(crate) async fn begin_long(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.acquire(&self.long_frames, bytes).await
     }

@@ -6,7 +6,7 @@
 //!
 //! 1. No connection delays the others. A connection that sends too fast has to wait, and a client that reads too slowly is
 //!    disconnected.
-//! 2. The other side of each connection has proved its key, and the configuration admits this key in its role.
+//! 2. The other side of each connection has proved its public key, and the configuration admits this public key in its role.
 //!
 //! This program runs one replica:
 //!

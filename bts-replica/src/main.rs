@@ -1,7 +1,7 @@
 //! `bts-replica`: runs one replica of a cluster until SIGTERM or SIGINT, or checks its settings and data.
 //!
-//! Logs go to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal stop, 1 if the
-//! replica failed, 2 for wrong usage or settings.
+//! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
+//! stop, 1 if the replica failed, 2 for wrong usage or settings.
 
 use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ struct Cli {
     /// Settings file of the replica.
     #[arg(long, value_name = "FILE", required = true)]
     config: Option<PathBuf>,
-    /// Directory of the log. Overrides `data_dir` in the settings.
+    /// Data directory. Overrides `data_dir` in the settings.
     #[arg(long, value_name = "DIR", requires = "config")]
     data_dir: Option<PathBuf>,
     /// Exit when standard input closes, so that the replica ends with the process that started it.
@@ -112,8 +112,7 @@ fn end_with_stdin() {
 fn describe(settings: &Settings) -> String {
     let size = settings.cluster.configuration().size();
     format!(
-        "the settings are valid: replica {} of {} in cluster {}, of which {} may be faulty, with the certificate of {}, \
-         listens on {}",
+        "the settings are valid: replica {} of {} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
         settings.id,
         size.replicas(),
         settings.cluster.id(),

@@ -1,4 +1,5 @@
-//! Replays a large log on several cores: this thread reads the store, others decode the records, and one applies them in order.
+//! Replays a large write-ahead log on several cores: this thread reads the store, others decode the records, and one applies them
+//! in order.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;

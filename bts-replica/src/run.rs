@@ -39,8 +39,8 @@ const MEMORY_FRACTION: u64 = 3;
 /// Runs a replica until `shutdown` completes. Then it closes the store and, within a second, all connections.
 ///
 /// If an operator replaces a member of the cluster, the replica continues in the next configuration. `make` creates the machine
-/// from its log, and is called again whenever the store was opened again. Pass [`crate::replica`], or another machine for tests.
-/// Call this function within a tokio runtime, preferably one with a single thread.
+/// from its write-ahead log, and is called again whenever the store was opened again. Pass [`crate::replica`], or another machine
+/// for tests. Call this function within a tokio runtime, preferably one with a single thread.
 pub async fn run<M: StateMachine>(
     mut settings: Settings,
     mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
@@ -257,13 +257,13 @@ fn introduce_store(dir: &Path, store: &DiskStore, found: &StateAtOpen) {
     let (path, incarnation) = (dir.display(), store.incarnation());
     match found {
         StateAtOpen::Created => tracing::info!(
-            "{path}: created a new log (incarnation {incarnation}). The replica waits until enough peers accept it"
+            "{path}: created a new write-ahead log (incarnation {incarnation}). The replica waits until enough peers accept it"
         ),
         StateAtOpen::Clean => tracing::info!(
-            "{path}: opened the log (incarnation {incarnation}), which was closed cleanly"
+            "{path}: opened the write-ahead log (incarnation {incarnation}), which was closed cleanly"
         ),
         StateAtOpen::Unclean => tracing::warn!(
-            "{path}: opened the log (incarnation {incarnation}), which was not closed cleanly: the process or the \
+            "{path}: opened the write-ahead log (incarnation {incarnation}), which was not closed cleanly: the process or the \
              host stopped suddenly. No acknowledged data is lost"
         ),
     }

@@ -1,4 +1,4 @@
-//! Counts the connections of each key and session, and limits them.
+//! Counts the connections of each public key and session, and limits them.
 //!
 //! Each connection is counted when the replica accepts it, first as a connection without Hello. After its Hello, a client's
 //! connection is counted for its session. A connection is no longer counted when its guard is dropped.
@@ -11,9 +11,9 @@ use bts_link::Closer;
 
 use crate::settings::ConnectionLimits;
 
-/// Maximum number of connections without Hello. The first one of a key is always allowed.
+/// Maximum number of connections without Hello. The first one of a public key is always allowed.
 const HANDSHAKES_MAX: usize = 512;
-/// Maximum number of connections without Hello of one key.
+/// Maximum number of connections without Hello of one public key.
 const HANDSHAKES_PER_KEY_MAX: usize = 32;
 /// Maximum number of connections of one session. A client may reconnect before the replica notices the end of the old connection.
 const CONNECTIONS_PER_SESSION_MAX: usize = 4;
@@ -30,11 +30,11 @@ pub(crate) struct SessionRegistry {
 pub(crate) enum TooMany {
     #[error("too many connections have not sent a Hello yet; try again later")]
     Handshakes,
-    #[error("too many connections of your key have not sent a Hello yet")]
+    #[error("too many connections of your public key have not sent a Hello yet")]
     HandshakesOfKey,
     #[error("{0} client sessions are connected, which is the limit; try again later")]
     Sessions(usize),
-    #[error("{0} sessions of your key are connected, which is the limit")]
+    #[error("{0} sessions of your public key are connected, which is the limit")]
     SessionsOfKey(usize),
     #[error("your session has opened too many connections")]
     Connections,
@@ -70,7 +70,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Counts a connection of this key until its Hello.
+    /// Counts a connection of this public key until its Hello.
     pub(crate) fn begin_handshake(&self, key: PublicKey) -> Result<HandshakeGuard, TooMany> {
         let mut counts = self.counts();
         let total: usize = counts.handshakes.values().sum();
@@ -99,7 +99,7 @@ impl SessionRegistry {
             }
             Some(_) => {}
             None => {
-                // The first session of a key is always allowed, so that a few keys cannot keep out all others.
+                // The first session of a public key is always allowed, so that a few keys cannot keep out all others.
                 let of_key = of_key.map_or(0, BTreeMap::len);
                 if of_key >= self.limits.sessions_per_client {
                     return Err(TooMany::SessionsOfKey(of_key));

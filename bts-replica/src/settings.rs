@@ -33,7 +33,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// key = "replica-0.key"
 /// ca = "ca.crt"
 /// listen = "0.0.0.0:7400"
-/// data_dir = "replica-0.data"      # directory of the log; created if it is missing
+/// data_dir = "replica-0.data"      # data directory; created if it is missing
 /// durability = "sync"              # "memory" stores nothing; only for tests
 ///
 /// [limits]                         # optional, like each setting below
@@ -58,7 +58,7 @@ pub struct Settings {
     pub id: ReplicaId,
     pub identity: LocalIdentity,
     pub listen: SocketAddr,
-    /// Where its log is stored.
+    /// Where its write-ahead log is stored.
     pub durability: Durability,
     /// Limits of the protocol. A replica with a disk sets `stored_bytes_per_client` when it opens its store.
     pub limits: Limits,
@@ -125,11 +125,13 @@ pub enum MemberError {
     /// The certificate is for another role.
     #[error("the certificate is that of {0}; a replica needs one made by `bts-certs replica`")]
     NotAReplica(String),
-    /// The key is not in the cluster file.
-    #[error("the key {0} of the certificate is not that of a replica in the cluster file")]
+    /// The public key is not in the cluster file.
+    #[error("the public key {0} of the certificate is not that of a replica in the cluster file")]
     NotAMember(String),
-    /// The key is that of another replica.
-    #[error("the index is {index}, but the key of the certificate is that of replica {owner}")]
+    /// The public key is that of another replica.
+    #[error(
+        "the index is {index}, but the public key of the certificate is that of replica {owner}"
+    )]
     AnotherMember { index: u16, owner: ReplicaId },
     /// The certificate and the cluster file have different names, so peers could not connect.
     #[error(

@@ -33,8 +33,8 @@ pub(crate) enum Arrival {
     PeerClosed(ReplicaId, ConnectionId),
     /// A peer sent a message on its own connection.
     Peer(ReplicaId, PeerMessage),
-    /// A connection to or from a peer needs the positions for its Hello. The driver answers once the positions of all peers' logs
-    /// are stored.
+    /// A connection to or from a peer needs the positions for its Hello. The driver answers once the positions of all peers'
+    /// write-ahead logs are stored.
     PositionsRequest(ReplicaId, oneshot::Sender<LogPositions>),
     /// This peer has accepted the log of this replica.
     LogAccepted(ReplicaId),
@@ -75,7 +75,7 @@ pub(crate) struct Shared {
 
 /// The reason for which a replica refuses clients if its peers have rejected its log.
 pub(crate) const LOG_REJECTED: &str =
-    "this replica has lost log records, according to its peers: the operator must replace it";
+    "this replica has lost records, according to its peers: the operator must replace it";
 
 impl Shared {
     /// Creates the shared state. `is_accepted` says whether enough peers have accepted the log in an earlier run.

@@ -58,7 +58,7 @@ async fn handshake_refused_client_is_told_why() {
     refused(&rig, "w1", &configuration, "your cluster file").await;
     let why = "your certificate is that of a client";
     refused(&rig, "w1", &rig.replica_hello(3, 1), why).await;
-    let why = "your key is that of replica s3";
+    let why = "your public key is that of replica s3";
     refused(&rig, "replica-3", &hello, why).await;
     let authority = directory::open_authority(rig.path()).expect("the authority");
     let stray = Subject::replica(9, &["localhost"]).expect("a subject");
@@ -107,13 +107,7 @@ async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
     let (first, reply) = rig.greet("replica-3", 0, &rig.replica_hello(3, 1)).await;
     assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
     drop(first);
-    refused(
-        &rig,
-        "replica-3",
-        &rig.replica_hello(3, 2),
-        "lost log records",
-    )
-    .await;
+    refused(&rig, "replica-3", &rig.replica_hello(3, 2), "lost records").await;
     // The first incarnation is still admitted.
     let (_link, reply) = rig.greet("replica-3", 0, &rig.replica_hello(3, 1)).await;
     assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
@@ -174,7 +168,7 @@ async fn handshake_restarted_replica_serves_no_client() {
     };
     // The replica gives the first reason until enough peers have refused it.
     assert!(
-        why.contains("not ready") || why.contains("lost log records"),
+        why.contains("not ready") || why.contains("lost records"),
         "{why}"
     );
     assert_eq!(again.seen.count("+client 1"), 0);
@@ -213,7 +207,13 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
     std::fs::write(&path, text).expect("written");
     let _running = rig.start(0);
     let _welcome = rig.client("w1", 0, 1).await;
-    refused(&rig, "w2", &rig.client_hello(1), "does not admit your key").await;
+    refused(
+        &rig,
+        "w2",
+        &rig.client_hello(1),
+        "does not admit your public key",
+    )
+    .await;
 }
 
 #[tokio::test]

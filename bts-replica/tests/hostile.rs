@@ -228,7 +228,7 @@ async fn hostile_sessions_of_one_key_are_bounded() {
     let _two = (rig.client("w1", 0, 1).await, rig.client("w1", 0, 2).await);
     let (_link, reply) = rig.greet("w1", 0, &rig.client_hello(3)).await;
     let reply = format!("{reply:?}");
-    assert!(reply.contains("2 sessions of your key"), "{reply}");
+    assert!(reply.contains("2 sessions of your public key"), "{reply}");
     let _other = rig.client("w2", 0, 3).await;
 }
 

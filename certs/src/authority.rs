@@ -56,7 +56,7 @@ pub enum IssueError {
     Authority(String),
     #[error("the authority's certificate expired at {0}: make a new authority")]
     AuthorityExpired(OffsetDateTime),
-    /// The request is damaged, or its signature does not prove possession of its key.
+    /// The request is damaged, or its signature does not prove possession of its private key.
     #[error("the request cannot be used: {0}")]
     Request(String),
     /// The key in the request is weak, or not an Ed25519 key.
@@ -69,7 +69,7 @@ pub enum IssueError {
 }
 
 impl Authority {
-    /// Makes a new authority with a new key.
+    /// Makes a new authority with a new private key.
     pub fn create(validity: Validity) -> Result<Self, IssueError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         // Each authority has its own name, so that errors can distinguish certificates of another authority from those with a bad
@@ -90,7 +90,7 @@ impl Authority {
     /// Loads an authority from its certificate and private key.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, IssueError> {
         let key = KeyPair::from_pem(key_pem)
-            .map_err(|e| IssueError::Authority(format!("its key is unreadable ({e})")))?;
+            .map_err(|e| IssueError::Authority(format!("its private key is unreadable ({e})")))?;
         let not_after = check_authority(certificate_pem, &key)?;
         let issuer = Issuer::from_ca_cert_pem(certificate_pem, key)
             .map_err(|e| IssueError::Authority(format!("its certificate is unreadable ({e})")))?;
@@ -101,7 +101,7 @@ impl Authority {
         })
     }
 
-    /// Makes a new key and a certificate for it. The certificate expires no later than the authority's.
+    /// Makes a new private key and a certificate for it. The certificate expires no later than the authority's.
     pub fn issue(&self, subject: &Subject, validity: Validity) -> Result<Issued, IssueError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let certificate_pem = self.sign(&key, subject, validity)?;
@@ -214,12 +214,12 @@ impl Issued {
 }
 
 impl Request {
-    /// Makes a new key and a request that proves its possession.
+    /// Makes a new private key and a request that proves its possession.
     pub fn create() -> Result<Self, IssueError> {
         Self::of(&KeyPair::generate_for(&PKCS_ED25519)?)
     }
 
-    /// Makes a request for a key that exists.
+    /// Makes a request for a private key that exists.
     pub fn for_key(key_pem: &str) -> Result<Self, IssueError> {
         Self::of(&KeyPair::from_pem(key_pem)?)
     }
@@ -292,7 +292,7 @@ fn alternative_names(subject: &Subject) -> Result<Vec<SanType>, rcgen::Error> {
         .collect()
 }
 
-/// Checks that a certificate is an authority's and belongs to the key. Returns when it expires.
+/// Checks that a certificate is an authority's and belongs to the private key. Returns when it expires.
 fn check_authority(certificate_pem: &str, key: &KeyPair) -> Result<OffsetDateTime, IssueError> {
     let unusable = |why: &str| IssueError::Authority(why.into());
     let (_, pem) = x509_parser::pem::parse_x509_pem(certificate_pem.as_bytes())
@@ -307,7 +307,7 @@ fn check_authority(certificate_pem: &str, key: &KeyPair) -> Result<OffsetDateTim
     }
     if certificate.public_key().subject_public_key.as_ref() != key.public_key_raw() {
         return Err(unusable(
-            "its certificate and its key do not belong together",
+            "its certificate and its private key do not belong together",
         ));
     }
     OffsetDateTime::from_unix_timestamp(certificate.validity().not_after.timestamp())

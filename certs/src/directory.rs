@@ -100,8 +100,8 @@ pub fn add_member(
     Ok(identity)
 }
 
-/// Makes the request `<name>.csr` for a certificate, and the key `<name>.key` if it does not exist. So a host can keep its private
-/// key, and renew its certificate. Returns the path of the request.
+/// Makes the request `<name>.csr` for a certificate, and the private key `<name>.key` if it does not exist. So a host can keep
+/// its private key, and renew its certificate. Returns the path of the request.
 pub fn add_request(dir: &Path, name: &str, existing: Existing) -> Result<PathBuf, DirectoryError> {
     // The authority decides later whether this is a replica or a client, so both kinds of names are allowed.
     if !is_usable_name(name) || name.eq_ignore_ascii_case(AUTHORITY) {

@@ -1,8 +1,8 @@
 //! The certificates of a BTS deployment.
 //!
 //! Each deployment has one certificate authority. It issues an Ed25519 certificate to every replica and every client
-//! ([`Authority`]). [`directory`] stores keys and certificates in files, and [`deployment`] adds the settings of all members. The
-//! command `bts-certs` does the same for users.
+//! ([`Authority`]). [`directory`] stores private keys and certificates in files, and [`deployment`] adds the settings of all
+//! members. The command `bts-certs` does the same for users.
 //!
 //! Replicas and clients do not need this package. They load their certificates with `bts-link`.
 

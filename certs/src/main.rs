@@ -41,7 +41,7 @@ enum Command {
         #[arg(long)]
         force: bool,
     },
-    /// Make key and certificate of a replica: replica-<index>.crt and .key.
+    /// Make private key and certificate of a replica: replica-<index>.crt and .key.
     Replica {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
@@ -51,7 +51,7 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Make the key, certificate and settings of a client: <name>.key, .crt and .toml.
+    /// Make the private key, certificate and settings of a client: <name>.key, .crt and .toml.
     Client {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
@@ -62,7 +62,7 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Make a whole deployment: authority, keys, certificates, and the settings of every member.
+    /// Make a whole deployment: authority, private keys, certificates, and the settings of every member.
     ///
     /// If the replicas run on different hosts, specify --addresses. Each host needs ca.crt, cluster.toml and the three files of
     /// its member, but not ca.key.
@@ -92,7 +92,8 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Make a request for a certificate: <name>.csr. Uses the key <name>.key, and makes it if it does not exist. The key stays here.
+    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The key
+    /// stays here.
     Request {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -100,7 +101,7 @@ enum Command {
         /// Name of the member.
         #[arg(long)]
         name: String,
-        /// Replace files that exist, also the key. A replica with a new key is a new member.
+        /// Replace files that exist, also the private key. A replica with a new private key is a new member.
         #[arg(long)]
         force: bool,
     },
@@ -116,7 +117,7 @@ enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Show role, name, key, validity, hosts and issuer of a certificate.
+    /// Show role, name, public key, validity, hosts and issuer of a certificate.
     Show {
         /// The certificate in PEM.
         file: PathBuf,

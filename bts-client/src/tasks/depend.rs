@@ -18,7 +18,7 @@ impl Queue {
             };
             match other.state {
                 _ if other.notes.has_failed => {
-                    let error = format!("task {id} has failed, on which this one depends");
+                    let error = format!("this task depends on task {id}, which has failed");
                     return Ok(task.failed_permanently(&error));
                 }
                 State::Blocked | State::Waiting | State::Running => {

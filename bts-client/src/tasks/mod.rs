@@ -94,6 +94,7 @@ const ATTEMPTS: u32 = 3;
 /// and its result together about 63 KiB.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
+    /// The queue for workers and readers. It has no deadline, because a claim may still take effect after a timeout.
     queue: Queue,
     space: Space,
     lease: Duration,
@@ -121,7 +122,7 @@ impl Space {
     /// Returns a queue of tasks of type `T` with results of type `R`. You need not create it. See [`tasks`](crate::tasks).
     pub fn tasks<T, R>(&self, name: &str) -> Tasks<T, R> {
         Tasks {
-            queue: Queue::new(self, name),
+            queue: Queue::new(&self.without_deadline(), name),
             space: self.clone(),
             lease: LEASE,
             attempts: ATTEMPTS,
@@ -169,6 +170,11 @@ impl<T, R> Tasks<T, R> {
     /// Returns the name of the queue.
     pub fn name(&self) -> &str {
         &self.queue.name
+    }
+
+    /// Returns the queue with the deadline of the space, for operations that claim no task.
+    fn queue_with_deadline(&self) -> Queue {
+        Queue::new(&self.space, self.name())
     }
 
     /// Creates a holder with a unique name.

@@ -17,7 +17,6 @@ const CLOSED: &str = "tasks are closed";
 /// A queue in a space.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
-    /// Without a deadline: a swap may still take effect after a timeout, and then nobody would work on the task.
     space: Space,
     pub(crate) name: Arc<str>,
 }
@@ -25,7 +24,7 @@ pub(crate) struct Queue {
 impl Queue {
     pub(crate) fn new(space: &Space, name: &str) -> Self {
         Self {
-            space: space.without_deadline(),
+            space: space.clone(),
             name: name.into(),
         }
     }

@@ -51,7 +51,7 @@ enum WaitsFor {
 }
 
 impl Collector {
-    /// Notes that a client knows the outcome of its Takes below this number.
+    /// Raises a client's watermark: its Takes with numbers less than `below` are settled.
     pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientRef, below: TakeNumber) {
         let known = self.watermarks.entry(client).or_default();
         if below <= *known {

@@ -160,7 +160,7 @@ fn codec_lists_are_bounded_before_they_are_built() {
     let many = [&[251, 0, 8][..], &[2; 2048]].concat();
     assert!(error::<Template>(&many).contains("invalid length 2048"));
     assert!(error::<Tuple>(&many).contains("invalid length 2048"));
-    assert_eq!(FIELDS_MAX, 64, "in docs/wire.md");
+    assert_eq!(FIELDS_MAX, 64, "the limit is part of the wire format");
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! Sends answers to clients, and limits those that wait to be read.
 //!
 //! Each connection has a bounded queue. There are also limits for the queues of one client key, and for all queues together. If
-//! one of these is exceeded, the driver takes the key with the most waiting bytes, and disconnects its session with the longest
-//! queue.
+//! one of these is exceeded, the driver takes the client key with the most waiting bytes, and disconnects its session with the
+//! longest queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,7 +86,7 @@ where
     }
 }
 
-/// The sessions of one key for which answers wait.
+/// The sessions of one client key for which answers wait.
 #[derive(Default)]
 struct Queues {
     bytes: usize,
@@ -135,14 +135,14 @@ mod tests {
         queues_bytes: 250,
     };
 
-    /// The limit for a key covers the queues of all its sessions.
+    /// The limit for a client key covers the queues of all its sessions.
     #[test]
     fn answers_of_one_key_are_bounded_over_all_of_its_sessions() {
         let queues = [(1, 1, 40), (1, 2, 50), (1, 3, 45), (2, 1, 90), (3, 1, 0)];
         assert_eq!(slow(&queues), [client(1, 2)]);
     }
 
-    /// The driver disconnects a session of the key with the most waiting bytes, even if another key has a longer queue.
+    /// The driver disconnects a session of the client key with the most waiting bytes, even if another key has a longer queue.
     #[test]
     fn answers_over_the_total_cost_the_busiest_key_a_session() {
         let queues = [(1, 1, 30), (1, 2, 31), (1, 3, 32), (2, 1, 80), (3, 1, 80)];

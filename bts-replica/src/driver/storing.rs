@@ -21,7 +21,7 @@ const WAITING_BYTES_MAX: usize = 4 << 20;
 /// How often the driver checks for free space while the disk is full.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How often the replica stores how far the logs of its peers are durable.
+/// How often the replica stores how far the write-ahead logs of its peers are durable.
 const POSITIONS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Restores the state machine from the log.
@@ -96,7 +96,7 @@ impl<S: Store, F> MachineFactory<S, F> {
         })?;
         if count > 0 {
             tracing::info!(
-                "replayed {count} records of the log in {:.1?}",
+                "replayed {count} records of the write-ahead log in {:.1?}",
                 began.elapsed()
             );
         }
@@ -110,7 +110,7 @@ impl<S: Store, F> MachineFactory<S, F> {
     pub(super) fn start_writer(&self, store: S) -> Result<Writer<S>, StoreError> {
         (self.start_writer)(store).map_err(|error| {
             StoreError::Other(format!(
-                "cannot start the thread that writes the log: {error}"
+                "cannot start the thread that writes the write-ahead log: {error}"
             ))
         })
     }
@@ -184,7 +184,7 @@ where
                 self.look_later();
             }
             Some(Done::Ended(_)) | None => {
-                let what = "the thread that writes the log has panicked";
+                let what = "the thread that writes the write-ahead log has panicked";
                 return Err(StoreError::Other(what.into()));
             }
         }
@@ -201,7 +201,7 @@ where
         };
         if pending.has_acceptance {
             tracing::info!(
-                "enough peers have accepted the new log: this replica starts to vote and to serve clients"
+                "enough peers have accepted the new write-ahead log: this replica starts to vote and to serve clients"
             );
             self.update_acceptance(LogAcceptance::on_stored);
         }
@@ -254,9 +254,9 @@ where
 
     fn end_service(&mut self) {
         tracing::error!(
-            "THIS REPLICA HAS LOST LOG RECORDS: {} peers say that its log is missing or an older copy. It may have \
+            "THIS REPLICA HAS LOST RECORDS: {} peers say that its write-ahead log is missing or an older copy. It may have \
              lost votes, so it no longer votes or serves clients. Replace it: see `When a replica has lost \
-             log records` in docs/operations.md",
+             records` in docs/operations.md",
             self.shared.configuration().size().weak_quorum()
         );
         self.next_commit.accepted = false;

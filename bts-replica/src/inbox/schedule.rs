@@ -1,22 +1,22 @@
-//! Start-time fair queueing: shares time evenly among keys that have something waiting.
+//! Start-time fair queueing: shares time evenly among public keys that have something waiting.
 //!
-//! The key that has used the least time is next. A key that was idle starts level with the key served last, so
-//! idle time is no credit. A key that used more stays behind, even if it leaves and comes back.
+//! The public key that has used the least time is next. A public key that was idle starts level with the public key served last,
+//! so idle time is no credit. A public key that used more stays behind, even if it leaves and comes back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Minimum charge. Without it a key whose items take no measurable time would always be next.
+/// Minimum charge. Without it a public key whose items take no measurable time would always be next.
 const CHARGE_MIN: Duration = Duration::from_micros(1);
 
-/// The time that each key has used.
+/// The time that each public key has used.
 #[derive(Debug)]
 pub(super) struct Schedule<K> {
-    /// The keys that have something waiting, by the time that they have used.
+    /// The public keys that have something waiting, by the time that they have used.
     waiting: BTreeSet<(Duration, K)>,
-    /// A key without an entry has used `virtual_time`.
+    /// A public key without an entry has used `virtual_time`.
     used: BTreeMap<K, Duration>,
-    /// The virtual time: what the key served last had used before its turn. No waiting key has used less.
+    /// The virtual time: what the public key served last had used before its turn. No waiting key has used less.
     virtual_time: Duration,
 }
 
@@ -29,26 +29,26 @@ impl<K: Copy + Ord> Schedule<K> {
         }
     }
 
-    /// Notes that the key has something waiting.
+    /// Notes that the public key has something waiting.
     pub(super) fn add(&mut self, key: K) {
         let used = self.used_by(key);
         self.used.insert(key, used);
         self.waiting.insert((used, key));
     }
 
-    /// Notes that the key has nothing waiting any more.
+    /// Notes that the public key has nothing waiting any more.
     pub(super) fn remove(&mut self, key: K) {
         self.waiting.remove(&(self.used_by(key), key));
     }
 
-    /// Returns the key to serve next.
+    /// Returns the public key to serve next.
     pub(super) fn next(&mut self) -> Option<K> {
         let (used, key) = self.waiting.first().copied()?;
         self.virtual_time = used;
         Some(key)
     }
 
-    /// Adds to the time that the key has used.
+    /// Adds to the time that the public key has used.
     pub(super) fn charge(&mut self, key: K, time: Duration) {
         let before = self.used_by(key);
         let used = before + time.max(CHARGE_MIN);
@@ -63,7 +63,7 @@ impl<K: Copy + Ord> Schedule<K> {
         self.waiting.is_empty()
     }
 
-    /// Removes the keys that have used at most `virtual_time`, because this is the default.
+    /// Removes the public keys that have used at most `virtual_time`, because this is the default.
     pub(super) fn shrink(&mut self) {
         self.used.retain(|_, used| *used > self.virtual_time);
     }

@@ -1,5 +1,5 @@
-//! Serves operators after the replica has stopped in its configuration. The operator fetches a snapshot of the log, and
-//! sends the initial state of the next configuration. Clients and peers are refused.
+//! Serves operators after the replica has stopped in its configuration. The operator fetches a snapshot of the
+//! write-ahead log, and sends the initial state of the next configuration. Clients and peers are refused.
 
 mod state_transfer;
 mod stopped_log;

@@ -1,4 +1,4 @@
-//! Receives the initial state of the next configuration, and stores it beside the old log.
+//! Receives the initial state of the next configuration, and stores it beside the old write-ahead log.
 
 use std::path::PathBuf;
 

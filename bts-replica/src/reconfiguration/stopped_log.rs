@@ -1,4 +1,4 @@
-//! The log of a stopped replica. Operators fetch it as a snapshot.
+//! The write-ahead log of a stopped replica. Operators fetch it as a snapshot.
 
 use std::path::Path;
 
@@ -44,7 +44,7 @@ impl StoppedLog {
         })?;
         let reconfiguration_id = reconfiguration_id.ok_or_else(|| {
             let what =
-                "the replica has stopped, but the log does not say for which reconfiguration";
+                "the replica has stopped, but the write-ahead log does not say for which reconfiguration";
             StoreError::Other(format!("{}: {what}", dir.display()))
         })?;
         Ok(Self {

@@ -56,7 +56,7 @@ fn begin(settings: &Settings, text: String) -> Result<StateTransfer, String> {
     StateTransfer::new(settings, reconfiguration_id, text)
 }
 
-/// Returns the log that the replica would use after its next start.
+/// Returns the write-ahead log that the replica would use after its next start.
 fn log_at(settings: &Settings, home: &Path) -> Vec<(Lsn, Record)> {
     let cluster = home::newest(home, settings.cluster.clone()).expect("readable");
     let settings = settings

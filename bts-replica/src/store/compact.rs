@@ -1,7 +1,7 @@
 //! Compaction: copies the live records of several old files to a new one, in small steps, so that no commit waits for it.
 //!
-//! The new file does not belong to the log until a commit replaces the old files by it. So a crash before this commit loses
-//! nothing.
+//! The new file does not belong to the write-ahead log until a commit replaces the old files by it. So a crash before this commit
+//! loses nothing.
 
 use super::StoreError;
 use super::directory::{Blob, OpenMode};

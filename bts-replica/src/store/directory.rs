@@ -1,4 +1,4 @@
-//! The file system, as the log sees it. Tests use one that stops after any step, and loses what was not synced.
+//! The file system, as the write-ahead log sees it. Tests use one that stops after any step, and loses what was not synced.
 
 use std::fmt::Debug;
 use std::fs::{self, File};

@@ -21,7 +21,7 @@ use super::log_files::{LogFiles, Totals};
 use super::open::{Examined, create, examine};
 use super::replay::Replay;
 use super::segments::{LogDir, Segments};
-use super::space::Space;
+use super::space::DiskSpace;
 use super::{Commit, Log, Store, StoreError};
 
 /// Maximum number of bytes of records in one commit. Longer ones are divided.
@@ -36,7 +36,7 @@ pub(crate) struct DiskStore {
     dir: LockedDir,
     log_dir: LogDir,
     ballast: Ballast,
-    space: Space,
+    space: DiskSpace,
     salt: Salt,
     state: State,
     files: LogFiles,
@@ -57,7 +57,7 @@ pub(crate) struct DiskStore {
 enum Writing {
     /// No. The store was opened for reading, or is closed.
     Never,
-    /// No. An operation failed, and the log must be replayed first.
+    /// No. An operation failed, and the write-ahead log must be replayed first.
     Failed,
     Open(Box<Segments>),
 }
@@ -94,7 +94,9 @@ impl DiskStore {
         let closed = dir.closed()?;
         let (examined, is_new) = match examine(&log_dir)? {
             Some(examined) => (examined, false),
-            None if closed.is_some() => return Err(log_dir.damaged("log-*", "the log is gone")),
+            None if closed.is_some() => {
+                return Err(log_dir.damaged("log-*", "the write-ahead log is gone"));
+            }
             None => (Self::create(&log_dir, identity)?, true),
         };
         if examined.state.identity != *identity {
@@ -125,7 +127,8 @@ impl DiskStore {
         let dir = LockedDir::hold(path)?;
         let log_dir = LogDir::new(Arc::new(OsDirectory(path.to_owned())), path);
         let closed = dir.closed()?;
-        let examined = examine(&log_dir)?.ok_or_else(|| log_dir.damaged("", "there is no log"))?;
+        let examined =
+            examine(&log_dir)?.ok_or_else(|| log_dir.damaged("", "there is no write-ahead log"))?;
         let store = Self::of_log(dir, log_dir, &examined)?;
         store.compare(closed.as_ref())?;
         let found = closed.map_or(StateAtOpen::Unclean, |_| StateAtOpen::Clean);
@@ -134,7 +137,8 @@ impl DiskStore {
 
     fn create(log_dir: &LogDir, identity: &StoreIdentity) -> Result<Examined, StoreError> {
         create(log_dir, identity)?;
-        examine(log_dir)?.ok_or_else(|| log_dir.damaged("", "the new log has disappeared"))
+        examine(log_dir)?
+            .ok_or_else(|| log_dir.damaged("", "the new write-ahead log has disappeared"))
     }
 
     fn of_log(dir: LockedDir, log_dir: LogDir, examined: &Examined) -> Result<Self, StoreError> {
@@ -236,9 +240,9 @@ impl DiskStore {
     fn segments(&mut self) -> Result<&mut Segments, StoreError> {
         match &mut self.log {
             Writing::Open(log) => Ok(log),
-            Writing::Failed | Writing::Never => {
-                Err(self.log_dir.failed("the log is not open for writing"))
-            }
+            Writing::Failed | Writing::Never => Err(self
+                .log_dir
+                .failed("the write-ahead log is not open for writing")),
         }
     }
 
@@ -387,8 +391,8 @@ impl DiskStore {
     }
 }
 
-fn measure(log_dir: &LogDir, state: &State, limit: Option<u64>) -> Result<Space, StoreError> {
-    let measured = Space::measure(&*log_dir.dir, state, limit);
+fn measure(log_dir: &LogDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
+    let measured = DiskSpace::measure(&*log_dir.dir, state, limit);
     measured.map_err(log_dir.error("", "measure the free space"))
 }
 
@@ -402,7 +406,8 @@ impl Store for DiskStore {
         if matches!(self.log, Writing::Failed) {
             self.discard();
             let found = examine(&self.log_dir)?;
-            let examined = found.ok_or_else(|| self.log_dir.damaged("", "the log is gone"))?;
+            let examined =
+                found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is gone"))?;
             self.take_over(examined)?;
         }
         self.buffer = new_buffer();

@@ -1,5 +1,5 @@
-//! The content of the log: the identity of the store, its state, its files and its records. `frame.rs` defines how commits are
-//! stored.
+//! The content of the write-ahead log: the identity of the store, its state, its files and its records. `frame.rs` defines how
+//! commits are stored.
 
 use std::fmt;
 

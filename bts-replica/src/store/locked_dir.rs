@@ -20,7 +20,7 @@ pub(super) struct LockedDir {
     _lock: File,
 }
 
-/// The state of a log when it was closed.
+/// The state of a write-ahead log when it was closed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Closed {
     pub(super) commits: u64,
@@ -124,7 +124,7 @@ impl LockedDir {
             },
         };
         done.and_then(|()| self.sync())
-            .map_err(io_error(&path, "write the state of the log"))
+            .map_err(io_error(&path, "write the state of the write-ahead log"))
     }
 
     /// Makes created, renamed and removed names durable.

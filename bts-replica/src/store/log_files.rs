@@ -34,7 +34,7 @@ pub(super) struct LogFiles {
     has_news: bool,
 }
 
-/// Totals of the whole log.
+/// Totals of the whole write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) files: u64,

@@ -1,5 +1,5 @@
-//! The log of a replica (docs/storage.md). Each commit stores the records that arrived during the previous one, and deletes
-//! obsolete records.
+//! The write-ahead log of a replica (docs/storage.md). Each commit stores the records that arrived during the previous one, and
+//! deletes obsolete records.
 
 mod ballast;
 mod compact;

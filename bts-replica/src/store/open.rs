@@ -1,4 +1,4 @@
-//! Examines a log at the start without changing it, and creates new logs.
+//! Examines a write-ahead log at the start without changing it, and creates new logs.
 //!
 //! An incomplete commit at the end of the log is cut off, because it was not durable when the process or the host stopped. If a
 //! later commit follows, the commit was durable, and has been damaged since.
@@ -99,9 +99,10 @@ pub(super) fn examine(log_dir: &LogDir) -> Result<Option<Examined>, StoreError> 
     let Some(newest) = newest(log_dir, &files)? else {
         let rest = names.iter().find(|name| is_of_log(name));
         return match rest {
-            Some(name) => {
-                Err(log_dir.damaged(name, "no file of the log begins with an intact commit"))
-            }
+            Some(name) => Err(log_dir.damaged(
+                name,
+                "no file of the write-ahead log begins with an intact commit",
+            )),
             None => Ok(None),
         };
     };
@@ -209,8 +210,12 @@ fn read_commits(
     let mut records = Records::default();
     let changes = read_changes(log_dir, &reader, &first, &mut records)?;
     let mut next_file = changes.next_file;
-    let mut state = begin(changes, &first, file)
-        .ok_or_else(|| log_dir.damaged(file, "its first commit does not describe the log"))?;
+    let mut state = begin(changes, &first, file).ok_or_else(|| {
+        log_dir.damaged(
+            file,
+            "its first commit does not describe the write-ahead log",
+        )
+    })?;
     let mut last_begins = first.at;
     while let Some(frame) = reader.read().map_err(wrong.clone())? {
         let follows = (frame.number, frame.previous) == (state.commits + 1, state.hash);

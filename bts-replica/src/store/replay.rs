@@ -1,4 +1,5 @@
-//! Reads and verifies the whole log: all frames are intact, none is missing, none was added, and the numbers of records increase.
+//! Reads and verifies the whole write-ahead log: all frames are intact, none is missing, none was added, and the numbers of
+//! records increase.
 
 use std::collections::VecDeque;
 

@@ -1,4 +1,4 @@
-//! The segments of the log: the current one, the next one, and old ones that are recycled.
+//! The segments of the write-ahead log: the current one, the next one, and old ones that are recycled.
 //!
 //! The store prepares the next segment before it is needed. It fills new segments with zeros ahead of the commits, a part at a
 //! time. A sync is faster if the file does not grow, because the file system need not store a new length.

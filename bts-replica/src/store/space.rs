@@ -18,14 +18,14 @@ const MARGIN_FRACTION: u64 = 4;
 
 /// The space of one store.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Space {
-    /// The maximum length of the log, if there is a limit besides the size of the disk.
+pub(super) struct DiskSpace {
+    /// The maximum length of the write-ahead log, if there is a limit besides the size of the disk.
     limit: Option<u64>,
     total: u64,
     is_short: bool,
 }
 
-impl Space {
+impl DiskSpace {
     /// Measures the space for a store in this state.
     pub(super) fn measure(
         dir: &dyn Directory,

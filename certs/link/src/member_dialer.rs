@@ -56,7 +56,7 @@ impl MemberDialer {
                 Ok(peer) if PublicKey(peer.identity.key) == member.key => return Ok(peer),
                 Ok(peer) => {
                     let closer = peer.link.closer;
-                    closer.close("your key is not the one in the cluster file");
+                    closer.close("your public key is not the one in the cluster file");
                     failed = LinkError::OtherKey(peer.identity);
                 }
                 Err(error) => failed = error,

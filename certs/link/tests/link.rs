@@ -283,11 +283,11 @@ async fn link_close_reason_reaches_the_peer_from_either_side() {
     accepted
         .link
         .closer
-        .close("your key is not in the configuration");
+        .close("your public key is not in the configuration");
     let error = dialed.link.closer.closed().await.to_string();
     assert_eq!(
         error,
-        "the peer closed the connection: your key is not in the configuration"
+        "the peer closed the connection: your public key is not in the configuration"
     );
 }
 

@@ -23,7 +23,7 @@ const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
 /// Part of the message of a replica if its peers know more of its log than its store contains.
-const LOST_MEMORY: &str = "LOST LOG RECORDS";
+const LOST_MEMORY: &str = "LOST RECORDS";
 
 #[derive(Clone, Debug)]
 pub struct Plan {

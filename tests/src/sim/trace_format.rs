@@ -156,7 +156,7 @@ fn promise_of(signed: &SignedBytes) -> String {
                 .map_or("-".to_owned(), certificate);
             let (id, ballot) = (&promise.id, promise.ballot);
             format!(
-                "{id} {ballot} first {first} lock {prepared} by {}",
+                "{id} {ballot} first {first} prepared {prepared} by {}",
                 signed.signer
             )
         }

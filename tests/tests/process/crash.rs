@@ -29,13 +29,7 @@ async fn crash_with_loss_of_the_log_excludes_the_replica() {
     workers.operations(25).await;
     cluster.node(3).kill();
     cluster.restart(3);
-    let refused = async || {
-        cluster
-            .node(3)
-            .log()
-            .contains("lost log records")
-            .then_some(())
-    };
+    let refused = async || cluster.node(3).log().contains("lost records").then_some(());
     until("its peers tell it why they refuse it", refused).await;
     workers.finish().await;
     let mut hand = ScriptedClient::new(cluster.deployment(), 0);

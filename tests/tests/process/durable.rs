@@ -52,7 +52,7 @@ async fn durable_killed_replica_restores_its_state() {
     workers.finish().await;
     let log = cluster.node(0).log();
     assert!(log.contains("was not closed cleanly"), "{log}");
-    assert!(log.contains("records of the log"), "{log}");
+    assert!(log.contains("records of the write-ahead log"), "{log}");
 }
 
 #[tokio::test]
@@ -98,9 +98,9 @@ async fn durable_a8_replica_with_a_wiped_disk_is_excluded() {
     let data = cluster.deployment().data_of(ReplicaId(3));
     fs::remove_dir_all(&data).expect("it is there");
     cluster.restart(3);
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST LOG RECORDS").await;
+    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
     let why = serves_nobody(&cluster, 3).await;
-    assert!(why.contains("lost log records"), "{why}");
+    assert!(why.contains("lost records"), "{why}");
     // The peers still know this after their own restarts.
     for replica in 0..3 {
         assert!(cluster.node(replica).stop(), "it ends well");
@@ -140,7 +140,7 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     copy_dir(&copy, &data);
     cluster.restart(3);
     logged(&mut cluster, 3, "but was durable up to").await;
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST LOG RECORDS").await;
+    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
     serves_nobody(&cluster, 3).await;
     workers.finish().await;
 }
@@ -168,7 +168,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
         cluster.restart(replica);
     }
     logged(&mut cluster, 3, "but was durable up to").await;
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST LOG RECORDS").await;
+    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
     serves_nobody(&cluster, 3).await;
 }
 

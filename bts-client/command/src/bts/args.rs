@@ -58,8 +58,8 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
-    /// Timeout of each operation in seconds, or `none`. Includes the wait for a match [default: from the settings, without a
-    /// limit for this wait]
+    /// Timeout of each operation in seconds, or `none`. Also limits the wait for a match. By default, the timeout from the
+    /// settings applies, and the wait for a match is unlimited
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Print JSON
@@ -283,7 +283,7 @@ impl Args {
         self.space.as_deref().unwrap_or("default")
     }
 
-    /// Returns the log level, unless `BTS_LOG` is set. `bench` logs only errors, because its replicas may be faulty on purpose.
+    /// Returns the log level, unless `RUST_LOG` is set. `bench` logs only errors, because its replicas may be faulty on purpose.
     pub(crate) fn logs(&self) -> &'static str {
         match (self.verbose, &self.command) {
             (true, _) => "info",

@@ -185,7 +185,7 @@ async fn interrupted() {
 }
 
 fn log_to_stderr(usual: &str) {
-    let set = std::env::var("BTS_LOG")
+    let set = std::env::var("RUST_LOG")
         .ok()
         .and_then(|set| set.parse().ok());
     let filter: Targets = set.unwrap_or_else(|| {

@@ -34,7 +34,8 @@ pub enum MergeError {
     /// More than `f` replicas are marked as lost.
     #[error("{0} replicas are marked as lost, which is more than may be faulty")]
     TooManyLost(usize),
-    /// There are two decisions about one version of an entry, or a lock without its Take. So more than `f` replicas are faulty.
+    /// There are two decisions about one version of an entry, or a prepared certificate without its Take. So more than `f`
+    /// replicas are faulty.
     #[error(
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
     )]

@@ -189,7 +189,7 @@ impl Snapshot {
         self.store.settled(session)
     }
 
-    /// Returns a Take for which the replica voted, or that it locked.
+    /// Returns a Take for which the replica voted, or for which it holds a prepared certificate.
     pub(super) fn take(&self, id: &EntryId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
         self.store.acceptor_state(id)?.take(&hash)
     }

@@ -14,7 +14,7 @@ struct Sample {
     files: Files,
     closed: Vec<u8>,
     found: Vec<u64>,
-    /// The files of the log. The directory may contain others.
+    /// The files of the write-ahead log. The directory may contain others.
     needed: BTreeSet<String>,
     /// The records without the last commit.
     before: Vec<u64>,
@@ -206,8 +206,10 @@ fn damage_of_logs_and_notes_of_two_times_is_noticed() {
         assert_eq!(read(dir.path()), None, "log and note are of two times");
     }
     let dir = restore(&Files::new(), Some(&closed));
-    let error = open(dir.path()).expect_err("the log is gone").to_string();
-    assert!(error.contains("the log is gone"), "{error}");
+    let error = open(dir.path())
+        .expect_err("the write-ahead log is gone")
+        .to_string();
+    assert!(error.contains("the write-ahead log is gone"), "{error}");
     assert!(error.contains("docs/storage.md"), "{error}");
     let dir = restore(&new, Some(b"something else"));
     assert_eq!(read(dir.path()), None, "the note was altered");

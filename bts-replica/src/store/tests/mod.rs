@@ -96,7 +96,7 @@ fn put(store: &mut DiskStore, batch: Commit) {
     store.maintain().expect("room");
 }
 
-/// Returns the files of the log, with their contents.
+/// Returns the files of the write-ahead log, with their contents.
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(dir).expect("it is there");
     let names = entries.map(|entry| entry.expect("it is there").file_name());

@@ -35,7 +35,8 @@ fn room_that_ends_anywhere_costs_one_commit() {
         };
         assert!(matches!(error, StoreError::Full { .. }), "{error}");
         assert!(error.to_string().contains("cannot grow"), "{error}");
-        // The log can be read while the disk is full. The failed commit is there if only the padding after it had no room.
+        // The write-ahead log can be read while the disk is full. The failed commit is there if only the padding after it had no
+        // room.
         let durable = numbers(&mut store).expect("intact");
         next = 1 + durable.len() as u64;
         let all = (1..next).collect::<Vec<u64>>();
@@ -269,5 +270,5 @@ fn room_is_not_needed_to_close_the_store() {
     std::fs::create_dir(lock.path().join("closed.new")).expect("it is free");
     let closed = store.close();
     assert!(closed.is_err(), "it cannot be written");
-    open(lock.path()).expect("the log is read as after a crash");
+    open(lock.path()).expect("the write-ahead log is read as after a crash");
 }

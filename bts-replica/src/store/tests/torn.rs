@@ -1,4 +1,4 @@
-//! Tests which commits at the end of a log are cut off, and which are reported as damaged, byte by byte.
+//! Tests which commits at the end of a write-ahead log are cut off, and which are reported as damaged, byte by byte.
 
 use std::ops::Range;
 

@@ -79,7 +79,7 @@ pub(crate) struct PushOptions {
     #[arg(long, value_enum, default_value_t)]
     priority: Urgency,
     /// Let the new tasks wait until the task with this id has finished. Repeat the option to wait for several tasks. Tasks that
-    /// are no longer in the queue count as finished
+    /// are no longer in the queue count as finished. If a dependency fails or is cancelled, the new tasks fail too
     #[arg(long, value_name = "ID")]
     after: Vec<String>,
 }
