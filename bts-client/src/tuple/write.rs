@@ -431,7 +431,7 @@ mod tests {
             ),
             (
                 reason((0, (1, 2))),
-                "field 1 is a tuple or an array of something else",
+                "field 1 is a tuple or an array of something other than bytes",
             ),
             (
                 reason((0, vec![vec![1u8]])),
