@@ -260,9 +260,13 @@ where
             self.shared.configuration().size().weak_quorum()
         );
         self.next_commit.accepted = false;
+        self.disconnect_clients(LOG_REJECTED);
+    }
+
+    fn disconnect_clients(&mut self, why: &str) {
         for client in self.clients.keys().copied().collect::<Vec<_>>() {
             if let Some(connection) = self.drop_client(&client) {
-                connection.closer.close(LOG_REJECTED);
+                connection.closer.close(why);
             }
         }
     }
@@ -293,9 +297,8 @@ where
         self.writer = self.factory.start_writer(store)?;
         self.begin_shortage(true);
         self.handle(Input::Room(Room::Nothing(error.to_string())));
-        for client in self.clients.keys().copied().collect::<Vec<_>>() {
-            self.handle(Input::ClientConnected(client));
-        }
+        // The blocked operations and watches are lost, and clients repeat these only on a new connection.
+        self.disconnect_clients("the disk of this replica is full: connect again");
         if self.takes_part() {
             self.announce_peers();
         }

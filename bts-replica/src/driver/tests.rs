@@ -20,6 +20,8 @@ use crate::inbox::Sender;
 use crate::settings::{Durability, Settings};
 use crate::store::Log;
 
+mod clients;
+
 #[tokio::test]
 async fn driver_tells_of_a_sync_only_after_it_and_once_per_batch() {
     let (mut driver, trace) = driver(Failing::Never);
