@@ -18,7 +18,7 @@ pub enum Forgery {
     #[error("no such replica: {0}")]
     NoSuchReplica(ReplicaId),
     /// A promise or a snapshot whose signer is not a replica.
-    #[error("{0} is not the key of a replica")]
+    #[error("{0} is not the public key of a replica")]
     NotAReplica(PublicKey),
     #[error("the votes are a prepared certificate, not a decision")]
     NotADecision,
@@ -34,13 +34,18 @@ pub enum Forgery {
     TooFewVotes(usize),
     #[error("undecodable payload: {0}")]
     Undecodable(DecodeError),
-    #[error("{0} votes twice in one certificate")]
+    #[error("replica {0} appears twice in one certificate")]
     VoterTwice(ReplicaId),
     #[error("the proof from an earlier configuration is invalid")]
     NotCarried,
-    /// The message is about another entry or ballot than required, or promises do not permit the proposed Take.
-    #[error("it is about another entry or ballot than required")]
+    #[error("a part of the message belongs to another entry or ballot")]
     WrongInstance,
+    #[error("a proposal needs the promises of exactly n-f different replicas")]
+    WrongPromises,
+    #[error("the promises do not permit the proposed Take")]
+    NotPermitted,
+    #[error("the sender of a proposal does not own its ballot")]
+    NotTheOwner,
 }
 
 /// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
@@ -54,7 +59,7 @@ pub enum IllFormed {
     NotTheFirstVersion(u64),
     #[error("invalid tuple: {0}")]
     BadTuple(String),
-    #[error("an access list has at most {ACCESS_KEYS_MAX} keys")]
+    #[error("an access list has at most {ACCESS_KEYS_MAX} client keys")]
     AccessTooLong,
     #[error("a vote of this kind cannot have this ballot")]
     BadVote,

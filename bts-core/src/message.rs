@@ -270,7 +270,7 @@ impl ReplyBody {
     /// these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
     /// There is one exception: replies to the reads of a take do not wait, because they are only hints
-    /// (`Context::reply_entries`).
+    /// (`Effects::send_entries`).
     pub(crate) fn waits_for_disk(&self) -> bool {
         match self {
             Self::Ack

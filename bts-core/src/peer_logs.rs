@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::ids::{Incarnation, Lsn, ReplicaId, ReplicaSet};
 use crate::quorum::ClusterSize;
+use crate::replica::Input;
 
 /// The last known state of a peer's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,13 +39,13 @@ pub struct Presented {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogLoss {
     #[error(
-        "replica {0} has lost records: it uses another log than before, and may have lost votes. The \
+        "replica {0} has lost records: it uses another write-ahead log than before, and may have lost votes. The \
          operator must replace it (bts admin replace)"
     )]
     Whole(ReplicaId),
     /// The peer has an older copy of its log.
     #[error(
-        "replica {peer} has lost records: its log ends at {now}, but was durable up to {before}. It may have \
+        "replica {peer} has lost records: its write-ahead log ends at {now}, but was durable up to {before}. It may have \
          lost votes. The operator must replace it (bts admin replace)"
     )]
     Part {
@@ -149,6 +150,28 @@ pub enum LogState {
     Accepted,
     /// `f+1` peers reject the log. One of them is correct, so the log has lost something. This is final.
     Rejected,
+}
+
+impl LogState {
+    /// Returns whether the replica may handle this input. Until its write-ahead log is accepted, it hears only from its disk and
+    /// from operators, so it gives no vote that contradicts a lost one.
+    pub fn admits(self, input: &Input) -> bool {
+        match input {
+            Input::Stop(_) | Input::Synced(_) | Input::Room(_) => true,
+            Input::ClientConnected(_)
+            | Input::ClientGone(_)
+            | Input::Client(..)
+            | Input::PeerConnected(..)
+            | Input::PeerGone(_)
+            | Input::Peer(..)
+            | Input::Tick => self == Self::Accepted,
+        }
+    }
+
+    /// Returns whether messages may leave the replica. After a rejection, not even those leave that waited for the disk.
+    pub fn may_send(self) -> bool {
+        self != Self::Rejected
+    }
 }
 
 impl LogAcceptance {

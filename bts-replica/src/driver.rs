@@ -141,8 +141,7 @@ where
     fn on_time(&mut self) {
         match &self.shortage {
             Some(shortage) if shortage.look_at <= Instant::now() => self.find_room(),
-            Some(_) | None if self.takes_part() => self.handle(Input::Tick),
-            Some(_) | None => {}
+            Some(_) | None => self.handle(Input::Tick),
         }
     }
 
@@ -185,9 +184,7 @@ where
                 if let PeerMessage::Applied { durable, .. } = &message {
                     self.shared.handshake.on_position(peer, *durable);
                 }
-                if self.takes_part() {
-                    self.handle(Input::Peer(peer, message));
-                }
+                self.handle(Input::Peer(peer, message));
             }
             Arrival::PositionsRequest(peer, answer) => {
                 self.on_positions_request(PositionsRequest { peer, answer })
@@ -226,9 +223,7 @@ where
         }
         self.peers.insert(peer, (connection, stream_next));
         self.note_peer(EventKind::Connected, peer);
-        if self.takes_part() {
-            self.handle(Input::PeerConnected(peer, stream_next));
-        }
+        self.handle(Input::PeerConnected(peer, stream_next));
     }
 
     fn drop_peer(&mut self, peer: ReplicaId) -> Option<Connection> {
@@ -261,13 +256,16 @@ where
         event_log.record(kind, self.key_of(peer), &format!("peer {peer}"), &why);
     }
 
-    /// Returns whether the replica takes part. If not, the machine receives no messages and no ticks (A8).
+    /// Returns whether the replica takes part: its peers accept its write-ahead log.
     fn takes_part(&self) -> bool {
         self.shared.log_state() == LogState::Accepted
     }
 
+    /// Passes an input to the machine, unless the replica may have lost records (A8).
     fn handle(&mut self, input: Input) {
-        self.machine.handle(self.now(), input, &mut self.out);
+        if self.shared.log_state().admits(&input) {
+            self.machine.handle(self.now(), input, &mut self.out);
+        }
     }
 
     /// Starts a commit if the store is idle, and sends messages. Repeats this until no outputs are left, because disconnecting a
@@ -286,9 +284,8 @@ where
             }
             let mut send = std::mem::take(&mut self.out.send);
             let events = std::mem::take(&mut self.out.events);
-            // If the peers reject the log, messages that are already queued must not leave either.
-            let may_speak = self.shared.log_state() != LogState::Rejected;
-            for outgoing in send.drain(..).filter(|_| may_speak) {
+            let may_send = self.shared.log_state().may_send();
+            for outgoing in send.drain(..).filter(|_| may_send) {
                 match outgoing {
                     Outgoing::Client(client, reply) => self.send_to_client(client, reply),
                     Outgoing::Peer(peer, message) => self.send_to_peer(peer, &message),

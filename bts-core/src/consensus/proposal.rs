@@ -22,16 +22,11 @@ pub enum Unjustified {
     OtherValues,
 }
 
-/// A proposal that its promises justify, so that a replica may give it a prepare vote. Only [`justify`] makes one from a message.
+/// A proposal that its promises justify, so that a replica may give it a prepare vote. Only [`justify`] makes one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JustifiedProposal(Statement);
 
 impl JustifiedProposal {
-    /// Returns the proposal of a logged prepare vote. The replica had checked it before it logged the vote.
-    pub(crate) fn from_log(statement: Statement) -> Self {
-        Self(statement)
-    }
-
     pub fn statement(&self) -> &Statement {
         &self.0
     }
@@ -54,7 +49,7 @@ pub fn justify<V: Value>(
 ) -> Result<(JustifiedProposal, Choice<V>), Unjustified> {
     let size = verifier.configuration().size();
     if promises.len() != size.promise_quorum() {
-        return Err(Forgery::WrongInstance.into());
+        return Err(Forgery::WrongPromises.into());
     }
     let mut valid = Vec::new();
     for signed in promises {
@@ -71,10 +66,10 @@ pub fn justify<V: Value>(
             Err(PromiseFault::NoAllowedValue) => return Err(Unjustified::NothingAllowed),
         }
     }
-    let choice = choose(size, &valid).map_err(|_| Forgery::WrongInstance)?;
+    let choice = choose(size, &valid).map_err(|_| Forgery::WrongPromises)?;
     match &choice {
         _ if choice.permits(proposed.hash) => Ok((JustifiedProposal(proposed), choice)),
-        Choice::Forced(_) => Err(Forgery::WrongInstance.into()),
+        Choice::Forced(_) => Err(Forgery::NotPermitted.into()),
         Choice::Free(_) => Err(Unjustified::OtherValues),
     }
 }

@@ -33,6 +33,7 @@ mod store;
 mod streams;
 mod timers;
 mod usage;
+mod voting;
 
 use crate::hash::Digest;
 use crate::ids::{ClientRef, Lsn, ReplicaId};

@@ -109,7 +109,7 @@ impl Replica {
         };
         ctx.count("expired");
         instances.add_take(ctx, take.clone(), None);
-        instances.first_vote(ctx, &take);
+        ctx.first_vote(&take);
         instances.advance(ctx, id);
         // Promises and proposals may have named the Take before this replica allowed it.
         ctx.deferred.wake(id);

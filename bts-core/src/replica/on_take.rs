@@ -1,9 +1,8 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
-use super::context::AllowedTake;
 use super::deferred::Deferred;
-use super::instances::FirstVote;
 use super::streams::EXPECT_WITHIN;
+use super::voting::{AllowedTake, FirstVote};
 use super::{Principal, Replica};
 use crate::content::{Content, TakePayload};
 use crate::ids::{ClientRef, RequestId, TakeNumber};
@@ -43,7 +42,7 @@ impl Replica {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
         instances.add_take(ctx, take.clone(), None);
         instances.add_client(&take.id, from, request, take.hash());
-        match instances.first_vote(ctx, &take) {
+        match ctx.first_vote(&take) {
             FirstVote::New => {
                 self.readers.note_answer_to_offer(ctx, &take.id, from);
                 ctx.reply(from, request, ReplyBody::Voted);
@@ -74,7 +73,7 @@ impl Replica {
         let by = Principal::Client(from);
         let mut brought = None;
         if let Some(content) = content
-            && !self.ctx.is_ready_to_vote(&take)
+            && !self.ctx.is_votable(&take)
             && !self.ctx.store.is_removed(&take.id)
         {
             let content = match self.ctx.verifier.content(content, &take.id) {
@@ -100,7 +99,7 @@ impl Replica {
             }
             return None;
         }
-        if !self.ctx.is_ready_to_vote(&take) {
+        if !self.ctx.is_votable(&take) {
             if let Some(earlier) = self.ctx.store.undecided_before(&take.id) {
                 let checked = TakeRequest {
                     take: take.signed().clone(),

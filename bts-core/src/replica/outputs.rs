@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::record::{Change, Record};
 use super::timers::{Timer, Timers};
-use crate::consensus::certificate::{Statement, VoteKind};
+use crate::consensus::certificate::{Statement, VerifiedVote, VoteBatch, VoteKind};
+use crate::crypto::sign::Signer;
 use crate::forgery::Forgery;
-use crate::ids::{ClientRef, Lsn, ReplicaId};
-use crate::message::{PeerMessage, Reply};
+use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
+use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::time::Time;
 
@@ -67,6 +68,29 @@ pub enum Event {
     },
 }
 
+/// A reply with entries that match a read.
+#[derive(Debug)]
+pub(super) enum EntryReply {
+    /// The entries that matched when the request arrived.
+    Found(Vec<Candidate>),
+    /// An entry that arrived later.
+    Push(Box<Candidate>),
+}
+
+/// A vote whose record is durable.
+#[derive(Debug)]
+pub(super) struct DurableVote(VoteKind, Statement);
+
+impl DurableVote {
+    pub(super) fn kind(&self) -> VoteKind {
+        self.0
+    }
+
+    pub(super) fn id(&self) -> &EntryId {
+        &self.1.id
+    }
+}
+
 /// A message or vote that waits for the disk.
 #[derive(Debug)]
 enum Unsynced {
@@ -106,7 +130,7 @@ pub(super) struct Effects {
     /// Messages and votes that wait for the disk, each with the last record that it depends on.
     held: VecDeque<(Lsn, Unsynced)>,
     /// Durable votes. They are signed together with others when they leave.
-    votes: Vec<(VoteKind, Statement)>,
+    votes: Vec<DurableVote>,
     pub(super) timers: Timers,
     pub(super) counters: BTreeMap<&'static str, u64>,
 }
@@ -147,13 +171,45 @@ impl Effects {
     pub(super) fn send(&mut self, message: Outgoing) {
         match message.waits_for_disk() {
             true => self.hold(Unsynced::Message(message)),
-            false => self.send_at_once(message),
+            false => self.ready.send.push(message),
         }
     }
 
-    /// Sends a message without waiting for the disk. The caller must know that this is safe.
-    pub(super) fn send_at_once(&mut self, message: Outgoing) {
-        self.ready.send.push(message);
+    /// Sends entries to a read. For an operation that takes an entry they are only hints, so they do not wait for the disk
+    /// . `Found` must not wait either: the client would drop a pushed entry if an older `Found` arrived after it.
+    pub(super) fn send_entries(
+        &mut self,
+        (to, request): (ClientRef, RequestId),
+        mode: ReadMode,
+        reply: EntryReply,
+    ) {
+        let body = match reply {
+            EntryReply::Found(candidates) => ReplyBody::Found {
+                candidates,
+                check: None,
+            },
+            EntryReply::Push(candidate) => ReplyBody::Push(candidate),
+        };
+        let reply = Outgoing::Client(to, Reply { request, body });
+        match mode.is_take() {
+            true => self.ready.send.push(reply),
+            false => self.send(reply),
+        }
+    }
+
+    /// Signs votes together, and sends them to the peers at once. Returns them, so that the replica can count its own votes.
+    pub(super) fn send_votes(
+        &mut self,
+        signer: &Signer,
+        me: ReplicaId,
+        peers: &[ReplicaId],
+        votes: Vec<DurableVote>,
+    ) -> Vec<VerifiedVote> {
+        let votes = votes.into_iter().map(|vote| (vote.0, vote.1)).collect();
+        let (batch, own) = VoteBatch::sign(signer, me, votes);
+        let to_peer = |peer: &ReplicaId| Outgoing::Peer(*peer, PeerMessage::Votes(batch.clone()));
+        self.ready.send.extend(peers.iter().map(to_peer));
+        own
     }
 
     pub(super) fn tell(&mut self, event: Event) {
@@ -193,12 +249,12 @@ impl Effects {
     fn release(&mut self, held: Unsynced) {
         match held {
             Unsynced::Message(message) => self.ready.send.push(message),
-            Unsynced::Vote(kind, statement) => self.votes.push((kind, statement)),
+            Unsynced::Vote(kind, statement) => self.votes.push(DurableVote(kind, statement)),
         }
     }
 
     /// Takes the durable votes that were not sent yet.
-    pub(super) fn take_votes(&mut self) -> Vec<(VoteKind, Statement)> {
+    pub(super) fn take_votes(&mut self) -> Vec<DurableVote> {
         std::mem::take(&mut self.votes)
     }
 

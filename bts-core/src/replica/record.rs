@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ranges::WriterSession;
+use super::voting::Checked;
 use crate::consensus::certificate::{Certificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
-use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{
     ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
 };
@@ -69,10 +69,10 @@ impl Record {
 pub(super) enum Change {
     /// A content of an entry that was written. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
-    FirstVote(Verified<TakePayload>),
-    Entered(SignedPromise, Vec<Verified<TakePayload>>),
-    PrepareVote(JustifiedProposal),
-    CommitVote(PreparedTake),
+    FirstVote(Checked<Verified<TakePayload>>),
+    Entered(Checked<SignedPromise>, Vec<Verified<TakePayload>>),
+    PrepareVote(Checked<Statement>),
+    CommitVote(Checked<PreparedTake>),
     Decided(Arc<DecidedTake>),
     Forgot(WriterSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
@@ -89,19 +89,18 @@ impl Change {
             Record::Entry(signed, copied_for) => {
                 Self::Entry(HeldContent::from_entry(own.entry(signed)?), copied_for)
             }
-            Record::FirstVote(take) => Self::FirstVote(own.take(take)?),
+            Record::FirstVote(take) => Self::FirstVote(Checked::from_log(own.take(take)?)),
             Record::Entered(promise, named) => {
                 let named = takes(named).collect::<Result<_, _>>()?;
-                Self::Entered(own.signed_promise(promise)?, named)
+                Self::Entered(Checked::from_log(own.signed_promise(promise)?), named)
             }
             Record::PrepareVote(id, ballot, hash) => {
-                let statement = Statement { id, ballot, hash };
-                Self::PrepareVote(JustifiedProposal::from_log(statement))
+                Self::PrepareVote(Checked::from_log(Statement { id, ballot, hash }))
             }
-            Record::CommitVote(certificate, take) => Self::CommitVote(PreparedTake::new(
-                own.certificate(certificate)?,
-                own.take(take)?,
-            )?),
+            Record::CommitVote(certificate, take) => {
+                let prepared = PreparedTake::new(own.certificate(certificate)?, own.take(take)?)?;
+                Self::CommitVote(Checked::from_log(prepared))
+            }
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Forgot(session, ranges) => Self::Forgot(session, ranges),
             Record::Settled(client, number) => Self::Settled(client, number),
@@ -122,7 +121,7 @@ impl Change {
                 };
                 (VoteKind::First, statement)
             }
-            Self::PrepareVote(proposal) => (VoteKind::Prepare, proposal.statement().clone()),
+            Self::PrepareVote(statement) => (VoteKind::Prepare, Statement::clone(statement)),
             Self::CommitVote(prepared) => {
                 (VoteKind::Commit, prepared.certificate().statement().clone())
             }
@@ -149,8 +148,8 @@ impl Change {
                 let takes = takes.iter().map(|take| take.signed().clone()).collect();
                 Record::Entered(promise.promise.signed().clone(), takes)
             }
-            Self::PrepareVote(proposal) => {
-                let Statement { id, ballot, hash } = proposal.statement().clone();
+            Self::PrepareVote(statement) => {
+                let Statement { id, ballot, hash } = Statement::clone(statement);
                 Record::PrepareVote(id, ballot, hash)
             }
             Self::CommitVote(prepared) => {

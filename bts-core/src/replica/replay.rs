@@ -19,7 +19,7 @@ use crate::verified::Verifier;
 
 /// The reason why a write-ahead log cannot be replayed. The log belongs to another configuration, or it is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("record {lsn} of the log cannot be replayed: {why}")]
+#[error("record {lsn} of the write-ahead log cannot be replayed: {why}")]
 pub struct Unreplayable {
     pub lsn: Lsn,
     pub why: BadRecord,

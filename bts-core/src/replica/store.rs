@@ -99,10 +99,10 @@ impl Store {
                 let state = self.acceptor_state_mut(&payload.id);
                 state.logged.push(lsn);
                 state.acceptor.enter(payload.ballot);
-                state.promise = Some((promise.clone(), takes.clone()));
+                state.promise = Some(((**promise).clone(), takes.clone()));
             }
-            Change::PrepareVote(proposal) => {
-                let Statement { id, ballot, hash } = proposal.statement();
+            Change::PrepareVote(statement) => {
+                let Statement { id, ballot, hash } = &**statement;
                 let state = self.acceptor_state_mut(id);
                 state.logged.push(lsn);
                 state.acceptor.prepare_vote(*ballot, *hash);
@@ -179,7 +179,7 @@ impl Store {
         self.present.of(id).map(PresentContent::hash)
     }
 
-    /// Returns whether the entry is present with this content. A vote needs more: see `Context::is_ready_to_vote`.
+    /// Returns whether the entry is present with this content. A vote needs more: see `voting.rs`.
     pub(super) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }

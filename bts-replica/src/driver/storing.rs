@@ -299,9 +299,7 @@ where
         self.handle(Input::Room(Room::Nothing(error.to_string())));
         // The blocked operations and watches are lost, and clients repeat these only on a new connection.
         self.disconnect_clients("the disk of this replica is full: connect again");
-        if self.takes_part() {
-            self.announce_peers();
-        }
+        self.announce_peers();
         Ok(())
     }
 

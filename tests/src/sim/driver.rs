@@ -54,8 +54,7 @@ impl World {
         if let Some(check) = node.log_check.as_mut().filter(|_| writes) {
             check.note_positions(now_us, &mut node.disk);
         }
-        // A replica that knows that its store lost records sends nothing, not even messages that waited for a sync.
-        let may_speak = !node.log_check.as_ref().is_some_and(LogCheck::is_rejected);
+        let may_send = node.log_check.as_ref().is_none_or(LogCheck::may_send);
         let doomed = node.doomed.take_if(|_| writes);
         if node.disk.append(out.records, out.obsolete) {
             self.start_sync(id);
@@ -64,7 +63,7 @@ impl World {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));
         }
-        for outgoing in out.send.into_iter().filter(|_| may_speak) {
+        for outgoing in out.send.into_iter().filter(|_| may_send) {
             let (to, message) = match outgoing {
                 Outgoing::Client(to, reply) => (self.client_at(to), Message::Reply(reply)),
                 Outgoing::Peer(to, message) => (Some(Node::Replica(to)), Message::Peer(message)),

@@ -55,6 +55,11 @@ impl LogCheck {
         self.acceptance.state() == LogState::Rejected
     }
 
+    /// Returns whether messages may leave the replica.
+    pub(super) fn may_send(&self) -> bool {
+        self.acceptance.state().may_send()
+    }
+
     /// Returns the input if the state machine is to receive it.
     pub(super) fn pass(&mut self, input: Input) -> Option<Input> {
         if let Input::Peer(peer, PeerMessage::Applied { durable, .. }) = &input {
@@ -67,14 +72,9 @@ impl LogCheck {
             Input::PeerGone(peer) => {
                 self.connected.remove(&peer);
             }
-            Input::Stop(_) | Input::Synced(_) | Input::Room(_) => return Some(input),
-            Input::ClientConnected(_)
-            | Input::ClientGone(_)
-            | Input::Client(..)
-            | Input::Peer(..)
-            | Input::Tick => {}
+            _ => {}
         }
-        self.takes_part().then_some(input)
+        self.acceptance.state().admits(&input).then_some(input)
     }
 
     /// Forgets how far the logs of the peers were durable.

@@ -5,7 +5,6 @@ mod fetches;
 mod room;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Deref;
 use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredMessages};
@@ -14,7 +13,7 @@ use super::outputs::Effects;
 use super::record::Change;
 use super::store::Store;
 use super::{Event, Options, Outgoing, Principal};
-use crate::content::{HeldContent, TakePayload};
+use crate::content::HeldContent;
 use crate::crypto::sign::Signer;
 use crate::forgery::Forgery;
 use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, ReplicaSet, RequestId, TakeHash};
@@ -22,7 +21,7 @@ use crate::message::{PeerMessage, Refused, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::quorum::ClusterSize;
 use crate::time::Time;
-use crate::verified::{Verified, Verifier};
+use crate::verified::Verifier;
 
 pub(super) use fetches::Asked;
 use fetches::Fetches;
@@ -53,18 +52,6 @@ pub(super) struct Context {
     pub(super) refused: u64,
     pub(super) forged: BTreeMap<PublicKey, u64>,
     pub(super) equivocations: BTreeMap<PublicKey, u64>,
-}
-
-/// A Take that may get a first vote: the replica holds its content, the policy allows it, and it is not a premature expiry. A
-/// verified Take is not enough, because anybody can make an expiry Take. Only [`Context::allow`] makes this value.
-pub(super) struct AllowedTake(Verified<TakePayload>);
-
-impl Deref for AllowedTake {
-    type Target = Verified<TakePayload>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.0
-    }
 }
 
 impl Context {
@@ -110,23 +97,6 @@ impl Context {
     pub(super) fn reply(&mut self, to: ClientRef, request: RequestId, body: ReplyBody) {
         self.effects
             .send(Outgoing::Client(to, Reply { request, body }));
-    }
-
-    /// Sends `Found` or `Push` to an operation. For an operation that takes an entry, these are only hints, so they do not wait
-    /// for the disk. Both must skip the wait: if only `Found` waited, it could arrive after a `Push`, and the client would drop the
-    /// pushed entry.
-    pub(super) fn reply_entries(
-        &mut self,
-        to: ClientRef,
-        request: RequestId,
-        is_take: bool,
-        body: ReplyBody,
-    ) {
-        let reply = Outgoing::Client(to, Reply { request, body });
-        match is_take {
-            true => self.effects.send_at_once(reply),
-            false => self.effects.send(reply),
-        }
     }
 
     pub(super) fn send_peers(&mut self, to: &[ReplicaId], message: &PeerMessage) {
@@ -277,27 +247,5 @@ impl Context {
             content.attributes.as_ref(),
             to_take,
         )
-    }
-
-    /// Returns whether this replica knows enough to vote on the Take. It must hold the content that the Take names (A2). For an
-    /// expiry Take, which is unsigned, `q` replicas must also have announced the expiry. Does not check the policy.
-    pub(super) fn is_ready_to_vote(&self, take: &TakePayload) -> bool {
-        self.store.holds(&take.id, &take.content) && !self.is_premature(take)
-    }
-
-    pub(super) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
-        self.allows(take).then(|| AllowedTake(take.clone()))
-    }
-
-    fn is_premature(&self, take: &TakePayload) -> bool {
-        take.is_expiry() && !self.expiries.is_agreed(take)
-    }
-
-    /// Returns whether this replica holds the content, and the policy allows the Take (A4, C6).
-    pub(super) fn allows(&self, take: &TakePayload) -> bool {
-        let policy = self.options.configuration.policy();
-        let attributes = self.store.attributes(&take.id, &take.content);
-        attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
-            && !self.is_premature(take)
     }
 }

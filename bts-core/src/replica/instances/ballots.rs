@@ -5,21 +5,19 @@ use std::collections::BTreeMap;
 
 use super::Instances;
 use super::pending::{Pending, Promised, rank, rank_with_ties};
-use crate::codec;
 use crate::consensus::ballot::owner;
 use crate::consensus::choose::{Choice, choose, values_behind};
-use crate::consensus::promise::{PromiseFault, PromisePayload, SignedPromise, ValidPromise};
+use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
-use crate::crypto::sign::{Kind, SignedBytes};
+use crate::crypto::sign::SignedBytes;
 use crate::forgery::Forgery;
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
-use crate::limits::{TAKES_PER_INSTANCE_MAX, TAKES_PER_PROMISE_MAX};
+use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::misbehavior::Evidence;
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
-use crate::replica::record::Change;
 use crate::verified::Verified;
 
 impl Instances {
@@ -41,23 +39,10 @@ impl Instances {
         true
     }
 
-    /// Enters a higher ballot (R-5.1b). The promise contains the first vote and the prepared certificate. It is logged before it
-    /// is sent (E3).
+    /// Enters a higher ballot, and sends the promise to all peers (R-5.1b, E3).
     pub(super) fn enter(&mut self, ctx: &mut Context, id: &EntryId, ballot: Ballot) {
-        debug_assert!(!ctx.store.is_removed(id), "{id} is removed");
         let takes = self.takes_to_name(ctx, id);
-        let names = takes.iter().map(|take| take.hash());
-        let names = names.take(TAKES_PER_PROMISE_MAX).collect();
-        let payload = PromisePayload::of(id, ctx.store.acceptor(id), ballot, names);
-        let prepared = ctx
-            .store
-            .acceptor_state(id)
-            .and_then(|state| state.prepared.clone());
-        let takes: Vec<_> = takes.into_iter().chain(prepared).collect();
-        let signed = ctx.signer.sign(Kind::Promise, codec::encode(&payload));
-        let signed = ctx.verifier.signed_promise(signed);
-        let signed = signed.expect("our own promise is well-formed");
-        ctx.log(Change::Entered(signed.clone(), takes.clone()));
+        let (signed, takes) = ctx.promise(id, ballot, takes);
         ctx.count("ballot entered");
         let repeat_at = ctx.now + self.timeout_of(ctx, ballot);
         let new = || Pending::new(ctx.now, None);
@@ -105,7 +90,7 @@ impl Instances {
         }
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
-        let lacking = verified.iter().filter(|take| !ctx.is_ready_to_vote(take));
+        let lacking = verified.iter().filter(|take| !ctx.is_votable(take));
         let lacking: Vec<_> = lacking
             .map(|take| FetchKey::Content(id.clone(), take.content))
             .collect();

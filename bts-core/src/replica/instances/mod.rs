@@ -1,6 +1,6 @@
-//! Pending instances: the consensus instances whose decision this replica does not know yet. The acceptor and
-//! the rules that keep agreement are in `consensus`. This component decides when a replica gives a commit vote, enters a ballot
-//! or proposes. Its state may be lost, because clients and peers repeat their messages.
+//! Pending instances: the consensus instances whose decision this replica does not know yet. This component decides when a
+//! replica gives a commit vote, enters a ballot or proposes. `voting.rs` and `consensus` decide whether it may.
+//! The state of this component may be lost, because clients and peers repeat their messages.
 
 mod ballots;
 mod pending;
@@ -24,7 +24,6 @@ use crate::time::{Estimate, Span};
 use crate::verified::Verified;
 
 use pending::{Opener, Pending};
-pub(super) use votes::FirstVote;
 use votes::UnsentVotes;
 
 /// The timeout of ballot 0 grows to at most this many times the configured ballot timeout.
@@ -73,8 +72,8 @@ impl Instances {
         self.decided.pop_front()
     }
 
-    /// Notes a Take that may win: it is valid, the policy allows it, and its content is held. Returns false if the
-    /// opener has too many open instances.
+    /// Notes a Take that a recovery may choose, and starts the ballot timeout. Returns false if the opener has too many
+    /// open instances.
     pub(super) fn add_take(
         &mut self,
         ctx: &mut Context,

@@ -16,7 +16,7 @@ use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
-use crate::replica::record::Change;
+use crate::replica::voting::VotableTake;
 use crate::verified::Verified;
 
 type Takes = BTreeMap<TakeHash, Verified<TakePayload>>;
@@ -51,7 +51,7 @@ impl Instances {
             return ctx.blame(by, why.into());
         }
         if owner(ctx.size, id, ballot) != from {
-            return ctx.blame(by, Forgery::WrongInstance);
+            return ctx.blame(by, Forgery::NotTheOwner);
         }
         if ctx.store.is_removed(id) {
             return ctx.tell_removed(from, id);
@@ -64,14 +64,16 @@ impl Instances {
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
         let allows = |take: &Verified<TakePayload>| ctx.allows(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);
-        let lacks = takes.values().filter(|take| !ctx.is_ready_to_vote(take));
+        let lacks = takes.values().filter(|take| !ctx.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
-        match (justified, takes.get(&proposal.hash)) {
-            (Ok((_, Choice::Free(_))), Some(take)) if ctx.exceeds_reserve(take) => {
+        let proposed = takes.get(&proposal.hash);
+        let exceeds_reserve = proposed.is_some_and(|take| ctx.exceeds_reserve(take));
+        match (justified, proposed.and_then(|take| ctx.votable(take))) {
+            (Ok((_, Choice::Free(_))), _) if exceeds_reserve => {
                 return ctx.count("free choice without room");
             }
-            (Ok((justified, _)), Some(take)) if ctx.is_ready_to_vote(take) => {
-                return self.accept_proposal(ctx, justified, &takes);
+            (Ok((justified, _)), Some(take)) => {
+                return self.accept_proposal(ctx, &justified, &take, &takes);
             }
             (Err(Unjustified::Forged(forgery)), _) => return ctx.blame(by, forgery),
             // The policy can judge a Take only if its entry is held.
@@ -89,9 +91,14 @@ impl Instances {
         }
     }
 
-    fn accept_proposal(&mut self, ctx: &mut Context, proposal: JustifiedProposal, takes: &Takes) {
-        let Statement { id, ballot, hash } = proposal.statement();
-        let (ballot, hash) = (*ballot, *hash);
+    fn accept_proposal(
+        &mut self,
+        ctx: &mut Context,
+        proposal: &JustifiedProposal,
+        proposed: &VotableTake,
+        takes: &Takes,
+    ) {
+        let (id, ballot) = (&proposal.statement().id, proposal.statement().ballot);
         for take in takes.values() {
             if ctx.allows(take) {
                 self.add_take(ctx, take.clone(), None);
@@ -100,12 +107,6 @@ impl Instances {
         if ballot > ctx.store.promised(id) {
             self.enter(ctx, id, ballot);
         }
-        let own = ctx.store.acceptor(id);
-        if own.may_prepare(ballot, hash).is_err() {
-            return ctx.count("proposal refused");
-        }
-        if own.voted() != Some((ballot, hash)) {
-            ctx.log(Change::PrepareVote(proposal));
-        }
+        ctx.prepare_vote(proposal, proposed);
     }
 }

@@ -7,16 +7,16 @@ use super::pending::Pending;
 use crate::consensus::certificate::{
     Statement, ValidCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
-use crate::content::{DecidedTake, PreparedTake, TakePayload};
+use crate::content::{DecidedTake, TakePayload};
 use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::{FetchKey, PeerMessage};
 use crate::misbehavior::Evidence;
-use crate::replica::context::{AllowedTake, Context};
-use crate::replica::record::Change;
+use crate::replica::Principal;
+use crate::replica::context::Context;
+use crate::replica::outputs::DurableVote;
 use crate::replica::timers::Timer;
-use crate::replica::{Outgoing, Principal};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
@@ -29,42 +29,15 @@ const EXPECT_TAKE_WITHIN: Span = Span::from_millis(50);
 /// Durable votes that were not sent yet.
 #[derive(Debug, Default)]
 pub(super) struct UnsentVotes {
-    votes: Vec<(VoteKind, Statement)>,
+    votes: Vec<DurableVote>,
     send_at: Time,
 }
 
-/// The reply to a request for a first vote.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum FirstVote {
-    New,
-    /// The replica had given this vote before.
-    Repeated,
-    /// The replica has promised a ballot, or voted for another Take.
-    Refused,
-}
-
 impl Instances {
-    /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
-    pub(in crate::replica) fn first_vote(
-        &self,
-        ctx: &mut Context,
-        take: &AllowedTake,
-    ) -> FirstVote {
-        let own = ctx.store.acceptor(&take.id);
-        if own.may_first_vote(take.hash()).is_err() {
-            return FirstVote::Refused;
-        }
-        if own.first().is_some() {
-            return FirstVote::Repeated;
-        }
-        ctx.log(Change::FirstVote(Verified::clone(take)));
-        FirstVote::New
-    }
-
     /// Sends the durable votes if it is time. Returns whether there were any.
     pub(in crate::replica) fn send_votes(&mut self, ctx: &mut Context) -> bool {
-        for (kind, statement) in ctx.effects.take_votes() {
-            self.post(ctx, kind, statement);
+        for vote in ctx.effects.take_votes() {
+            self.post(ctx, vote);
         }
         if self.unsent.votes.is_empty() {
             return false;
@@ -74,22 +47,16 @@ impl Instances {
             return false;
         }
         let votes = std::mem::take(&mut self.unsent.votes);
-        let (batch, own) = VoteBatch::sign(&ctx.signer, ctx.options.id, votes);
+        let (me, peers) = (ctx.options.id, ctx.peers());
+        let own = ctx.effects.send_votes(&ctx.signer, me, &peers, votes);
         ctx.count("votes sent");
-        for peer in ctx.peers() {
-            let message = PeerMessage::Votes(batch.clone());
-            ctx.effects.send_at_once(Outgoing::Peer(peer, message));
-        }
-        self.count_votes(ctx, ctx.options.id, own);
+        self.count_votes(ctx, me, own);
         true
     }
 
-    fn post(&mut self, ctx: &Context, kind: VoteKind, statement: Statement) {
-        let is_awaited = self
-            .pending
-            .get(&statement.id)
-            .is_some_and(Pending::is_awaited);
-        let at_once = kind != VoteKind::First || is_awaited || !self.is_fast(ctx);
+    fn post(&mut self, ctx: &Context, vote: DurableVote) {
+        let is_awaited = self.pending.get(vote.id()).is_some_and(Pending::is_awaited);
+        let at_once = vote.kind() != VoteKind::First || is_awaited || !self.is_fast(ctx);
         let send_at = match at_once {
             true => ctx.now,
             false => ctx.now + SEND_AFTER,
@@ -97,7 +64,7 @@ impl Instances {
         if self.unsent.votes.is_empty() || send_at < self.unsent.send_at {
             self.unsent.send_at = send_at;
         }
-        self.unsent.votes.push((kind, statement));
+        self.unsent.votes.push(vote);
     }
 
     /// Notes that somebody waits for the end of this instance. First votes are sent at once, and the timeout for missing ones is
@@ -179,19 +146,17 @@ impl Instances {
         let Some(take) = self.take_of(ctx, &certificate) else {
             return false;
         };
-        if !ctx.is_ready_to_vote(&take) {
+        let Some(take) = ctx.votable(&take) else {
             let key = FetchKey::Content(id.clone(), take.content);
             ctx.want(key, Principal::Replica(ctx.options.id));
             return false;
-        }
+        };
         let ballot = certificate.statement().ballot;
         if ballot > ctx.store.promised(id) {
             self.enter(ctx, id, ballot);
         }
         ctx.count(counters::LOCKED);
-        let prepared =
-            PreparedTake::new(certificate, take).expect("the certificate names this Take");
-        ctx.log(Change::CommitVote(prepared));
+        ctx.commit_vote(certificate, take);
         true
     }
 
@@ -265,7 +230,7 @@ impl Instances {
     ) {
         let id = take.id.clone();
         // The votes prove that a correct replica has allowed this Take. Without the entry, the replica runs no timer.
-        if ctx.is_ready_to_vote(&take) {
+        if ctx.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {
             pending.takes.insert(take.hash(), take);

@@ -9,8 +9,9 @@ use super::waiters::{WaiterKey, WaiterKind};
 use crate::codec;
 use crate::ids::{ContentHash, EntryId, PublicKey};
 use crate::limits::REPLY_BYTES_MAX;
-use crate::message::ReplyBody;
+use crate::message::{ReadMode, ReplyBody};
 use crate::replica::context::Context;
+use crate::replica::outputs::EntryReply;
 use crate::replica::round_robin::in_turn;
 use crate::time::{Span, Time};
 
@@ -94,15 +95,19 @@ impl Readers {
         let Some(waiter) = self.waiters.get(&to).filter(|_| ctx.store.holds(id, hash)) else {
             return 0;
         };
-        let (is_take, full) = (waiter.kind == WaiterKind::In, waiter.full);
+        let full = waiter.full;
+        let mode = match waiter.kind == WaiterKind::In {
+            true => ReadMode::In,
+            false => ReadMode::Rd,
+        };
         let named = [(id.clone(), *hash)].into_iter();
         let Some(candidate) = self.describe(ctx, &to.0, named, full).pop() else {
             return 0;
         };
         ctx.count("pushed");
         let bytes = codec::encoded_len(&candidate);
-        let body = ReplyBody::Push(Box::new(candidate));
-        ctx.reply_entries(to.0, to.1, is_take, body);
+        ctx.effects
+            .send_entries(to, mode, EntryReply::Push(Box::new(candidate)));
         bytes
     }
 }

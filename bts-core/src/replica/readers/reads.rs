@@ -14,6 +14,7 @@ use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, R
 use crate::replica::context::Context;
 use crate::replica::deferred::{Deferred, Page};
 use crate::replica::index::Viewer;
+use crate::replica::outputs::EntryReply;
 use crate::template::Template;
 use crate::tuple::TupleError;
 
@@ -61,26 +62,19 @@ impl Readers {
             };
         }
         let candidates = self.describe(ctx, &from, named.into_iter().map(|(_, c)| c), full);
-        let is_take = read.mode.is_take();
-        if read.mode.waits() {
-            let ReadRequest {
-                space,
-                template,
-                mode,
-                ..
-            } = read;
+        let mode = read.mode;
+        if mode.waits() {
             let waiter = Waiter {
-                space,
-                template,
+                space: read.space,
+                template: read.template,
                 kind: WaiterKind::of(mode),
                 full,
                 credit: PUSHES_PER_WAITER_MAX,
             };
             self.wait((from, request), waiter);
         }
-        let check = None;
-        let body = ReplyBody::Found { candidates, check };
-        ctx.reply_entries(from, request, is_take, body);
+        ctx.effects
+            .send_entries((from, request), mode, EntryReply::Found(candidates));
     }
 
     /// Begins an absence check, and tells the client that nothing matches (R-4.2c, round 1).

@@ -35,8 +35,8 @@ impl Store {
                 let own = self.undecided(&promise.promise.id)?;
                 fits(promise.promise.ballot > own.promised())
             }
-            Change::PrepareVote(proposal) => {
-                let Statement { id, ballot, hash } = proposal.statement();
+            Change::PrepareVote(statement) => {
+                let Statement { id, ballot, hash } = &**statement;
                 let own = self.undecided(id)?;
                 match own.promised().cmp(ballot) {
                     Ordering::Less => Ok(Admitted::Leftover),

@@ -1,0 +1,151 @@
+//! The only code that gives votes and promises. The type of each argument says what must hold before:
+//!
+//! | step | needs |
+//! |---|---|
+//! | first vote | an [`AllowedTake`] |
+//! | promise | a higher ballot |
+//! | prepare vote | a [`JustifiedProposal`], and its [`VotableTake`] |
+//! | commit vote | a prepared certificate, and its [`VotableTake`] |
+//!
+//! `instances` decides when to take these steps. An error there can delay a decision, but cannot cause a second one.
+
+use std::ops::Deref;
+
+use super::context::Context;
+use super::record::Change;
+use crate::codec;
+use crate::consensus::certificate::ValidCertificate;
+use crate::consensus::promise::{PromisePayload, SignedPromise};
+use crate::consensus::proposal::JustifiedProposal;
+use crate::content::{PreparedTake, TakePayload};
+use crate::crypto::sign::Kind;
+use crate::ids::{Ballot, EntryId};
+use crate::limits::TAKES_PER_PROMISE_MAX;
+use crate::verified::Verified;
+
+/// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
+/// Take is not enough for a vote, because anybody can make an expiry Take.
+pub(super) struct VotableTake(Verified<TakePayload>);
+
+/// A [`VotableTake`] that the policy allows (A4, C6).
+pub(super) struct AllowedTake(Verified<TakePayload>);
+
+/// The subject of a vote or promise that has passed the checks of this module. A [`Change`] accepts no other.
+#[derive(Clone, Debug)]
+pub(super) struct Checked<T>(T);
+
+/// The reply to a request for a first vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FirstVote {
+    New,
+    /// The replica had given this vote before.
+    Repeated,
+    /// The replica has promised a ballot, or voted for another Take.
+    Refused,
+}
+
+impl Context {
+    /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
+    pub(super) fn first_vote(&mut self, take: &AllowedTake) -> FirstVote {
+        let own = self.store.acceptor(&take.id);
+        if own.may_first_vote(take.hash()).is_err() {
+            return FirstVote::Refused;
+        }
+        if own.first().is_some() {
+            return FirstVote::Repeated;
+        }
+        self.log(Change::FirstVote(Checked(take.0.clone())));
+        FirstVote::New
+    }
+
+    /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
+    /// and the prepared certificate.
+    pub(super) fn promise(
+        &mut self,
+        id: &EntryId,
+        ballot: Ballot,
+        takes: Vec<Verified<TakePayload>>,
+    ) -> (SignedPromise, Vec<Verified<TakePayload>>) {
+        debug_assert!(!self.store.is_removed(id), "{id} is removed");
+        let names = takes.iter().map(|take| take.hash());
+        let names = names.take(TAKES_PER_PROMISE_MAX).collect();
+        let payload = PromisePayload::of(id, self.store.acceptor(id), ballot, names);
+        let state = self.store.acceptor_state(id);
+        let prepared = state.and_then(|state| state.prepared.clone());
+        let takes: Vec<_> = takes.into_iter().chain(prepared).collect();
+        let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
+        let signed = self.verifier.signed_promise(signed);
+        let signed = signed.expect("our own promise is well-formed");
+        self.log(Change::Entered(Checked(signed.clone()), takes.clone()));
+        (signed, takes)
+    }
+
+    /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the ballot.
+    pub(super) fn prepare_vote(&mut self, proposal: &JustifiedProposal, take: &VotableTake) {
+        let statement = proposal.statement();
+        let (ballot, hash) = (statement.ballot, statement.hash);
+        assert_eq!(take.0.hash(), hash, "the proposal names this Take");
+        let own = self.store.acceptor(&statement.id);
+        if own.may_prepare(ballot, hash).is_err() {
+            return self.count("proposal refused");
+        }
+        if own.voted() != Some((ballot, hash)) {
+            self.log(Change::PrepareVote(Checked(statement.clone())));
+        }
+    }
+
+    /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
+    pub(super) fn commit_vote(&mut self, certificate: ValidCertificate, take: VotableTake) {
+        let prepared = PreparedTake::new(certificate, take.0);
+        let prepared = prepared.expect("the certificate names this Take");
+        self.log(Change::CommitVote(Checked(prepared)));
+    }
+
+    pub(super) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
+        self.is_votable(take).then(|| VotableTake(take.clone()))
+    }
+
+    pub(super) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+        self.allows(take).then(|| AllowedTake(take.clone()))
+    }
+
+    /// Returns whether the Take is a [`VotableTake`].
+    pub(super) fn is_votable(&self, take: &TakePayload) -> bool {
+        self.store.holds(&take.id, &take.content) && !self.is_premature(take)
+    }
+
+    /// Returns whether the Take is an [`AllowedTake`].
+    pub(super) fn allows(&self, take: &TakePayload) -> bool {
+        let policy = self.options.configuration.policy();
+        let attributes = self.store.attributes(&take.id, &take.content);
+        attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
+            && !self.is_premature(take)
+    }
+
+    fn is_premature(&self, take: &TakePayload) -> bool {
+        take.is_expiry() && !self.expiries.is_agreed(take)
+    }
+}
+
+impl Deref for AllowedTake {
+    type Target = Verified<TakePayload>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl<T> Checked<T> {
+    /// Returns the subject of a record in the write-ahead log. The replica had checked it before it wrote the record.
+    pub(super) fn from_log(subject: T) -> Self {
+        Self(subject)
+    }
+}
+
+impl<T> Deref for Checked<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
