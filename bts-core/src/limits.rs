@@ -50,7 +50,7 @@ pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
 /// Maximum number of unsettled Takes of a session.
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Maximum memory for the blocked operations and absence checks of one client key, in bytes. Each counts its template and
-/// [`WAITER_OVERHEAD_BYTES`], so 5000 fit.
+/// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
 pub const WAITING_BYTES_PER_CLIENT_MAX: usize = 16 * 1024 * 1024;
 /// Bytes that a blocked operation or an absence check needs besides its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;

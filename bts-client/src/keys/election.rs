@@ -19,7 +19,7 @@ use crate::stream::ResultStream;
 pub struct Election(Key);
 
 impl Space {
-    /// Returns the election with this name.
+    /// Returns a handle to an election. Sends nothing: the election exists once a client uses it.
     pub fn election(&self, name: &str) -> Election {
         Election(Key(KeyGroup::new(self, "election", name)))
     }

@@ -90,7 +90,7 @@ impl<T, R: Serialize> Claim<T, R> {
         &self.id
     }
 
-    /// Returns the task.
+    /// Returns the value that was pushed.
     pub fn task(&self) -> &T {
         &self.task
     }

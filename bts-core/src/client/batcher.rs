@@ -10,7 +10,7 @@ use crate::time::{Span, Time};
 
 /// The batching delay is the time that requests wait in the replicas' queues, divided by this number.
 const DELAY_FRACTION: u64 = 2;
-/// Shorter batching delays are skipped, because a program cannot wait for so short a time.
+/// Minimum batching delay. Timers are too coarse for shorter ones.
 const DELAY_MIN: Span = Span::from_millis(1);
 /// Upper bound on the batching delay.
 const DELAY_MAX: Span = Span::from_millis(20);

@@ -17,14 +17,14 @@ const OPEN_MAX: usize = 8;
 /// The requests for the contents of one entry.
 #[derive(Debug)]
 pub(super) struct Fetch {
-    open: Vec<Question>,
+    open: Vec<OpenFetch>,
     /// How often each replica was asked for a content.
     asked: BTreeMap<ReplicaId, u32>,
     again: Backoff,
 }
 
 #[derive(Debug)]
-struct Question {
+struct OpenFetch {
     request: RequestId,
     wanted: ContentHash,
     to: Vec<ReplicaId>,
@@ -43,8 +43,8 @@ impl Default for Fetch {
 impl Fetch {
     /// Returns the content that this request asks for.
     pub(super) fn wanted_by(&self, request: RequestId) -> Option<ContentHash> {
-        let question = self.open.iter().find(|open| open.request == request);
-        question.map(|question| question.wanted)
+        let fetch = self.open.iter().find(|open| open.request == request);
+        fetch.map(|fetch| fetch.wanted)
     }
 
     pub(super) fn asked(&self, replica: ReplicaId) -> u32 {
@@ -87,7 +87,7 @@ impl Fetch {
             let id = id.clone();
             let request = step.ask(to.iter().copied(), ClientBody::Fetch { id, hash });
             let wanted = hash;
-            self.open.push(Question {
+            self.open.push(OpenFetch {
                 request,
                 wanted,
                 to,
@@ -101,6 +101,6 @@ impl Fetch {
 
     pub(super) fn close(self, step: &mut Step<'_>) {
         let open = self.open.into_iter();
-        open.for_each(|question| step.close(question.request));
+        open.for_each(|fetch| step.close(fetch.request));
     }
 }

@@ -41,7 +41,7 @@ struct Exchange {
     answered: ReplicaSet,
     /// Whether this is a blocked `rd` or `in`. It ends with the connection, so the client sends it again on the next one, even if
     /// it was answered.
-    lasts: bool,
+    is_waiter: bool,
     /// When it was first sent, or `None` if the RTT is no longer measured. Automatic repetitions do not end the measurement,
     /// because some replicas may always need longer.
     sent_at: Option<Time>,
@@ -68,11 +68,11 @@ impl Requests {
         now: Time,
     ) -> Vec<Addressed> {
         let messages = messages(request, &bodies, |_| true);
-        let lasts = bodies.values().any(|body| body.is_waiter());
+        let is_waiter = bodies.values().any(|body| body.is_waiter());
         let exchange = Exchange {
             bodies,
             answered: ReplicaSet::default(),
-            lasts,
+            is_waiter,
             sent_at: Some(now),
             asked_later: Vec::new(),
             repeat: repeat_after(every, now),
@@ -132,7 +132,7 @@ impl Requests {
     /// other clients.
     pub(super) fn owners_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
-        let waiting = newest.filter(|(_, asked)| !asked.lasts && asked.answered.len() < quorum);
+        let waiting = newest.filter(|(_, asked)| !asked.is_waiter && asked.answered.len() < quorum);
         let mut owners: Vec<OperationId> = waiting.map(|((owner, _), _)| *owner).collect();
         owners.dedup();
         owners.len()
@@ -216,7 +216,7 @@ impl Requests {
             let Some(body) = exchange.bodies.get(&replica) else {
                 continue;
             };
-            if exchange.lasts {
+            if exchange.is_waiter {
                 exchange.answered.remove(replica);
             }
             if !exchange.answered.contains(replica) {

@@ -307,14 +307,16 @@ impl Step<'_> {
         take.well_formed(&me.key)
             .inspect_err(|_| self.shared.takes.settle(number))?;
         self.sign(Kind::Take, codec::encode(&take));
-        self.shared.taken_entries.engage(&take.id, self.op_id);
+        self.shared
+            .taken_entries
+            .begin_attempt(&take.id, self.op_id);
         Ok(take)
     }
 
     /// Notes that the outcome of a Take is known, or that the Take will never be sent.
     pub(super) fn end_take(&mut self, take: &TakePayload) {
         self.shared.takes.settle(take.number);
-        self.shared.taken_entries.disengage(&take.id);
+        self.shared.taken_entries.end_attempt(&take.id);
     }
 
     pub(super) fn sign_end(&mut self, session: Session) {

@@ -11,7 +11,7 @@ const TAKEN_MAX: usize = 1024;
 /// The entries that the operations of one client are taking or have taken.
 #[derive(Debug, Default)]
 pub(super) struct TakenEntries {
-    engaged: BTreeMap<EntryId, OperationId>,
+    in_flight: BTreeMap<EntryId, OperationId>,
     /// Operations that wait for the end of another one's attempt.
     waiting: BTreeMap<EntryId, BTreeSet<OperationId>>,
     /// Operations whose wait is over.
@@ -21,13 +21,13 @@ pub(super) struct TakenEntries {
 }
 
 impl TakenEntries {
-    pub(super) fn engage(&mut self, id: &EntryId, by: OperationId) {
-        self.engaged.insert(id.clone(), by);
+    pub(super) fn begin_attempt(&mut self, id: &EntryId, by: OperationId) {
+        self.in_flight.insert(id.clone(), by);
     }
 
     /// Notes that the attempt to take an entry has ended.
-    pub(super) fn disengage(&mut self, id: &EntryId) {
-        self.engaged.remove(id);
+    pub(super) fn end_attempt(&mut self, id: &EntryId) {
+        self.in_flight.remove(id);
         self.freed
             .extend(self.waiting.remove(id).into_iter().flatten());
     }
@@ -45,7 +45,7 @@ impl TakenEntries {
 
     /// Returns whether another operation is taking the entry. If so, `asker` is woken when that attempt has ended.
     pub(super) fn leave_to_other(&mut self, id: &EntryId, asker: OperationId) -> bool {
-        let is_other = self.engaged.get(id).is_some_and(|by| *by != asker);
+        let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {
             self.waiting.entry(id.clone()).or_default().insert(asker);
         }
@@ -54,7 +54,7 @@ impl TakenEntries {
 
     /// Returns whether an operation of this client is taking the entry, or has taken it.
     pub(super) fn is_used(&self, id: &EntryId) -> bool {
-        self.engaged.contains_key(id) || self.taken.contains(id)
+        self.in_flight.contains_key(id) || self.taken.contains(id)
     }
 
     /// Returns whether an operation of this client has taken the entry.

@@ -1,12 +1,6 @@
 //! which value a ballot may propose, given exactly `P` valid promises for it. The owner of the ballot and the replicas
 //! that check its proposal run the same code.
 //!
-//! | the promises contain | the value |
-//! |---|---|
-//! | a prepared certificate | (a) that of the certificate with the highest ballot |
-//! | no prepared certificate, and a value that may be decided by first votes | (b) this one |
-//! | neither | (c) any allowed value in them |
-//!
 //! The section "Why one value" in docs/protocol.md says why this is safe.
 
 use std::collections::{BTreeMap, BTreeSet};

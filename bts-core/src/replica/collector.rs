@@ -19,9 +19,9 @@ use crate::time::{Span, Time};
 const FORGET_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
 const FORGET_BATCH_MAX: usize = 4096;
-/// The replica asks its peers about a decision that it has kept for this long. The time doubles with each question.
+/// The replica asks its peers about a decision that it has kept for this long. The time doubles with each request.
 const ASK_AFTER: Span = Span::from_millis(5_000);
-/// The longest time between two questions about one decision.
+/// The longest time between two requests about one decision.
 const ASK_AFTER_MAX: Span = Span::from_millis(600_000);
 /// Maximum number of decisions about which peers are asked at once.
 const ASK_BATCH_MAX: usize = 64;
@@ -241,8 +241,8 @@ impl Collector {
             let known = kept.forgot;
             for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
-                    let question = PeerMessage::Fetch(FetchKey::Decision(id.id().clone()));
-                    ctx.effects.send_peer(peer, question);
+                    let request = PeerMessage::Fetch(FetchKey::Decision(id.id().clone()));
+                    ctx.effects.send_peer(peer, request);
                 }
             }
             ctx.count("asked to forget");

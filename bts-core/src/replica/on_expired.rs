@@ -88,7 +88,7 @@ impl Replica {
     }
 
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
-        // A peer may vote because of this message, and then depends on this replica to agree, also after a restart.
+        // Peers count the announcement, so it must survive a restart.
         if !self.ctx.store.has_announced_expiry(id, &hash) {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }

@@ -75,8 +75,8 @@ impl Replica {
         }
     }
 
-    /// Sends a kept decision to a peer that lacks it. A restart can bring back a forgotten decision that the stream to this peer
-    /// has passed. If another peer is down, the replica could never forget the decision again.
+    /// Sends a kept decision to a peer that lacks it. A restart can restore a forgotten decision that the stream has already
+    /// passed. To forget it again, the replica may need this peer's acknowledgement.
     pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchKey) {
         if let FetchKey::Decision(id) = &key
             && self.ctx.store.kept(id).is_some()

@@ -1,8 +1,4 @@
 //! Quotas: how many bytes each client key has stored at this replica.
-//!
-//! An entry counts for its writer. Replacements and kept decisions count for the client of the Take. If the writer's quota is
-//! full, an entry that a reader writes back counts for the reader, and one that a peer sends still counts for the writer. Both
-//! use a second counter with the same limit, so a reader can write entries back without using up the room for its own.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +8,7 @@ use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
 use crate::tuple::Tuple;
 
-/// One of the two quotas of a client key.
+/// The counter that a new entry is charged to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
     /// Bytes that the client key stored by its own operations.

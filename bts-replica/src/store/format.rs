@@ -111,7 +111,7 @@ pub(super) struct Changes {
 }
 
 impl FileId {
-    /// Returns a new random file.
+    /// Returns a new random id.
     pub(super) fn draw(kind: Kind) -> Self {
         let number = rand::random();
         Self { kind, number }

@@ -16,13 +16,13 @@ use crate::time::{Span, Time};
 use crate::verified::Verified;
 
 /// Time after which the client repeats its Take, so that the replicas know that it waits. It doubles with each repetition.
-const AGAIN: Span = Span::from_millis(200);
+const RETRY_INTERVAL: Span = Span::from_millis(200);
 /// Minimum repetition interval after `q` replicas have voted.
-const AGAIN_AFTER_QUORUM: Span = Span::from_millis(10);
+const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// After this time without an answer, another client with the same client key may have ended the session. Other clients wait
 /// twice as long, because clocks differ.
-const AWAY: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
+const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 #[derive(Debug)]
 pub(in crate::client) struct Attempt {
@@ -36,7 +36,7 @@ pub(in crate::client) struct Attempt {
     refusals: Refusals,
     /// Replicas that have refused the Take for now.
     postponed_by: ReplicaSet,
-    again: Backoff,
+    retry: Backoff,
     is_repeated: bool,
     /// When each replica last replied.
     heard: BTreeMap<ReplicaId, Time>,
@@ -86,7 +86,10 @@ impl Attempt {
             lost: ReplicaSet::default(),
             refusals: Refusals::default(),
             postponed_by: ReplicaSet::default(),
-            again: Backoff::starting(step.now + step.timeout().max(AGAIN), AGAIN.doubled(1)),
+            retry: Backoff::starting(
+                step.now + step.timeout().max(RETRY_INTERVAL),
+                RETRY_INTERVAL.doubled(1),
+            ),
             is_repeated: false,
             heard: BTreeMap::new(),
         }
@@ -104,14 +107,14 @@ impl Attempt {
         body: ReplyBody,
     ) -> Option<AttemptOutcome> {
         let size = step.size();
-        let was_away = self.is_away(step);
+        let was_away = self.may_have_lost_session(step);
         self.heard.insert(from, step.now);
         if temporary_refusal(&body).is_some()
             && self.postponed_by.insert(from)
             && self.postponed_by.len() == size.weak_quorum()
         {
             // A swap may wait for room forever. Other operations of this client must not wait for it.
-            step.shared.taken_entries.disengage(&self.take.id);
+            step.shared.taken_entries.end_attempt(&self.take.id);
         }
         match body {
             ReplyBody::Voted => {
@@ -159,15 +162,15 @@ impl Attempt {
     }
 
     /// Returns whether this client may have been away for so long that another one has ended its session.
-    fn is_away(&self, step: &Step<'_>) -> bool {
-        let is_recent = |at: &&Time| step.now.since(**at) < AWAY;
+    fn may_have_lost_session(&self, step: &Step<'_>) -> bool {
+        let is_recent = |at: &&Time| step.now.since(**at) < SESSION_SUSPECT_AFTER;
         let recent = self.heard.values().filter(is_recent).count();
-        step.now.since(self.began) >= AWAY && recent < step.size().ack_quorum()
+        step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().ack_quorum()
     }
 
     /// Repeats the Take if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        if self.again.fires(step.now, step.timeout()) {
+        if self.retry.fires(step.now, step.timeout()) {
             if !self.is_repeated && self.voted.len() >= step.size().ack_quorum() {
                 for late in self.missing(step) {
                     step.shared.stragglers.on_late(late, step.now);
@@ -176,7 +179,7 @@ impl Attempt {
             self.is_repeated = true;
             step.ask_all_again(self.request);
         }
-        wake.at(self.again.due_at());
+        wake.at(self.retry.due_at());
     }
 
     /// Decides when to repeat the Take after `q` replicas have voted for it. The replicas answer a repetition when they know
@@ -193,12 +196,12 @@ impl Attempt {
         let due_at = match late.iter().any(|late| shared.rtt.is_connected(**late)) {
             _ if can_be_fast => {
                 let took = step.now.since(self.began).times(2);
-                step.now + took.max(AGAIN_AFTER_QUORUM)
+                step.now + took.max(RETRY_AFTER_QUORUM)
             }
             true => step.now,
             false => return,
         };
-        self.again = Backoff::starting(due_at.min(self.again.due_at()), AGAIN);
+        self.retry = Backoff::starting(due_at.min(self.retry.due_at()), RETRY_INTERVAL);
     }
 
     /// Returns the replicas that have not told this client that they voted.

@@ -17,7 +17,7 @@ pub(in crate::client) struct EndSessions {
     /// Whether the client's own session ends too. Then the operation does not wait for replicas that have just started.
     own: bool,
     /// The request for the sessions of this client key, until enough replicas have answered.
-    question: Option<RequestId>,
+    query: Option<RequestId>,
     reports: BTreeMap<ReplicaId, SessionReport>,
     /// Number of ends that wait to be signed.
     unsigned: usize,
@@ -40,7 +40,7 @@ impl EndSessions {
         }
         Self {
             own,
-            question: Some(step.ask_all(ClientBody::Sessions)),
+            query: Some(step.ask_all(ClientBody::Sessions)),
             reports: BTreeMap::new(),
             unsigned: usize::from(own),
             sent: BTreeMap::new(),
@@ -70,7 +70,7 @@ impl EndSessions {
                 self.end_crashed(step);
             }
             // The replica does not know yet which sessions are connected. A client that closes does not wait for that.
-            ReplyBody::Refused(Refused::Starting) if self.own => self.close_question(step),
+            ReplyBody::Refused(Refused::Starting) if self.own => self.close_query(step),
             _ => {}
         }
         None
@@ -81,16 +81,16 @@ impl EndSessions {
         let needed = step.size().ack_quorum();
         let mut sent = self.sent.values();
         let all_acknowledged = sent.all(|acks| acks.len() >= needed);
-        let is_over = self.question.is_none() && self.unsigned == 0 && all_acknowledged;
+        let is_over = self.query.is_none() && self.unsigned == 0 && all_acknowledged;
         is_over.then_some(Outcome::Ended)
     }
 
     fn end_crashed(&mut self, step: &mut Step<'_>) {
-        if self.question.is_none() || self.reports.len() < step.size().ack_quorum() {
+        if self.query.is_none() || self.reports.len() < step.size().ack_quorum() {
             return;
         }
         let crashed = self.crashed(step);
-        self.close_question(step);
+        self.close_query(step);
         self.unsigned += crashed.len();
         crashed.into_iter().for_each(|id| step.sign_end(id));
     }
@@ -109,9 +109,9 @@ impl EndSessions {
         crashed.take(SESSIONS_ENDED_AT_ONCE_MAX).collect()
     }
 
-    fn close_question(&mut self, step: &mut Step<'_>) {
-        if let Some(question) = self.question.take() {
-            step.close(question);
+    fn close_query(&mut self, step: &mut Step<'_>) {
+        if let Some(query) = self.query.take() {
+            step.close(query);
         }
     }
 }

@@ -171,7 +171,7 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // Throttles a replica that is far ahead only while `f+1` others catch up. Waiting for confirmation could take forever.
+        // Pauses a replica that is far ahead only while `f+1` others are catching up. Its changes may never be confirmed.
         let behind = self
             .journals
             .iter()

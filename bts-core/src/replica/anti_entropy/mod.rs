@@ -29,7 +29,7 @@ const CATCH_UP_AFTER: Span = Span::from_millis(50);
 const BACKGROUND_EVERY: Span = Span::from_millis(1000);
 /// How long a difference may last before the replica acts on it. Most differences are due to messages in flight.
 const IN_FLIGHT: Span = Span::from_millis(300);
-/// Time until an unanswered question is repeated. It doubles with each repetition, at most `ANSWER_DOUBLINGS_MAX` times.
+/// Time until an unanswered request is repeated. It doubles with each repetition, at most `ANSWER_DOUBLINGS_MAX` times.
 const ANSWER_WITHIN: Span = Span::from_millis(1000);
 const ANSWER_DOUBLINGS_MAX: u32 = 5;
 /// How long to wait for the next of the requested contents, and how often to request them.
@@ -132,7 +132,7 @@ impl AntiEntropy {
     }
 
     /// Tells a peer whether this replica holds the same contents in a range, and lists them if not. The size of an answer and the
-    /// rate of questions are limited (C6).
+    /// request rate are limited.
     pub(super) fn on_range_digest(
         &mut self,
         ctx: &mut Context,
@@ -153,7 +153,7 @@ impl AntiEntropy {
             .send_peer(from, PeerMessage::RangeContents(answer));
     }
 
-    /// Handles a peer's answer about a range. Ignores it if it does not fit the question.
+    /// Handles a peer's answer about a range. Ignores it if it does not fit the request.
     pub(super) fn on_range_contents(
         &mut self,
         ctx: &mut Context,

@@ -11,7 +11,7 @@ use crate::message::{AntiEntropyProgress, RangeContents};
 use crate::replica::store::Store;
 use crate::time::{Span, Time};
 
-/// Minimum time between two ranges that are compared with a peer. The same rate limits the questions of the peer.
+/// Minimum time between two ranges that are compared with a peer. The same rate limits the requests of the peer.
 const RANGE_EVERY: Span = Span::from_millis(5);
 /// Burst size of this rate limit.
 const RANGES_AT_ONCE: u64 = 64;
@@ -61,7 +61,7 @@ pub(super) struct Pass {
     /// Whether this replica has compared everything that the peer had or lacked when it connected, and has fetched what was
     /// missing.
     is_caught_up: bool,
-    /// The rate limit on the peer's questions: the theoretical arrival time of the next one, as in GCRA.
+    /// The rate limit on the peer's requests: the theoretical arrival time of the next one, as in GCRA.
     spent_until: Time,
 }
 
@@ -153,7 +153,7 @@ impl Pass {
             if fetching.asked.is_empty() && !fetching.waiting.is_empty())
     }
 
-    /// Returns whether the peer may ask about a range now. If so, the question counts.
+    /// Returns whether the peer may ask about a range now. If so, the request counts.
     pub(super) fn may_ask(&mut self, now: Time) -> bool {
         let limit = now + RANGE_EVERY.times(RANGES_AT_ONCE);
         let may = self.spent_until <= limit;
@@ -216,7 +216,7 @@ impl Pass {
         self.rewind();
     }
 
-    /// Updates `is_caught_up` after a range, or after questions about removed entries.
+    /// Updates `is_caught_up` after a range, or after requests about removed entries.
     pub(super) fn note_caught_up(&mut self) {
         let is_complete = !self.is_fast && self.complete_at.is_some();
         self.is_caught_up |= is_complete && self.maybe_removed.is_empty();
@@ -310,8 +310,8 @@ impl MaybeRemoved {
         self.waiting.extend(ids.into_iter().take(room));
     }
 
-    /// Returns the entries to ask about next. If all entries of the last question are still present, the peer probably lacks many
-    /// entries, and the rest is left to later passes. Otherwise the number of entries per question doubles, up to
+    /// Returns the entries to ask about next. If all entries of the last request are still present, the peer probably lacks many
+    /// entries, and the rest is left to later passes. Otherwise the number of entries per request doubles, up to
     /// `MAYBE_REMOVED_MAX`.
     pub(super) fn next(&mut self, is_held: impl Fn(&EntryId) -> bool) -> Vec<EntryId> {
         let asked = std::mem::take(&mut self.asked);

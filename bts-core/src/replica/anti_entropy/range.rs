@@ -55,7 +55,7 @@ impl OwnRange {
     }
 }
 
-/// Returns whether this answers the question about the range from `from` to `to`. The list must be in order, lie within the
+/// Returns whether this answers the request about the range from `from` to `to`. The list must be in order, lie within the
 /// range, and end early only if it is full. Otherwise a faulty peer could make a pass endless.
 pub(super) fn is_answer(
     answer: &RangeContents,

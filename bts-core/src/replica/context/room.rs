@@ -59,10 +59,10 @@ impl Context {
         true
     }
 
-    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica handles only questions.
+    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica handles only requests.
     pub(in crate::replica) fn drops_unlogged(&mut self, message: &PeerMessage) -> bool {
-        let is_question = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
-        let drops = !self.can_log() && !is_question;
+        let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
+        let drops = !self.can_log() && !is_request;
         if drops {
             self.count("dropped, no room");
         }
