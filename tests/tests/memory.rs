@@ -34,7 +34,7 @@ fn per_entry(work: impl FnOnce()) -> i64 {
 fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Replica, i64) {
     let setup = Setup::calm(1, 0);
     let configuration = setup.configuration();
-    let signer = Signer::new(setup.client_key(0), *configuration.signing_context());
+    let signer = bts_test_signing::signer(&configuration, setup.client_key(0));
     let options = setup.replica_options(&configuration, 0);
     let log = (1..).map(Lsn).zip(log(signer));
     let mut made = None;

@@ -49,7 +49,7 @@ fn batch_r25_simultaneous_messages_share_a_signature() {
     assert_eq!(sent.len(), 5 * 4);
     let signatures = sent.iter().map(|(_, _, entry)| entry.seal.signature);
     assert_eq!(signatures.collect::<BTreeSet<_>>().len(), 1);
-    let verifier = Verifier::new(Arc::clone(&harness.configuration));
+    let verifier = Verifier::new(Arc::clone(&harness.keys.configuration));
     for (to, request, entry) in sent {
         assert!(verifier.entry(entry).is_ok());
         harness.reply(to, request, ReplyBody::Ack);

@@ -7,22 +7,20 @@ use bts_core::client::{
     Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, WatchEvent, With,
 };
 use bts_core::codec;
-use bts_core::configuration::{Configuration, Policy};
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
-use bts_core::content::{Content, Decision, EntryPayload, NewTuple, TakePayload};
-use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::content::{Content, Decision, NewTuple, TakePayload};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    Ballot, ClusterId, ContentHash, EntryId, PublicKey, ReplicaId, RequestId, Seq, Session,
-    SpaceName, TakeHash, TakeNumber,
+    ContentHash, EntryId, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber,
 };
 use bts_core::message::{
     ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeRequest,
 };
 use bts_core::template::{Pattern, Template};
-use bts_core::time::{Span, Time};
+use bts_core::time::Time;
 use bts_core::tuple::Tuple;
-use bts_core::verified::VerifiedRoots;
-use ed25519_dalek::SigningKey;
+use bts_test_signing::forge::{ClientForge, take_hash_of};
+use bts_test_signing::{Keys, statement};
 
 use crate::reports::{in_full, named, no_room};
 
@@ -36,12 +34,11 @@ pub(crate) struct Sent {
 
 pub(crate) struct Harness {
     pub(crate) client: Client,
-    pub(crate) configuration: Arc<Configuration>,
+    pub(crate) keys: Keys,
     pub(crate) me: PublicKey,
     pub(crate) events: Vec<(ReplicaId, String)>,
     pub(crate) watched: Vec<WatchEvent>,
-    replicas: Vec<Signer>,
-    stranger: Signer,
+    stranger: ClientForge,
     now: u64,
     sent: Vec<(ReplicaId, ClientRequest)>,
     settled_below: TakeNumber,
@@ -74,30 +71,18 @@ impl Harness {
 
     /// Creates a client that sends reads to a quorum first if `thrifty_from` requests are open.
     pub(crate) fn thrifty(n: u8, f: usize, thrifty_from: usize) -> Self {
-        let key = |seed: u8| SigningKey::from_bytes(&[seed; 32]);
-        let public = |seed| PublicKey(key(seed).verifying_key().to_bytes());
-        let keys: Vec<_> = (0..n).map(|i| public(100 + i)).collect();
-        let cluster = ClusterId([9; 32]);
-        let configuration = Configuration::new(cluster, 1, keys, f, Policy::default());
-        let configuration = Arc::new(configuration.expect("a legal cluster"));
-        let context = *configuration.signing_context();
+        let keys = Keys::new(100..100 + n, f);
         let client = Client::new(Options {
-            configuration: Arc::clone(&configuration),
-            key: key(1),
-            session: Session(7),
-            candidates: 4,
-            resend: Span::from_millis(500),
             thrifty_from,
-            roots: VerifiedRoots::default(),
+            ..keys.client_options(1, Session(7))
         });
         let mut harness = Self {
             client,
-            me: public(1),
-            configuration,
+            me: keys.client(1).public(),
             events: Vec::new(),
             watched: Vec::new(),
-            replicas: (0..n).map(|i| Signer::new(key(100 + i), context)).collect(),
-            stranger: Signer::new(key(2), context),
+            stranger: keys.session(2, Session(3)),
+            keys,
             now: 1_000_000,
             sent: Vec::new(),
             settled_below: TakeNumber(0),
@@ -270,7 +255,7 @@ impl Harness {
             ClientBody::Read(read) => Some(read.clone()),
             _ => None,
         });
-        assert_eq!(reads.len(), self.replicas.len(), "a read goes to all");
+        assert_eq!(reads.len(), self.keys.replicas.len(), "a read goes to all");
         let (_, request, read) = reads.remove(0);
         (request, read)
     }
@@ -281,7 +266,7 @@ impl Harness {
             ClientBody::Take(take) => Some(take.clone()),
             _ => None,
         });
-        assert_eq!(takes.len(), self.replicas.len(), "a Take goes to all");
+        assert_eq!(takes.len(), self.keys.replicas.len(), "a Take goes to all");
         let (request, payload) = (takes[0].1, payload_of(&takes[0].2.take));
         let takes = takes.into_iter().map(|(_, _, take)| take);
         (request, payload, takes.collect())
@@ -318,19 +303,11 @@ impl Harness {
     }
 
     pub(crate) fn entry_of(&self, seq: u64, tuple: Tuple) -> Entry {
-        let writer = self.stranger.public();
-        let id = EntryId::written(space(), writer, Session(3), Seq(seq));
-        let payload = EntryPayload {
-            id: id.clone(),
-            tuple: tuple.clone(),
-            attributes: None,
-        };
-        let signed = self.stranger.sign(Kind::Entry, codec::encode(&payload));
-        let context = self.configuration.signing_context();
-        let hash = context.leaf(Kind::Entry, &signed.signer, &signed.payload);
+        let id = self.stranger.id(&space(), seq);
+        let signed = self.stranger.entry(id.clone(), tuple.clone());
         Entry {
             id,
-            hash: ContentHash(hash),
+            hash: self.stranger.content_hash(&signed),
             content: Content::Signed(signed),
             tuple,
         }
@@ -360,36 +337,13 @@ impl Harness {
         kind: VoteKind,
         voters: Range<u16>,
     ) -> Entry {
-        let (tuple, payload) = (
-            replacement.tuple.clone(),
-            TakePayload {
-                client: self.stranger.public(),
-                session: Session(3),
-                number: TakeNumber(1),
-                id: old.id.clone(),
-                content: old.hash,
-                replacement: Some(replacement),
-            },
-        );
-        let take = self.stranger.sign(Kind::Take, codec::encode(&payload));
-        let context = self.configuration.signing_context();
-        let hash = TakeHash(context.leaf(Kind::Take, &take.signer, &take.payload));
-        let statement = Statement {
-            id: old.id.clone(),
-            ballot: Ballot::ZERO,
-            hash,
-        };
-        let votes = voters.map(|replica| {
-            let signer = &self.replicas[usize::from(replica)];
-            let vote = SealedVote::new(signer, ReplicaId(replica), kind, &statement);
-            (vote.replica, vote.seal)
-        });
-        let certificate = Certificate {
-            kind,
-            payload: codec::encode(&statement),
-            votes: votes.collect(),
-            carried: None,
-        };
+        let tuple = replacement.tuple.clone();
+        let take = self
+            .stranger
+            .take(1, old.id.clone(), old.hash, Some(replacement));
+        let hash = take_hash_of(&self.keys.configuration, &take);
+        let said = statement(&old.id, 0, hash);
+        let certificate = self.keys.certificate(kind, &said, voters);
         Entry {
             id: old.id.next(),
             hash: ContentHash(hash.0),

@@ -3,13 +3,13 @@
 
 use bts_core::consensus::acceptor::{Acceptor, Refusal};
 use bts_core::ids::Ballot;
+use bts_test_signing::Keys;
 
 use crate::signed_statements::Statements;
-use crate::support::Cluster;
 
 #[test]
 fn acceptor_a11_first_vote_once_and_in_ballot_0_only() {
-    let signed = Statements::new(Cluster::of_four(), &[true, true]);
+    let signed = Statements::new(Keys::of_four(), &[true, true]);
     let (a, b) = (signed.hash(0), signed.hash(1));
     let mut acceptor = Acceptor::default();
     assert!(acceptor.is_untouched());
@@ -29,7 +29,7 @@ fn acceptor_a11_first_vote_once_and_in_ballot_0_only() {
 
 #[test]
 fn acceptor_a10_prepare_vote_once_per_ballot_and_never_below_the_promise() {
-    let signed = Statements::new(Cluster::of_four(), &[true, true]);
+    let signed = Statements::new(Keys::of_four(), &[true, true]);
     let (take, other) = (signed.hash(0), signed.hash(1));
     let mut acceptor = Acceptor::default();
     assert!(
@@ -54,7 +54,7 @@ fn acceptor_a10_prepare_vote_once_per_ballot_and_never_below_the_promise() {
 
 #[test]
 fn acceptor_a11_prepared_certificate_is_replaced_by_higher_ballots_only() {
-    let signed = Statements::new(Cluster::of_four(), &[true]);
+    let signed = Statements::new(Keys::of_four(), &[true]);
     let mut acceptor = Acceptor::default();
     acceptor.commit_vote(signed.prepared(0, 0));
     assert_eq!(acceptor.may_commit(Ballot(0)), Ok(()));
@@ -80,14 +80,14 @@ fn acceptor_promise_never_falls() {
 #[test]
 #[should_panic(expected = "a ballot is entered before its commit vote")]
 fn acceptor_e3_joins_a_ballot_by_entering_it() {
-    let signed = Statements::new(Cluster::of_four(), &[true]);
+    let signed = Statements::new(Keys::of_four(), &[true]);
     Acceptor::default().commit_vote(signed.prepared(1, 0));
 }
 
 #[test]
 #[should_panic(expected = "two prepared certificates of one ballot")]
 fn acceptor_stops_when_more_than_f_replicas_are_faulty() {
-    let signed = Statements::new(Cluster::of_four(), &[true, true]);
+    let signed = Statements::new(Keys::of_four(), &[true, true]);
     let mut acceptor = Acceptor::default();
     acceptor.commit_vote(signed.prepared(0, 0));
     acceptor.commit_vote(signed.prepared(0, 1));

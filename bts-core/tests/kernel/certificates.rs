@@ -6,8 +6,9 @@ use bts_core::content::{DecidedTake, Decision};
 use bts_core::crypto::sign::Kind;
 use bts_core::forgery::Forgery;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, id_in, signed, some_hash, statement, take_payload};
+use crate::support::{id_in, signed, some_hash, take_payload};
 use crate::votes::{altered, statements};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
@@ -18,7 +19,7 @@ fn entry() -> EntryId {
 
 #[test]
 fn certificate_needs_q_distinct_replicas() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     for (kind, said) in statements() {
         let refusal = |voters: &[u16]| {
             let certificate = cluster.certificate(kind, &said, voters.iter().copied());
@@ -38,7 +39,7 @@ fn certificate_needs_q_distinct_replicas() {
 
 #[test]
 fn certificate_with_one_invalid_vote_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     for (kind, said) in statements() {
         let good = cluster.certificate(kind, &said, 0..4);
         for index in 0..4_u16 {
@@ -74,9 +75,9 @@ fn certificate_with_one_invalid_vote_is_refused() {
 /// Checks which votes decide and which are a prepared certificate, for n = 4 and n = 6.
 #[test]
 fn certificate_kind_and_size_determine_whether_it_decides() {
-    let four = Cluster::of_four();
-    let six = Cluster::new(6, 1, 1, [9; 32]);
-    let decides = |cluster: &Cluster, kind, voters| {
+    let four = Keys::of_four();
+    let six = Keys::new(0..6, 1);
+    let decides = |cluster: &Keys, kind, voters| {
         let ballot = u32::from(kind == VoteKind::Prepare);
         let said = statement(&entry(), ballot, some_hash(1));
         let certificate = cluster.certificate(kind, &said, 0..voters);
@@ -108,7 +109,7 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
 
 #[test]
 fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let said = statement(&entry(), 2, some_hash(1));
     let prepared = |kind, id: &EntryId| {
         let certificate = cluster.certificate(kind, &said, 0..3);
@@ -137,7 +138,7 @@ fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() 
 
 #[test]
 fn decision_with_another_take_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let take = take_payload(&client, &entry());
     let bytes = signed(&client, Kind::Take, &take);
@@ -163,7 +164,7 @@ fn decision_with_another_take_is_refused() {
 /// R-2.3 (A3) Two Takes that differ only in the replacement are different values.
 #[test]
 fn decision_a3_takes_with_different_replacements_are_different_values() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let mut take = take_payload(&client, &entry());
     let one = cluster
@@ -188,7 +189,7 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
 /// A `DecidedTake` cannot be made from votes that do not decide.
 #[test]
 fn decision_from_a_prepared_certificate_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));
     let take = cluster.verifier.take(take).unwrap();
@@ -202,7 +203,7 @@ fn decision_from_a_prepared_certificate_is_refused() {
 
 #[test]
 fn decision_every_flipped_bit_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));
     let hash = cluster.verifier.take(take.clone()).unwrap().hash();

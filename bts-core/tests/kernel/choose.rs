@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use bts_core::consensus::choose::{BadPromises, Choice, choose, values_behind};
 use bts_core::consensus::promise::PromiseFault;
 use bts_core::content::TakePromise;
+use bts_test_signing::Keys;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
 use crate::reference::permitted;
 use crate::signed_statements::{Pick, ReportedVotes, Statements};
-use crate::support::{Cluster, seeded, some_hash};
+use crate::support::{seeded, some_hash};
 
 /// Returns the values that `bts-core` permits after these promises for `ballot`, by replicas 0, 1 and so on.
 fn built(signed: &Statements, ballot: u32, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
@@ -65,7 +66,7 @@ fn everything() -> Vec<ReportedVotes> {
 #[test]
 fn choose_r52_exhaustively_for_three_promises() {
     let mut compared = 0;
-    let signed = Statements::new(Cluster::of_four(), &[true, true]);
+    let signed = Statements::new(Keys::of_four(), &[true, true]);
     let all = everything();
     for one in &all {
         for two in &all {
@@ -89,7 +90,7 @@ fn choose_r52_on_random_promises() {
     let sizes = [(4, 1), (4, 0), (5, 1), (6, 1), (7, 2), (8, 2)];
     let all: Vec<_> = sizes
         .iter()
-        .map(|(n, f)| Statements::new(Cluster::new(*n, *f, 1, [9; 32]), &[true, true, false]))
+        .map(|(n, f)| Statements::new(Keys::new(0..*n, *f), &[true, true, false]))
         .collect();
     let prepared = prop::option::weighted(0.3, (0..3_u32, 0..3_u8));
     let first = prop::option::weighted(0.7, 0..3_u8);
@@ -116,7 +117,7 @@ fn choose_r52_on_random_promises() {
 
 #[test]
 fn choose_needs_exactly_p_promises_of_one_ballot() {
-    let signed = Statements::new(Cluster::of_four(), &[true]);
+    let signed = Statements::new(Keys::of_four(), &[true]);
     let size = signed.cluster.configuration.size();
     let told = ReportedVotes {
         takes: vec![0],
@@ -140,7 +141,7 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
 /// forbid it.
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
-    let signed = Statements::new(Cluster::of_four(), &[true, false]);
+    let signed = Statements::new(Keys::of_four(), &[true, false]);
     let told = |first, prepared| ReportedVotes {
         first,
         prepared,
@@ -157,7 +158,7 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
 /// (B2) A promise is invalid if the policy allows none of its Takes. So no recovery starts without a Take that it can choose.
 #[test]
 fn promise_b2_needs_an_allowed_take() {
-    let signed = Statements::new(Cluster::of_four(), &[true, false]);
+    let signed = Statements::new(Keys::of_four(), &[true, false]);
     let told = |first, takes| ReportedVotes {
         first,
         prepared: None,
@@ -175,7 +176,7 @@ fn promise_b2_needs_an_allowed_take() {
 /// (D3) If no Take can have been decided, any allowed one may be chosen.
 #[test]
 fn choose_d3_free_choice_is_among_allowed_takes() {
-    let signed = Statements::new(Cluster::of_four(), &[true, true, false]);
+    let signed = Statements::new(Keys::of_four(), &[true, true, false]);
     let size = signed.cluster.configuration.size();
     let told = [vec![0, 2], vec![1, 2], vec![2, 0]].map(|takes| ReportedVotes {
         takes,
@@ -196,7 +197,7 @@ fn choose_d3_free_choice_is_among_allowed_takes() {
 /// other Takes it contains only those that the policy allows.
 #[test]
 fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
-    let signed = Statements::new(Cluster::of_four(), &[true, true, false, false]);
+    let signed = Statements::new(Keys::of_four(), &[true, true, false, false]);
     let promise = |replica, first, takes| {
         let told = ReportedVotes {
             first,

@@ -8,17 +8,18 @@ use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{EntryId, Seq, Session, SpaceName};
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
 use bts_core::tuple::{Tuple, TupleError};
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, entry_payload, id_in, signed, statement, take_payload};
+use crate::support::{entry_payload, id_in, keys_of, signed, take_payload};
 
-fn refusal(cluster: &Cluster, writer: &Signer, entry: &EntryPayload) -> Option<Forgery> {
+fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<Forgery> {
     cluster
         .verifier
         .entry(signed(writer, Kind::Entry, entry))
         .err()
 }
 
-fn take_refusal(cluster: &Cluster, client: &Signer, take: &TakePayload) -> Option<Forgery> {
+fn take_refusal(cluster: &Keys, client: &Signer, take: &TakePayload) -> Option<Forgery> {
     cluster
         .verifier
         .take(signed(client, Kind::Take, take))
@@ -27,7 +28,7 @@ fn take_refusal(cluster: &Cluster, client: &Signer, take: &TakePayload) -> Optio
 
 #[test]
 fn entry_of_another_writer_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let (writer, thief) = (cluster.client(40), cluster.client(41));
     let entry = entry_payload(&writer, 1);
     assert_eq!(refusal(&cluster, &writer, &entry), None);
@@ -41,7 +42,7 @@ fn entry_of_another_writer_is_refused() {
 
 #[test]
 fn signed_kinds_are_not_interchangeable() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let bad = Some(Forgery::BadSignature(client.public()));
     let entry = codec::encode(&entry_payload(&client, 1));
@@ -73,16 +74,16 @@ fn signed_kinds_are_not_interchangeable() {
 /// (C7) The signatures of clients stay valid if replicas are replaced, but are invalid in another cluster.
 #[test]
 fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
-    let here = Cluster::of_four();
+    let here = Keys::of_four();
     let writer = here.client(40);
     let entry = signed(&writer, Kind::Entry, &entry_payload(&writer, 1));
     let take = take_payload(&writer, &id_in("a", writer.public(), 1));
     let take = signed(&writer, Kind::Take, &take);
-    let grown = Cluster::new(5, 1, 2, [9; 32]);
+    let grown = keys_of(5, 1, 2, [9; 32]);
     let hash = here.verifier.take(take.clone()).unwrap().hash();
     assert!(grown.verifier.entry(entry.clone()).is_ok());
     assert_eq!(grown.verifier.take(take.clone()).unwrap().hash(), hash);
-    let other = Cluster::new(4, 1, 1, [8; 32]);
+    let other = keys_of(4, 1, 1, [8; 32]);
     let bad = Some(Forgery::BadSignature(writer.public()));
     assert_eq!(other.verifier.entry(entry).err(), bad);
     assert_eq!(other.verifier.take(take).err(), bad);
@@ -90,7 +91,7 @@ fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
 
 #[test]
 fn entry_ill_formed_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let writer = cluster.client(40);
     let good = entry_payload(&writer, 1);
     let check = |entry: EntryPayload, why| {
@@ -155,7 +156,7 @@ fn entry_ill_formed_is_refused() {
 /// Lists over the limit are refused while they are decoded, before memory is allocated for them.
 #[test]
 fn entry_and_take_lists_are_bounded_while_decoding() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let writer = cluster.client(40);
     let fields = |count| EntryPayload {
         tuple: Tuple(vec![true.into(); count]),
@@ -182,7 +183,7 @@ fn entry_and_take_lists_are_bounded_while_decoding() {
 
 #[test]
 fn take_ill_formed_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let good = take_payload(&client, &id_in("a", client.public(), 1));
     assert_eq!(take_refusal(&cluster, &client, &good), None);
@@ -229,7 +230,7 @@ fn take_ill_formed_is_refused() {
 /// a tuple that a swap put in place can be swapped again, so a Take may name any version.
 #[test]
 fn take_of_any_version_is_well_formed() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let written = id_in("a", client.public(), 1);
     for version in [1, 1 << 40, u64::MAX] {
@@ -240,7 +241,7 @@ fn take_of_any_version_is_well_formed() {
 
 #[test]
 fn content_for_another_id_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let entry = entry_payload(&client, 1);
     let content = Content::Signed(signed(&client, Kind::Entry, &entry));
@@ -271,7 +272,7 @@ fn content_for_another_id_is_refused() {
 
 #[test]
 fn entry_and_take_every_flipped_bit_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let client = cluster.client(40);
     let entry = codec::encode(&entry_payload(&client, 1));
     let take = codec::encode(&take_payload(&client, &id_in("a", client.public(), 1)));
@@ -307,7 +308,7 @@ fn entry_and_take_every_flipped_bit_is_refused() {
 /// of its own.
 #[test]
 fn payload_is_hashed_as_received() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let writer = cluster.client(40);
     let space = SpaceName::new("a").unwrap();
     let entry = EntryPayload {

@@ -10,10 +10,11 @@ use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Seal};
 use bts_core::forgery::Forgery;
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::verified::Verifier;
+use bts_test_signing::{Keys, public, statement};
 use ed25519_dalek::{Signature, SigningKey, Verifier as _, VerifyingKey};
 use sha2::{Digest as _, Sha512};
 
-use crate::support::{Cluster, id_in, public_key, some_hash, statement};
+use crate::support::{id_in, some_hash};
 
 /// The encoding of the neutral element of the curve.
 const NEUTRAL: [u8; 32] = {
@@ -51,9 +52,9 @@ fn vote_with(signature: [u8; 64], replica: u16) -> SealedVote {
 /// equation, and only strict verification refuses the signature.
 #[test]
 fn signature_a12_with_a_small_order_point_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let key = SigningKey::from_bytes(&[3; 32]);
-    assert_eq!(public_key(&key), cluster.key(3));
+    assert_eq!(public(&key), cluster.key(3));
     let message = root_message(
         &cluster.configuration,
         &cluster.key(3),
@@ -94,7 +95,7 @@ fn signature_a12_with_a_small_order_point_is_refused() {
 #[test]
 fn signature_a12_by_a_small_order_key_is_refused() {
     let mut keys: Vec<_> = (0..3)
-        .map(|i| public_key(&SigningKey::from_bytes(&[i; 32])))
+        .map(|i| public(&SigningKey::from_bytes(&[i; 32])))
         .collect();
     let weak = PublicKey(NEUTRAL);
     keys.push(weak);
@@ -103,7 +104,7 @@ fn signature_a12_by_a_small_order_key_is_refused() {
     let message = root_message(&configuration, &weak, &codec::encode(&said()));
     let any = SigningKey::from_bytes(&[50; 32]);
     let mut signature = [0; 64];
-    signature[..32].copy_from_slice(&public_key(&any).0);
+    signature[..32].copy_from_slice(&public(&any).0);
     signature[32..].copy_from_slice(any.to_scalar().as_bytes());
 
     let key = VerifyingKey::from_bytes(&weak.0).unwrap();
@@ -126,7 +127,7 @@ fn signature_a12_is_not_malleable() {
         0xed, 0xd3, 0xf5, 0x5c, 0x1a, 0x63, 0x12, 0x58, 0xd6, 0x9c, 0xf7, 0xa2, 0xde, 0xf9, 0xde,
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
     ];
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let mut signature = cluster.vote(0, VoteKind::First, &said()).seal.signature;
     let mut carry = 0;
     for (byte, order) in signature[32..].iter_mut().zip(ORDER) {
@@ -144,7 +145,7 @@ fn signature_a12_is_not_malleable() {
 /// replicas would refuse that vote, and blame the replica that relays it.
 #[test]
 fn signature_a12_is_checked_even_if_the_root_is_known() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let vote = cluster.vote(2, VoteKind::First, &said());
     assert!(cluster.verifier.vote(vote.clone()).is_ok());
     let mut forged = vote;
@@ -160,7 +161,7 @@ fn signature_a12_is_checked_even_if_the_root_is_known() {
 
 #[test]
 fn signature_of_a_batch_is_checked_once() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let payloads: Vec<_> = (0..10)
         .map(|number| codec::encode(&statement(&said().id, 0, some_hash(number))))
         .collect();

@@ -13,9 +13,10 @@ use bts_core::message::{
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_core::{codec, key};
+use bts_test_signing::Keys;
 
 use crate::samples::{Named, Samples};
-use crate::support::{Cluster, entry_payload, id_in, signed, take_payload};
+use crate::support::{entry_payload, id_in, signed, take_payload};
 
 const EXPIRING: Attributes = Attributes {
     read: None,
@@ -105,7 +106,7 @@ fn value(attributes: Option<Attributes>) -> Option<NewTuple> {
 
 /// Signs and verifies the first write of a key.
 fn write(
-    cluster: &Cluster,
+    cluster: &Keys,
     id: &EntryId,
     replacement: Option<NewTuple>,
 ) -> Result<Verified<TakePayload>, Forgery> {
@@ -121,7 +122,7 @@ fn write(
 ///
 #[test]
 fn key_r81_only_a_swap_with_its_name_writes_a_key() {
-    let (cluster, id) = (Cluster::of_four(), key::id(&jobs(), "k", 0));
+    let (cluster, id) = (Keys::of_four(), key::id(&jobs(), "k", 0));
     let plain = |tuple: Tuple| Some(tuple.into());
     let secret = Attributes {
         read: Some(Vec::new()),
@@ -156,7 +157,7 @@ fn key_r81_only_a_swap_with_its_name_writes_a_key() {
 fn key_r81_space_with_the_longest_name_has_keys() {
     let longest = SpaceName::new(&"x".repeat(SPACE_NAME_BYTES_MAX)).unwrap();
     let id = key::id(&longest, "k", 0);
-    assert!(write(&Cluster::of_four(), &id, value(None)).is_ok());
+    assert!(write(&Keys::of_four(), &id, value(None)).is_ok());
     assert_eq!(id.space().keys(), *id.space());
 }
 
@@ -181,7 +182,7 @@ fn key_r81_has_the_rights_of_its_space_by_default() {
 ///
 #[test]
 fn log_r82_values_are_permanent() {
-    let (cluster, id) = (Cluster::of_four(), key::log_id(&jobs(), "k", 0));
+    let (cluster, id) = (Keys::of_four(), key::log_id(&jobs(), "k", 0));
     assert!(write(&cluster, &id, value(Some(Attributes::PERMANENT))).is_ok());
     let expiring = Attributes {
         take: Some(Vec::new()),

@@ -8,21 +8,22 @@ use bts_core::crypto::sign::Kind;
 use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
 use bts_core::verified::Verified;
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, id_in, signed, some_hash, statement, take_payload};
+use crate::support::{id_in, keys_of, signed, some_hash, take_payload};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
 
 /// A cluster, a Take of the instance that all promises here are about, and some Takes of other instances.
 struct Scene {
-    cluster: Cluster,
+    cluster: Keys,
     take: Verified<TakePayload>,
     strangers: Vec<Verified<TakePayload>>,
 }
 
 impl Scene {
     fn new() -> Self {
-        let cluster = Cluster::of_four();
+        let cluster = Keys::of_four();
         let client = cluster.client(40);
         let take = |id: &EntryId| {
             let bytes = signed(&client, Kind::Take, &take_payload(&client, id));
@@ -54,13 +55,13 @@ impl Scene {
     }
 
     fn refusal(&self, promise: &PromisePayload) -> Option<Forgery> {
-        let bytes = signed(&self.cluster.replicas[0], Kind::Promise, promise);
+        let bytes = self.cluster.promise(0, promise);
         self.cluster.verifier.signed_promise(bytes).err()
     }
 
     fn fault(&self, promise: &PromisePayload) -> Option<PromiseFault> {
         let verifier = &self.cluster.verifier;
-        let bytes = signed(&self.cluster.replicas[0], Kind::Promise, promise);
+        let bytes = self.cluster.promise(0, promise);
         let promise = verifier.signed_promise(bytes).unwrap();
         let takes = self.strangers.iter().chain([&self.take]);
         let known = |hash: &TakeHash| takes.clone().find(|take| take.hash() == *hash).cloned();
@@ -92,7 +93,7 @@ fn promise_of_another_signer_is_refused() {
     let as_vote = scene.cluster.replicas[2].sign(Kind::Commit, payload.clone());
     let bad = Forgery::BadSignature(scene.cluster.key(2));
     assert_eq!(verifier.signed_promise(as_vote).err(), Some(bad.clone()));
-    let elsewhere = Cluster::new(4, 1, 2, [9; 32]);
+    let elsewhere = keys_of(4, 1, 2, [9; 32]);
     let elsewhere = elsewhere.replicas[2].sign(Kind::Promise, payload);
     assert_eq!(verifier.signed_promise(elsewhere).err(), Some(bad));
 }

@@ -17,11 +17,12 @@ use bts_core::message::{
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, entry_payload, signed, statement, take_payload};
+use crate::support::{entry_payload, signed, take_payload};
 
 pub(crate) struct Samples {
-    cluster: Cluster,
+    cluster: Keys,
     entry: Verified<EntryPayload>,
     take: Verified<TakePayload>,
 }
@@ -30,7 +31,7 @@ pub(crate) type Named<T> = (&'static str, T);
 
 impl Samples {
     pub(crate) fn new() -> Self {
-        let cluster = Cluster::of_four();
+        let cluster = Keys::of_four();
         let (writer, client) = (cluster.client(40), cluster.client(41));
         let mut entry = entry_payload(&writer, 300);
         entry.tuple = Tuple(vec![
@@ -63,7 +64,7 @@ impl Samples {
         }
     }
 
-    pub(crate) fn cluster(&self) -> &Cluster {
+    pub(crate) fn cluster(&self) -> &Keys {
         &self.cluster
     }
 

@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use bts_core::codec;
 use bts_core::consensus::certificate::{ValidCertificate, VoteKind};
 use bts_core::consensus::choose::{Choice, choose};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload};
@@ -12,8 +11,9 @@ use bts_core::content::{TakePayload, TakePromise};
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
 use bts_core::verified::Verified;
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, id_in, signed, statement, take_payload};
+use crate::support::{id_in, signed, take_payload};
 
 /// The number of a Take.
 pub(crate) type Pick = u8;
@@ -30,7 +30,7 @@ pub(crate) struct ReportedVotes {
 }
 
 pub(crate) struct Statements {
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: Keys,
     pub(crate) id: EntryId,
     takes: Vec<Verified<TakePayload>>,
     allowed: Vec<bool>,
@@ -40,7 +40,7 @@ pub(crate) struct Statements {
 
 impl Statements {
     /// Signs for one entry, with a Take for each flag. The flag says whether the policy allows the Take.
-    pub(crate) fn new(cluster: Cluster, allowed: &[bool]) -> Self {
+    pub(crate) fn new(cluster: Keys, allowed: &[bool]) -> Self {
         let id = id_in("jobs", PublicKey([7; 32]), 1);
         let take = |seed| {
             let client = cluster.client(seed);
@@ -149,9 +149,8 @@ impl Statements {
             prepared: prepared.map(|prepared| prepared.certificate().clone()),
             takes: told.takes.iter().map(|number| self.hash(*number)).collect(),
         };
-        let signer = &self.cluster.replicas[usize::from(replica)];
         let verifier = &self.cluster.verifier;
-        let bytes = signer.sign(Kind::Promise, codec::encode(&payload));
+        let bytes = self.cluster.promise(replica, &payload);
         let promise = verifier
             .signed_promise(bytes)
             .expect("signed and well-formed");

@@ -4,8 +4,9 @@
 use bts_core::consensus::certificate::{CertificateKind, SealedVote, Statement, VoteKind};
 use bts_core::consensus::tally::Votes;
 use bts_core::ids::{Ballot, PublicKey, ReplicaId};
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, id_in, some_hash, statement};
+use crate::support::{id_in, some_hash};
 
 fn said(ballot: u32, hash: u8) -> Statement {
     let id = id_in("jobs", PublicKey([7; 32]), 1);
@@ -14,7 +15,7 @@ fn said(ballot: u32, hash: u8) -> Statement {
 
 fn count(
     votes: &mut Votes,
-    cluster: &Cluster,
+    cluster: &Keys,
     replica: u16,
     kind: VoteKind,
     said: &Statement,
@@ -24,7 +25,7 @@ fn count(
 }
 
 /// Returns votes of these replicas, all of one kind for one statement.
-fn votes_of(cluster: &Cluster, replicas: &[u16], kind: VoteKind, said: &Statement) -> Votes {
+fn votes_of(cluster: &Keys, replicas: &[u16], kind: VoteKind, said: &Statement) -> Votes {
     let mut votes = Votes::default();
     for replica in replicas {
         assert_eq!(count(&mut votes, cluster, *replica, kind, said), None);
@@ -34,7 +35,7 @@ fn votes_of(cluster: &Cluster, replicas: &[u16], kind: VoteKind, said: &Statemen
 
 #[test]
 fn tally_counts_each_replica_once() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let (a, b) = (said(0, 1), said(0, 2));
     let mut votes = votes_of(&cluster, &[0, 0, 1], VoteKind::First, &a);
     assert_eq!(votes.leading(), (2, false));
@@ -51,7 +52,7 @@ fn tally_counts_each_replica_once() {
 /// `F` first votes decide and `q` commit votes decide. In a cluster of four, these are 4 and 3.
 #[test]
 fn tally_makes_valid_decisions() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let size = cluster.configuration.size();
     for (kind, ballot, enough) in [
         (VoteKind::First, 0, size.fast_quorum()),
@@ -72,7 +73,7 @@ fn tally_makes_valid_decisions() {
 /// their certificate replaces the other.
 #[test]
 fn tally_makes_the_highest_prepared_certificate() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let size = cluster.configuration.size();
     let mut votes = votes_of(&cluster, &[0, 1, 3], VoteKind::First, &said(0, 1));
     let prepared = votes.prepared(size).expect("q first votes");
@@ -101,7 +102,7 @@ fn tally_makes_the_highest_prepared_certificate() {
 /// Correct replicas vote for different Takes in different ballots. Only the vote of the highest ballot counts.
 #[test]
 fn tally_votes_in_different_ballots_are_no_equivocation() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let size = cluster.configuration.size();
     for kind in [VoteKind::Prepare, VoteKind::Commit] {
         let mut votes = votes_of(&cluster, &[0, 1], kind, &said(1, 1));
@@ -114,7 +115,7 @@ fn tally_votes_in_different_ballots_are_no_equivocation() {
 /// Votes of different kinds are counted apart, also if they are for one Take in one ballot.
 #[test]
 fn tally_votes_of_other_kinds_do_not_count() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let size = cluster.configuration.size();
     let mut votes = votes_of(&cluster, &[0, 1], VoteKind::Prepare, &said(1, 1));
     count(&mut votes, &cluster, 2, VoteKind::Commit, &said(1, 1));

@@ -8,8 +8,9 @@ use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
 use bts_core::limits::MERKLE_PATH_MAX;
+use bts_test_signing::{Keys, statement};
 
-use crate::support::{Cluster, id_in, some_hash, statement};
+use crate::support::{id_in, keys_of, some_hash};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
 
@@ -53,7 +54,7 @@ pub(crate) fn altered(said: &Statement) -> Vec<Statement> {
 
 #[test]
 fn vote_every_change_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     for (kind, said) in statements() {
         let vote = cluster.vote(1, kind, &said);
         let bad = Err(Forgery::BadSignature(cluster.key(1)));
@@ -87,7 +88,7 @@ fn vote_every_change_is_refused() {
 
 #[test]
 fn vote_with_another_kind_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let bad = Err(Forgery::BadSignature(cluster.key(0)));
     let as_kind = |vote: &SealedVote, kind| {
         cluster.verifier.vote(SealedVote {
@@ -109,12 +110,12 @@ fn vote_with_another_kind_is_refused() {
 
 #[test]
 fn vote_of_another_cluster_or_configuration_is_refused() {
-    let here = Cluster::of_four();
+    let here = Keys::of_four();
     let elsewhere = [
-        Cluster::new(4, 1, 1, [8; 32]),
-        Cluster::new(4, 1, 2, [9; 32]),
-        Cluster::new(4, 0, 1, [9; 32]),
-        Cluster::new(5, 1, 1, [9; 32]),
+        keys_of(4, 1, 1, [8; 32]),
+        keys_of(4, 1, 2, [9; 32]),
+        Keys::new(0..4, 0),
+        Keys::new(0..5, 1),
     ];
     for (kind, said) in statements() {
         for there in &elsewhere {
@@ -130,7 +131,7 @@ fn vote_of_another_cluster_or_configuration_is_refused() {
 
 #[test]
 fn vote_that_correct_replicas_never_give_is_ill_formed() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let take = some_hash(1);
     let refused = |kind, said: &Statement, why| {
         let vote = cluster.vote(0, kind, said);
@@ -154,7 +155,7 @@ fn vote_that_correct_replicas_never_give_is_ill_formed() {
 
 #[test]
 fn vote_a12_has_one_encoding() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let said = statement(&entry(), 1, some_hash(1));
     let seal = |payload: Vec<u8>| {
         let seal = cluster.replicas[0]
@@ -184,7 +185,7 @@ fn vote_a12_has_one_encoding() {
 
 #[test]
 fn vote_with_an_endless_merkle_path_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let mut vote = cluster.vote(0, VoteKind::First, &statements()[0].1);
     let step = PathStep {
         left: true,
@@ -205,7 +206,7 @@ fn vote_with_an_endless_merkle_path_is_refused() {
 /// The vote is part of a batch of three, so that the bits of its Merkle path are flipped too.
 #[test]
 fn vote_every_flipped_bit_is_refused() {
-    let cluster = Cluster::of_four();
+    let cluster = Keys::of_four();
     let said = codec::encode(&statements()[1].1);
     let batch = [
         (Kind::Prepare, said.as_slice()),

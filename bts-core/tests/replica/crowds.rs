@@ -1,11 +1,9 @@
 //! Tests with clients that have many blocked operations, or many entries that others may not see. These
 //! clients must neither hide tuples from others nor make the requests of others expensive.
 
-use bts_core::codec;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, EntryPayload};
-use bts_core::crypto::sign::Kind;
-use bts_core::ids::{ClientRef, EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::content::Attributes;
+use bts_core::ids::{ClientRef, PublicKey, Session, SpaceName};
 use bts_core::limits::{
     CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, PUSHES_PER_WAITER_MAX,
     WAITING_SHAPES_PER_CLIENT_MAX,
@@ -26,13 +24,9 @@ fn write(
     tuple: Tuple,
     attributes: Option<Attributes>,
 ) {
-    let space = SpaceName::new("jobs").expect("a good name");
-    let payload = EntryPayload {
-        id: EntryId::written(space, writer.at.key, writer.at.session, Seq(seq)),
-        tuple,
-        attributes,
-    };
-    let entry = writer.signer.sign(Kind::Entry, codec::encode(&payload));
+    let entry = writer
+        .key
+        .entry_with(writer.id_in("jobs", seq), tuple, attributes);
     let answer = world.ask(writer, 0, ClientBody::Out { entry });
     assert_eq!(answer, Some(ReplyBody::Ack));
 }

@@ -4,8 +4,9 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{ClientBody, FetchKey, PeerMessage, ReadMode, ReplyBody};
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
+use bts_test_signing::statement;
 
-use crate::signed_messages::{Client, Target, any, bare, promise_of, read, statement, task};
+use crate::signed_messages::{Client, Target, any, bare, promise_of, read, task};
 use crate::support::World;
 
 /// Longer than replicas delay first votes to sign several together.
@@ -188,7 +189,9 @@ fn durability_a9_proposal_and_prepare_vote_wait() {
     world.slow.insert(0);
     let hash = world.hash(&take);
     for peer in [1, 2] {
-        let promise = world.promise(peer, &promise_of(&target.id, 1, &[hash]));
+        let promise = world
+            .keys
+            .promise(peer, &promise_of(&target.id, 1, &[hash]));
         let message = PeerMessage::Promise {
             promise,
             takes: vec![take.clone()],

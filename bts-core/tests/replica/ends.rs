@@ -1,9 +1,7 @@
 //! Tests of the end of sessions: what replicas forget and refuse afterwards, who may end a session, and how many
 //! disconnected sessions a key may have.
 
-use bts_core::codec;
-use bts_core::content::EndPayload;
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ClientRef, Lsn, Session};
 use bts_core::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
@@ -31,9 +29,7 @@ pub(crate) fn assert_all_forgotten(world: &mut World, client: &Client, target: &
 
 /// Returns the end of this session, signed by this client.
 fn end_of(signer: &Client, session: ClientRef) -> SignedBytes {
-    let ClientRef { key, session } = session;
-    let payload = codec::encode(&EndPayload { key, session });
-    signer.signer.sign(Kind::EndSession, payload)
+    signer.key.end(session.key, session.session)
 }
 
 pub(crate) fn end(

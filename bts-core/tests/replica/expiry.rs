@@ -2,8 +2,8 @@
 
 use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Attributes, EntryPayload, TakePayload};
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::content::{Attributes, TakePayload};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use bts_core::time::Span;
@@ -32,12 +32,8 @@ fn ttl(ttl_ms: u64) -> Option<Attributes> {
 fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
     let mut world = World::with_real(real);
     let client = world.client(1);
-    let payload = EntryPayload {
-        id: client.id_in("jobs", 1),
-        tuple: task(1),
-        attributes: ttl(ttl_ms),
-    };
-    let target = world.target(client.signer.sign(Kind::Entry, codec::encode(&payload)));
+    let id = client.id_in("jobs", 1);
+    let target = world.target(client.key.entry_with(id, task(1), ttl(ttl_ms)));
     for i in real {
         world.ask(&client, *i, target.write_back());
     }
@@ -103,12 +99,7 @@ fn expiry_r85_writer_that_may_not_take_cannot_retract_its_tuple() {
     let mut world = World::new(plan);
     let client = world.client(1);
     let id = world.out(&client, 1, task(1), &ALL).id;
-    let second = EntryPayload {
-        id: id.clone(),
-        tuple: task(1),
-        attributes: ttl(0),
-    };
-    let second = world.target(client.signer.sign(Kind::Entry, codec::encode(&second)));
+    let second = world.target(client.key.entry_with(id.clone(), task(1), ttl(0)));
     for i in ALL {
         let answer = world.ask(&client, i, second.write_back());
         assert!(matches!(
@@ -131,8 +122,14 @@ fn expiry_r85_removes_a_tuple_and_is_settled_at_once() {
 #[test]
 fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     let (mut world, client, target) = expiring(&[0], u64::MAX);
-    let content = world.verifier.content(target.content.clone(), &target.id);
-    let expiry = world.verifier.expiry_take(&content.expect("a good entry"));
+    let content = world
+        .keys
+        .verifier
+        .content(target.content.clone(), &target.id);
+    let expiry = world
+        .keys
+        .verifier
+        .expiry_take(&content.expect("a good entry"));
     let of_other_author = SignedBytes::unsigned(codec::encode(&TakePayload {
         client: world.client(2).at.key,
         ..(*expiry).clone()
@@ -181,7 +178,7 @@ fn expiry_r85_deleted_key_still_counts_for_its_author() {
     let _ = ALL.map(|i| world.report(&author, i));
     world.pass(A_WHILE.times(3));
     let expiry = world.decided(0, &written.0).expect("an expiry").take;
-    let expiry = world.verifier.take(expiry).expect("a good Take");
+    let expiry = world.keys.verifier.take(expiry).expect("a good Take");
     assert_eq!(expiry.replacement, Some(key::tuple("k", None).into()));
 
     world.prune(0, || true);

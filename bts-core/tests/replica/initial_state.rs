@@ -15,10 +15,11 @@ use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
 use bts_core::replica::reconfiguration::{InitialState, MergedState};
 use bts_core::time::Span;
+use bts_test_signing::statement;
 
 use crate::merge::{log_of, merged};
 use crate::random_history::RandomHistory;
-use crate::signed_messages::{Client, any, bare, read, statement, task};
+use crate::signed_messages::{Client, any, bare, read, task};
 use crate::support::{Plan, World};
 
 /// The contents of a merged state, without the proofs.
@@ -48,7 +49,7 @@ impl Seen {
 
 /// Creates the replicas of the next configuration. Those in `empty` begin with an empty log.
 pub(crate) fn next(world: &World, state: &MergedState, empty: &[u16]) -> World {
-    let initial = InitialState::new(state, world.configuration.signing_context());
+    let initial = InitialState::new(state, world.keys.configuration.signing_context());
     World::with_initial_state(Plan::default(), Some((&initial, empty)))
 }
 
@@ -69,7 +70,7 @@ fn initial_state_c7_gaps_of_one_session_fill_several_records() {
         .map(|ranges| Record::Forgot(session.clone(), ranges.to_vec()))
         .collect();
     let merged = merged(&world, &[], |_| records.clone()).expect("nobody lies");
-    let initial = InitialState::new(&merged, world.configuration.signing_context());
+    let initial = InitialState::new(&merged, world.keys.configuration.signing_context());
     let ranges = initial.records.iter().map(|record| match record {
         Record::Forgot(_, ranges) => ranges.len(),
         other => panic!("{other:?}"),
@@ -149,19 +150,21 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     let (world, client, [entry, _, swapped], old) = scene();
     let state = merged(&world, &[3], |i| log_of(&world, i)).expect("nobody lies");
     let second = next(&world, &state, &[]);
-    let check = |certificate: &Certificate| second.verifier.certificate(certificate.clone()).err();
+    let check =
+        |certificate: &Certificate| second.keys.verifier.certificate(certificate.clone()).err();
     assert!(matches!(
         check(&old.certificate),
         Some(Forgery::BadSignature(_))
     ));
     let carried = second.decided(0, &swapped).expect("a carried decision");
-    let check = |certificate: &Certificate| second.verifier.certificate(certificate.clone()).err();
+    let check =
+        |certificate: &Certificate| second.keys.verifier.certificate(certificate.clone()).err();
     let good = &carried.certificate;
     assert_eq!(check(good), None);
     let elsewhere = next(&world, &MergedState::default(), &[]);
-    let there = elsewhere.verifier.certificate(good.clone()).err();
+    let there = elsewhere.keys.verifier.certificate(good.clone()).err();
     assert_eq!(there, Some(Forgery::NotCarried), "another initial state");
-    let first = world.verifier.certificate(good.clone()).err();
+    let first = world.keys.verifier.certificate(good.clone()).err();
     assert_eq!(
         first,
         Some(Forgery::NotCarried),
@@ -244,7 +247,7 @@ fn initial_state_c7_settled_takes_stay_settled() {
 #[test]
 fn initial_state_depends_only_on_the_merged_state() {
     let (world, _, _, _) = scene();
-    let context = world.configuration.signing_context();
+    let context = world.keys.configuration.signing_context();
     let of = |lost: &[u16]| {
         let state = merged(&world, lost, |i| log_of(&world, i)).expect("nobody lies");
         InitialState::new(&state, context)

@@ -1,11 +1,11 @@
 //! Tests of keys, logs, and reads of them.
 
 use bts_core::configuration::Allow;
-use bts_core::content::{Attributes, NewTuple, TakePayload};
-use bts_core::crypto::sign::{Kind, SignedBytes};
-use bts_core::ids::{ContentHash, EntryId, SpaceName, TakeNumber};
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{ContentHash, EntryId, SpaceName};
+use bts_core::key;
 use bts_core::message::{ClientBody, Refused, ReplyBody};
-use bts_core::{codec, key};
 
 use crate::forget::{A_WHILE, ALL};
 use crate::initial_state::next;
@@ -37,15 +37,8 @@ impl Client {
         attributes: Option<Attributes>,
     ) -> SignedBytes {
         let tuple = key::tuple("k", Some(number.into()));
-        let take = TakePayload {
-            client: self.at.key,
-            session: self.at.session,
-            number: TakeNumber(number),
-            id: old.0.clone(),
-            content: old.1,
-            replacement: Some(NewTuple { tuple, attributes }),
-        };
-        self.signer.sign(Kind::Take, codec::encode(&take))
+        let new = NewTuple { tuple, attributes };
+        self.forge().take(number, old.0.clone(), old.1, Some(new))
     }
 
     fn append(&self, index: u64) -> SignedBytes {
@@ -59,7 +52,7 @@ impl World {
         for i in at {
             self.ask(client, *i, ClientBody::Take(bare(take)));
         }
-        let take = self.verifier.take(take.clone()).expect("a good Take");
+        let take = self.keys.verifier.take(take.clone()).expect("a good Take");
         (take.id.next(), ContentHash(take.hash().0))
     }
 
@@ -69,7 +62,7 @@ impl World {
         Some(match answer? {
             ReplyBody::Current(None) => (key.0.at(0), key::UNWRITTEN),
             ReplyBody::Current(Some((version, content))) => {
-                let content = self.verifier.content(content.0, &key.0.at(version));
+                let content = self.keys.verifier.content(content.0, &key.0.at(version));
                 (key.0.at(version), content.expect("a valid decision").hash)
             }
             other => panic!("no version: {other:?}"),

@@ -72,7 +72,7 @@ fn limits_c6_recoveries_of_one_client_are_limited() {
     let promised = |world: &mut World, i: usize| {
         for peer in [2, 3] {
             let promise = promise_of(&targets[i].id, 1, &[world.hash(&take(i))]);
-            let promise = world.promise(peer, &promise);
+            let promise = world.keys.promise(peer, &promise);
             let takes = vec![take(i)];
             world.peer(peer, 0, PeerMessage::Promise { promise, takes });
         }

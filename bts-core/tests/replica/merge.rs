@@ -13,8 +13,9 @@ use bts_core::replica::reconfiguration::{
     InvalidSnapshot, MergeError, MergedState, Snapshot, merge, sign_snapshot,
 };
 use bts_core::time::Span;
+use bts_test_signing::statement;
 
-use crate::signed_messages::{Client, Target, bare, statement, task};
+use crate::signed_messages::{Client, Target, bare, task};
 use crate::support::World;
 
 const ALL: [u16; 4] = [0, 1, 2, 3];
@@ -28,7 +29,7 @@ pub(crate) fn snapshot(
 ) -> Result<Snapshot, InvalidSnapshot> {
     let (header, bytes) = signed(world, replica, records);
     Snapshot::verify(
-        &world.verifier,
+        &world.keys.verifier,
         ReplicaId(replica),
         RECONFIGURATION_ID,
         header,
@@ -40,7 +41,7 @@ pub(crate) fn snapshot(
 fn signed(world: &World, replica: u16, records: &[Record]) -> (SignedBytes, Vec<Vec<u8>>) {
     let end = Record::Stopped(RECONFIGURATION_ID);
     let bytes: Vec<_> = records.iter().chain([&end]).map(codec::encode).collect();
-    let signer = &world.signers[usize::from(replica)];
+    let signer = &world.keys.replicas[usize::from(replica)];
     let header = sign_snapshot(signer, RECONFIGURATION_ID, bytes.iter().map(Vec::as_slice));
     (header, bytes)
 }
@@ -61,7 +62,7 @@ pub(crate) fn merged(
         .map(|i| snapshot(world, i, &records(i)).expect("a legal log"))
         .collect();
     let lost = lost.iter().copied().map(ReplicaId).collect();
-    merge(world.configuration.size(), &snapshots, &lost)
+    merge(world.keys.configuration.size(), &snapshots, &lost)
 }
 
 /// Merges the true logs.
@@ -90,7 +91,7 @@ fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, 
         0 => VoteKind::First,
         _ => VoteKind::Prepare,
     };
-    let verified = world.verifier.take(take.clone()).expect("a good Take");
+    let verified = world.keys.verifier.take(take.clone()).expect("a good Take");
     let said = statement(&verified.id, ballot, verified.hash());
     ALL.iter().for_each(|i| world.isolate(*i));
     vote(world, client, take, at);
@@ -252,7 +253,7 @@ fn merge_c7_missing_snapshot_restores_a_removed_entry() {
     let snapshots: Vec<_> = [0, 2, 3]
         .map(|i| snapshot(&world, i, &records(i)).expect("legal"))
         .into();
-    let size = world.configuration.size();
+    let size = world.keys.configuration.size();
     let refused = merge(size, &snapshots, &[].into()).err();
     assert_eq!(refused, Some(MergeError::Missing(ReplicaId(1))));
     let merged = merge(size, &snapshots, &[ReplicaId(1)].into()).expect("marked as lost");
@@ -269,7 +270,7 @@ fn merge_c7_missing_snapshot_restores_a_removed_entry() {
 #[test]
 fn merge_needs_one_snapshot_of_each_replica() {
     let (world, _, _) = scene();
-    let size = world.configuration.size();
+    let size = world.keys.configuration.size();
     let one = |i| snapshot(&world, i, &log_of(&world, i)).expect("legal");
     let all: Vec<_> = ALL.map(one).into();
     let refused = |snapshots: &[Snapshot], lost: &[u16]| {
@@ -313,7 +314,7 @@ fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
     let verify = |header: &SignedBytes, reconfiguration_id, bytes: &[Vec<u8>]| {
         let (replica, header) = (ReplicaId(1), header.clone());
         Snapshot::verify(
-            &world.verifier,
+            &world.keys.verifier,
             replica,
             reconfiguration_id,
             header,
@@ -331,7 +332,7 @@ fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
     assert_eq!(elsewhere, Some(InvalidSnapshot::OtherReconfiguration));
     let going_on = &bytes[..bytes.len() - 1];
     let header_of_it = sign_snapshot(
-        &world.signers[1],
+        &world.keys.replicas[1],
         RECONFIGURATION_ID,
         going_on.iter().map(Vec::as_slice),
     );
@@ -344,7 +345,7 @@ fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
     let changed = verify(&header, RECONFIGURATION_ID, &changed);
     assert_eq!(changed, Some(InvalidSnapshot::OtherRecords));
     let by_client = sign_snapshot(
-        &client.signer,
+        client.key.signer(),
         RECONFIGURATION_ID,
         bytes.iter().map(Vec::as_slice),
     );
@@ -354,7 +355,7 @@ fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
         Some(InvalidSnapshot::BadSignature(stranger))
     );
     let mut claimed = header;
-    claimed.signer = world.signers[2].public();
+    claimed.signer = world.keys.replicas[2].public();
     let forged = Forgery::BadSignature(claimed.signer);
     assert_eq!(
         verify(&claimed, RECONFIGURATION_ID, &bytes),
@@ -371,7 +372,10 @@ fn merge_a12_forged_records_are_detected() {
     let value = world.hash(&take);
     let said = statement(&target.id, 0, value);
     let record = |kind, by: &[u16], take: &SignedBytes| {
-        Record::CommitVote(world.certificate(kind, &said, by), take.clone())
+        Record::CommitVote(
+            world.keys.certificate(kind, &said, by.to_vec()),
+            take.clone(),
+        )
     };
     let forged = |record: Record| match snapshot(&world, 0, &[record]) {
         Err(InvalidSnapshot::Forged(Lsn(1), forgery)) => forgery,

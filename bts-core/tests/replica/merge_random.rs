@@ -32,6 +32,7 @@ fn lie(world: &World, faulty: u16, dice: &mut Dice) -> Vec<Record> {
 fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
     let id = match record {
         Record::Entry(entry, _) => world
+            .keys
             .verifier
             .entry(entry.clone())
             .expect("logged")

@@ -10,12 +10,13 @@ use bts_core::message::{
 use bts_core::replica::Input;
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
+use bts_test_signing::statement;
 
 use crate::anti_entropy::{
     PASS_TIME, counter, is_compare, is_fetch_of_content, is_held, list_of_all, traffic,
 };
 use crate::forget::{A_WHILE, ALL, Said, said, swap, take};
-use crate::signed_messages::{Client, Target, any, applied, forgotten, read, statement, task};
+use crate::signed_messages::{Client, Target, any, applied, forgotten, read, task};
 use crate::support::World;
 
 /// Returns the progress of anti-entropy with a peer, as the replica reports it to operators.

@@ -14,7 +14,13 @@ use crate::support::{BALLOT_TIMEOUT, World};
 
 fn id_of(world: &World, decision: &Decision) -> EntryId {
     let take: SignedBytes = decision.take.clone();
-    world.verifier.take(take).expect("a good Take").id.clone()
+    world
+        .keys
+        .verifier
+        .take(take)
+        .expect("a good Take")
+        .id
+        .clone()
 }
 
 #[test]
@@ -275,7 +281,7 @@ fn peers_content_is_fetched_for_more_promises_than_are_kept() {
         // Each promise is for another ballot, so that it is no repetition.
         let promise = promise_of(&target.id, 1 + seq as u32, &[hash]);
         let message = PeerMessage::Promise {
-            promise: world.promise(2, &promise),
+            promise: world.keys.promise(2, &promise),
             takes: vec![take.clone()],
         };
         world.peer(2, 0, message);

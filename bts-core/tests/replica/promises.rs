@@ -9,10 +9,9 @@ use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::misbehavior::Evidence;
 use bts_core::replica::{Event, Input};
 use bts_core::time::Span;
+use bts_test_signing::statement;
 
-use crate::signed_messages::{
-    Client, Target, bare, owned_by, promise_of, proposal, statement, task,
-};
+use crate::signed_messages::{Client, Target, bare, owned_by, promise_of, proposal, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 pub(crate) fn send_take(world: &mut World, client: &Client, at: &[u16], take: &SignedBytes) {
@@ -30,7 +29,7 @@ pub(crate) fn promised(
     takes: &[&SignedBytes],
 ) -> PeerMessage {
     PeerMessage::Promise {
-        promise: world.promise(by, promise),
+        promise: world.keys.promise(by, promise),
         takes: takes.iter().map(|take| (*take).clone()).collect(),
     }
 }
@@ -119,7 +118,7 @@ fn recover_promise_with_an_invalid_prepared_certificate_is_reported() {
     let take = client.take(&target, 1);
     let said = statement(&target.id, 0, world.hash(&take));
     let promise = PromisePayload {
-        prepared: Some(world.certificate(VoteKind::First, &said, &[1, 2])),
+        prepared: Some(world.keys.certificate(VoteKind::First, &said, [1, 2])),
         ..promise_of(&target.id, 1, &[world.hash(&take)])
     };
     let message = promised(&world, 3, &promise, &[&take]);
@@ -139,7 +138,7 @@ fn recover_proposal_with_too_many_promises_is_refused_unchecked() {
     let mut proposed = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
     for ballot in 2..200 {
         let promise = promise_of(&target.id, ballot, &[world.hash(&take)]);
-        proposed.promises.push(world.promise(3, &promise));
+        proposed.promises.push(world.keys.promise(3, &promise));
     }
     let checked = |world: &mut World| world.report(&client, 0).signatures_checked;
     let before = checked(&mut world);
@@ -219,7 +218,7 @@ fn recover_r51_ballot_timeout_adapts_to_slow_clients() {
         assert_eq!(helped, is_helped, "entry {number} after {span}");
         let said = statement(&target.id, 0, world.hash(&take));
         let decision = Decision {
-            certificate: world.certificate(VoteKind::Commit, &said, &[1, 2, 3]),
+            certificate: world.keys.certificate(VoteKind::Commit, &said, [1, 2, 3]),
             take,
         };
         world.peer(1, 0, PeerMessage::Decide(decision));

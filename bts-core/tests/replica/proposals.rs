@@ -28,7 +28,11 @@ fn proposal(
 ) -> Proposal {
     let ops: Vec<_> = named.iter().map(|take| world.hash(take)).collect();
     let one = &ops[..1];
-    let promise = |by, takes| world.promise(by, &promise_of(&target.id, ballot, takes));
+    let promise = |by, takes| {
+        world
+            .keys
+            .promise(by, &promise_of(&target.id, ballot, takes))
+    };
     Proposal {
         id: target.id.clone(),
         ballot: Ballot(ballot),
@@ -55,7 +59,7 @@ fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     };
     world.ask(client, 0, ClientBody::Take(bare(least)));
 
-    let size = world.configuration.size();
+    let size = world.keys.configuration.size();
     let owner = |ballot| ballot::owner(size, &target.id, Ballot(ballot));
     let ballot = (1..3)
         .find(|ballot| owner(*ballot) != ReplicaId(0))
@@ -100,7 +104,7 @@ fn promise_a2_owner_requests_missing_content() {
     let lacked = world.target(writer.entry(1, task(2)));
     let takes = vec![other.take(&held, 1), other.take(&lacked, 2)];
     let ops: Vec<_> = takes.iter().map(|take| world.hash(take)).collect();
-    let promise = world.promise(2, &promise_of(&held.id, 1, &ops));
+    let promise = world.keys.promise(2, &promise_of(&held.id, 1, &ops));
     world.peer(2, 0, PeerMessage::Promise { promise, takes });
     let key = FetchKey::Content(lacked.id, lacked.hash);
     assert!(
@@ -116,7 +120,7 @@ fn promise_a2_owner_requests_missing_content() {
 fn proposal_d3_late_content_does_not_invalidate_the_choice() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let size = world.configuration.size();
+    let size = world.keys.configuration.size();
     let is_owned = |seq: &u64| {
         let id = world.target(client.entry(*seq, task(1))).id;
         ballot::owner(size, &id, Ballot(1)) == ReplicaId(0)
@@ -134,7 +138,7 @@ fn proposal_d3_late_content_does_not_invalidate_the_choice() {
         let mut payload = promise_of(&held.id, 1, &ops);
         payload.first = first.map(|take| world.hash(take));
         PeerMessage::Promise {
-            promise: world.promise(by, &payload),
+            promise: world.keys.promise(by, &payload),
             takes,
         }
     };

@@ -1,8 +1,8 @@
 //! Tests of quotas: how much each client key may store, and for whom an entry counts that another client or a replica
 //! sends.
 
-use bts_core::content::{Attributes, EntryPayload};
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::content::Attributes;
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
 use bts_core::limits::FORGOTTEN_RANGE_BYTES;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
@@ -52,18 +52,12 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
         Seq(2),
     );
     let keys: Vec<_> = (0..20).map(|key| PublicKey([key; 32])).collect();
-    let payload = EntryPayload {
-        id,
-        tuple: text(3),
-        attributes: Some(Attributes {
-            read: Some(keys),
-            take: None,
-            expiry: None,
-        }),
+    let attributes = Attributes {
+        read: Some(keys),
+        take: None,
+        expiry: None,
     };
-    let entry = client
-        .signer
-        .sign(Kind::Entry, bts_core::codec::encode(&payload));
+    let entry = client.key.entry_with(id, text(3), Some(attributes));
     assert!(is_limit(&write(&mut world, &client, entry)));
     let answer = write(&mut world, &client, client.entry(3, text(3000)));
     assert_eq!(answer, Some(ReplyBody::Ack));

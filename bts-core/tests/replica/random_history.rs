@@ -119,7 +119,7 @@ impl RandomHistory {
             let body = ClientBody::Take(request.clone());
             self.world.ask(&self.clients[client], i, body);
         }
-        let said = self.world.verifier.take(take.clone()).expect("good");
+        let said = self.world.keys.verifier.take(take.clone()).expect("good");
         let hash = said.hash();
         self.attempts.push(Attempt {
             client,
@@ -157,7 +157,7 @@ impl RandomHistory {
     }
 
     fn proof_of(&self, attempt: &Attempt) -> Option<Decision> {
-        let size = self.world.configuration.size();
+        let size = self.world.keys.configuration.size();
         let ballots = (0..40).map(Ballot);
         let kinds = ballots.map(|ballot| (VoteKind::Commit, ballot, size.ack_quorum()));
         let fast = (VoteKind::First, Ballot::ZERO, size.fast_quorum());
@@ -170,7 +170,7 @@ impl RandomHistory {
             };
             let voters = self.voters(kind, &statement);
             (voters.len() >= enough).then(|| Decision {
-                certificate: self.world.certificate(kind, &statement, &voters),
+                certificate: self.world.keys.certificate(kind, &statement, voters),
                 take: attempt.take.clone(),
             })
         })
@@ -209,7 +209,7 @@ impl RandomHistory {
                 .iter()
                 .any(|(_, record)| match (kind, record) {
                     (VoteKind::First, Record::FirstVote(take)) => {
-                        let take = self.world.verifier.take(take.clone()).expect("logged");
+                        let take = self.world.keys.verifier.take(take.clone()).expect("logged");
                         take.hash() == statement.hash && take.id == statement.id
                     }
                     (VoteKind::Commit, Record::CommitVote(prepared, _)) => {
@@ -241,7 +241,7 @@ pub(crate) struct Truth {
 impl Truth {
     /// Returns what the logs of these replicas prove, with this many faulty replicas beside them.
     pub(crate) fn of(world: &World, correct: &[u16], liars: usize) -> Self {
-        let size = world.configuration.size();
+        let size = world.keys.configuration.size();
         let mut truth = Self::default();
         let mut firsts = BTreeMap::<(EntryId, TakeHash), BTreeSet<u16>>::new();
         let mut commits = BTreeMap::<Statement, BTreeSet<u16>>::new();
@@ -250,7 +250,7 @@ impl Truth {
             for (_, record) in world.log_of(*i) {
                 match record {
                     Record::FirstVote(take) => {
-                        let take = world.verifier.take(take.clone()).expect("logged");
+                        let take = world.keys.verifier.take(take.clone()).expect("logged");
                         let voters = firsts.entry((take.id.clone(), take.hash())).or_default();
                         voters.insert(*i);
                     }
@@ -258,12 +258,12 @@ impl Truth {
                         commits.entry(said(prepared)).or_default().insert(*i);
                     }
                     Record::Entry(entry, _) => {
-                        let entry = world.verifier.entry(entry.clone()).expect("logged");
+                        let entry = world.keys.verifier.entry(entry.clone()).expect("logged");
                         holders.entry(entry.id.clone()).or_default().insert(*i);
                     }
                     Record::Decided(decision) => {
                         let said = said(&decision.certificate);
-                        let take = world.verifier.take(decision.take.clone());
+                        let take = world.keys.verifier.take(decision.take.clone());
                         if take.expect("logged").replacement.is_none() {
                             truth.ended.insert(said.id.at(0));
                         }

@@ -7,9 +7,10 @@ use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Room};
 use bts_core::time::Span;
 use bts_core::tuple::{Field, Tuple};
+use bts_test_signing::statement;
 
 use crate::promises::{promised, send_take};
-use crate::signed_messages::{Target, bare, owned_by, promise_of, statement, task};
+use crate::signed_messages::{Target, bare, owned_by, promise_of, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 /// Returns the Take that won, for each real replica that knows it.
@@ -219,7 +220,7 @@ fn recover_prepared_certificate_without_its_take_is_ignored() {
     let secret = hidden.take(&target, 1);
     let said = statement(&target.id, 0, world.hash(&secret));
     let promise = PromisePayload {
-        prepared: Some(world.certificate(VoteKind::First, &said, &[0, 2, 3])),
+        prepared: Some(world.keys.certificate(VoteKind::First, &said, [0, 2, 3])),
         ..promise_of(&target.id, 1, &[world.hash(&take)])
     };
     let message = promised(&world, 0, &promise, &[&take]);

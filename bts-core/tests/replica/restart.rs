@@ -7,10 +7,11 @@ use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody, Since};
 use bts_core::replica::{BadRecord, Input, Outputs, Record, Replica};
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
+use bts_test_signing::statement;
 
 use crate::forget::{A_WHILE, ALL, swap};
 use crate::random_history::said as statement_of;
-use crate::signed_messages::{Client, any, bare, owned_by, proposal, read, statement, task};
+use crate::signed_messages::{Client, any, bare, owned_by, proposal, read, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 fn alone() -> (World, Client, Client) {

@@ -8,11 +8,10 @@ use bts_core::message::{
 use bts_core::replica::{Input, Limits, Room};
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
+use bts_test_signing::statement;
 
 use crate::anti_entropy::is_held;
-use crate::signed_messages::{
-    Client, Target, any, bare, owned_by, proposal, read, statement, task,
-};
+use crate::signed_messages::{Client, Target, any, bare, owned_by, proposal, read, task};
 use crate::support::{BALLOT_TIMEOUT, Plan, World};
 
 /// Creates two real replicas with an entry. The store of the first one has only this room left.

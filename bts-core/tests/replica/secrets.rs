@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bts_core::codec;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, Decision, EntryPayload, NewTuple};
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::content::{Attributes, Decision, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::SpaceName;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
 use bts_core::template::{Pattern, Template};
@@ -186,15 +186,11 @@ fn secrets_g1_replacement_is_hidden_from_other_clients() {
 #[test]
 fn secrets_g1_each_content_has_its_own_readers() {
     let mut scene = Scene::hidden();
-    let payload = EntryPayload {
-        id: scene.target.id.clone(),
-        tuple: Tuple(vec![SECRET.into()]),
-        attributes: only(&[&scene.alice]),
-    };
+    let (id, secret) = (scene.target.id.clone(), Tuple(vec![SECRET.into()]));
     let entry = scene
         .alice
-        .signer
-        .sign(Kind::Entry, codec::encode(&payload));
+        .key
+        .entry_with(id, secret, only(&[&scene.alice]));
     let second = scene.world.target(entry);
     scene.world.ask(&scene.alice, 0, second.write_back());
     let told = scene.world.ask(&scene.alice, 0, second.fetch());
@@ -280,7 +276,7 @@ fn secrets_report_is_complete_for_operators_only() {
     let entry = forged.clone();
     world.ask(&clients[1], 0, ClientBody::Out { entry });
     world.peer(2, 0, PeerMessage::Relay { entry: forged });
-    let replica = world.signers[2].public();
+    let replica = world.keys.replicas[2].public();
     let reports = clients.map(|client| {
         let report = world.report(&client, 0);
         let spaces: Vec<_> = report.spaces.into_iter().map(|(name, _)| name).collect();

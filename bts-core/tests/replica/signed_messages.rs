@@ -2,13 +2,13 @@
 
 use bts_core::codec;
 use bts_core::consensus::ballot;
-use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Content, Decision, EntryPayload, NewTuple, TakePayload};
-use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::content::{Content, Decision, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, Seq, SpaceName, TakeHash, TakeNumber,
+    Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, Seq, SpaceName, TakeHash,
 };
 use bts_core::message::{
     ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, Report, TakeRequest,
@@ -17,7 +17,7 @@ use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
-use ed25519_dalek::SigningKey;
+use bts_test_signing::forge::ClientForge;
 
 use crate::random_history::said;
 use crate::support::{Plan, World};
@@ -48,11 +48,16 @@ impl Target {
 }
 
 pub(crate) struct Client {
-    pub(crate) signer: Signer,
+    pub(crate) key: ClientForge,
     pub(crate) at: ClientRef,
 }
 
 impl Client {
+    /// Returns the key with the current session, which tests may change.
+    pub(crate) fn forge(&self) -> ClientForge {
+        self.key.in_session(self.at.session)
+    }
+
     pub(crate) fn entry(&self, seq: u64, tuple: Tuple) -> SignedBytes {
         self.entry_in("jobs", seq, tuple)
     }
@@ -64,12 +69,7 @@ impl Client {
     }
 
     pub(crate) fn entry_in(&self, space: &str, seq: u64, tuple: Tuple) -> SignedBytes {
-        let payload = EntryPayload {
-            id: self.id_in(space, seq),
-            tuple,
-            attributes: None,
-        };
-        self.signer.sign(Kind::Entry, codec::encode(&payload))
+        self.key.entry(self.id_in(space, seq), tuple)
     }
 
     pub(crate) fn take(&self, target: &Target, number: u64) -> SignedBytes {
@@ -92,20 +92,9 @@ impl Client {
         number: u64,
         replacement: Option<NewTuple>,
     ) -> SignedBytes {
-        let payload = TakePayload {
-            client: self.at.key,
-            session: self.at.session,
-            number: TakeNumber(number),
-            id: target.id.clone(),
-            content: target.hash,
-            replacement,
-        };
-        self.signer.sign(Kind::Take, codec::encode(&payload))
+        self.forge()
+            .take(number, target.id.clone(), target.hash, replacement)
     }
-}
-
-pub(crate) fn key(seed: u8) -> SigningKey {
-    SigningKey::from_bytes(&[seed; 32])
 }
 
 pub(crate) fn task(number: u64) -> Tuple {
@@ -153,14 +142,6 @@ pub(crate) fn bare(take: &SignedBytes) -> TakeRequest {
     }
 }
 
-pub(crate) fn statement(id: &EntryId, ballot: u32, hash: TakeHash) -> Statement {
-    Statement {
-        id: id.clone(),
-        ballot: Ballot(ballot),
-        hash,
-    }
-}
-
 /// Returns a promise without first vote and prepared certificate.
 pub(crate) fn promise_of(id: &EntryId, ballot: u32, takes: &[TakeHash]) -> PromisePayload {
     PromisePayload {
@@ -174,7 +155,7 @@ pub(crate) fn promise_of(id: &EntryId, ballot: u32, takes: &[TakeHash]) -> Promi
 
 /// Writes an entry whose ballot 1 belongs to `owner`, at these replicas.
 pub(crate) fn owned_by(world: &mut World, client: &Client, owner: u16, at: &[u16]) -> Target {
-    let size = world.configuration.size();
+    let size = world.keys.configuration.size();
     let owned = |seq: &u64| {
         let id = client.id_in("jobs", *seq);
         ballot::owner(size, &id, Ballot(1)) == ReplicaId(owner)
@@ -194,7 +175,7 @@ pub(crate) fn proposal(
     let hash = world.hash(take);
     let promises = by
         .iter()
-        .map(|i| world.promise(*i, &promise_of(id, ballot, &[hash])));
+        .map(|i| world.keys.promise(*i, &promise_of(id, ballot, &[hash])));
     Proposal {
         id: id.clone(),
         ballot: Ballot(ballot),
@@ -232,13 +213,16 @@ impl World {
             PeerMessage::Promise { promise, .. } => Some(promise.clone()),
             _ => None,
         });
-        let promise = self.verifier.signed_promise(promise.expect("a promise"));
+        let promise = self
+            .keys
+            .verifier
+            .signed_promise(promise.expect("a promise"));
         promise.expect("a good promise").promise
     }
 
     /// Returns the tuple that a swap put in place.
     pub(crate) fn replacement_of(&self, decision: &Decision) -> Target {
-        let take = self.verifier.take(decision.take.clone());
+        let take = self.keys.verifier.take(decision.take.clone());
         let take = take.expect("a good Take");
         Target {
             id: take.id.next(),
@@ -262,9 +246,7 @@ impl World {
     /// Sends a replica the votes of these replicas for one statement.
     pub(crate) fn votes(&mut self, by: &[u16], to: u16, kind: VoteKind, said: &Statement) {
         for voter in by {
-            let signer = &self.signers[usize::from(*voter)];
-            let vote = vec![(kind, said.clone())];
-            let (batch, _) = VoteBatch::sign(signer, ReplicaId(*voter), vote);
+            let batch = self.keys.batch(*voter, kind, said.clone());
             self.peer(*voter, to, PeerMessage::Votes(batch));
         }
     }
@@ -296,7 +278,7 @@ impl World {
             let Record::Entered(promise, _) = record else {
                 return None;
             };
-            let signed = self.verifier.signed_promise(promise.clone());
+            let signed = self.keys.verifier.signed_promise(promise.clone());
             Some(signed.expect("a logged promise").promise)
         });
         let ballots = promises.filter(|promise| promise.id == *id);

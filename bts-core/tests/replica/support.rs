@@ -2,26 +2,22 @@
 //! the clock jumps from deadline to deadline.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 
-use bts_core::codec;
-use bts_core::configuration::{Configuration, Policy};
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
-use bts_core::consensus::promise::PromisePayload;
+use bts_core::configuration::Policy;
+use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Content, Decision};
-use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ClientRef, ClusterId, ContentHash, Incarnation, Lsn, PublicKey, ReplicaId, RequestId, Session,
-    TakeHash, TakeNumber,
+    ClientRef, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
 };
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use bts_core::replica::reconfiguration::InitialState;
 use bts_core::replica::{Event, Input, Limits, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
-use bts_core::verified::{VerifiedRoots, Verifier};
+use bts_test_signing::{CLUSTER, Keys, statement};
 
-use crate::signed_messages::{Client, Target, key, statement};
+use crate::signed_messages::{Client, Target};
 
 /// The ballot timeout of all replicas.
 pub(crate) const BALLOT_TIMEOUT: Span = Span::from_millis(1000);
@@ -31,9 +27,7 @@ pub(crate) const RESERVATION: Span = Span::from_millis(200);
 
 /// A cluster in which some members are real replicas, and the test plays the others.
 pub(crate) struct World {
-    pub(crate) configuration: Arc<Configuration>,
-    pub(crate) verifier: Verifier,
-    pub(crate) signers: Vec<Signer>,
+    pub(crate) keys: Keys,
     pub(crate) now: Time,
     /// Replies to clients, in order.
     pub(crate) replies: Vec<(u16, ClientRef, RequestId, ReplyBody)>,
@@ -101,31 +95,13 @@ impl World {
 
     /// Creates a world whose real replicas begin with this initial log, except those that begin with an empty one.
     pub(crate) fn with_initial_state(plan: Plan, initial: Option<(&InitialState, &[u16])>) -> Self {
-        let keys: Vec<_> = (0..plan.n).map(|i| key(1 + i as u8)).collect();
-        let public = keys
-            .iter()
-            .map(|key| PublicKey(key.verifying_key().to_bytes()));
-        let configuration = Configuration::with_decisions_root(
-            ClusterId([9; 32]),
-            if initial.is_some() { 2 } else { 1 },
-            public.collect(),
-            plan.faults,
-            plan.policy,
-            initial.map(|(state, _)| state.decisions_root),
-        );
-        let configuration = Arc::new(configuration.expect("a legal cluster"));
-        let context = *configuration.signing_context();
+        let number = if initial.is_some() { 2 } else { 1 };
+        let root = initial.map(|(state, _)| state.decisions_root);
+        let seeds = 1..1 + plan.n as u8;
+        let keys = Keys::of(seeds, plan.faults, CLUSTER, number, plan.policy, root);
         let options = |i: u16| Options {
-            id: ReplicaId(i),
-            configuration: Arc::clone(&configuration),
-            key: keys[usize::from(i)].clone(),
-            incarnation: Incarnation(u64::from(i)),
-            run: 0,
-            ballot_timeout: BALLOT_TIMEOUT,
-            reservation: RESERVATION,
             limits: plan.limits.clone(),
-            roots: VerifiedRoots::default(),
-            started_at: Span::default(),
+            ..keys.replica_options(i, BALLOT_TIMEOUT, RESERVATION)
         };
         let options: Vec<_> = (0..plan.n).map(options).collect();
         let is_real = |options: &&Options| plan.real.contains(&options.id.0);
@@ -147,9 +123,7 @@ impl World {
             logged: logs.iter().map(|log| log.len() as u64).collect(),
             disks: logs.into_iter().map(synced).collect(),
             options,
-            verifier: Verifier::new(Arc::clone(&configuration)),
-            signers: keys.into_iter().map(|k| Signer::new(k, context)).collect(),
-            configuration,
+            keys,
             now: Time::from_micros(1),
             replies: Vec::new(),
             wire: Vec::new(),
@@ -319,7 +293,7 @@ impl World {
 
     /// Separates a replica from all others.
     pub(crate) fn isolate(&mut self, i: u16) {
-        let others = (0..self.signers.len() as u16).filter(|j| *j != i);
+        let others = (0..self.keys.replicas.len() as u16).filter(|j| *j != i);
         self.cut.extend(others.flat_map(|j| [(i, j), (j, i)]));
     }
 
@@ -338,15 +312,15 @@ impl World {
 
     /// Connects a client to every real replica.
     pub(crate) fn client(&mut self, seed: u8) -> Client {
-        let signer = Signer::new(key(100 + seed), *self.configuration.signing_context());
+        let key = self.keys.session(100 + seed, Session(u64::from(seed)));
         let at = ClientRef {
-            key: signer.public(),
-            session: Session(u64::from(seed)),
+            key: key.public(),
+            session: key.session(),
         };
         for i in self.real() {
             self.step(i, Input::ClientConnected(at));
         }
-        Client { signer, at }
+        Client { key, at }
     }
 
     /// Sends a request to one replica, without delivering the messages that follow from it.
@@ -409,7 +383,11 @@ impl World {
 
     /// Returns an entry with the hash and the proof that a Take needs.
     pub(crate) fn target(&self, entry: SignedBytes) -> Target {
-        let verified = self.verifier.entry(entry.clone()).expect("a good entry");
+        let verified = self
+            .keys
+            .verifier
+            .entry(entry.clone())
+            .expect("a good entry");
         Target {
             id: verified.id.clone(),
             hash: ContentHash(verified.leaf()),
@@ -419,52 +397,22 @@ impl World {
 
     /// Returns the hash of a Take, which votes name.
     pub(crate) fn hash(&self, take: &SignedBytes) -> TakeHash {
-        self.verifier
+        self.keys
+            .verifier
             .take(take.clone())
             .expect("a good Take")
             .hash()
     }
 
-    pub(crate) fn vote(&self, by: u16, kind: VoteKind, statement: &Statement) -> SealedVote {
-        SealedVote::new(
-            &self.signers[usize::from(by)],
-            ReplicaId(by),
-            kind,
-            statement,
-        )
-    }
-
-    pub(crate) fn certificate(
-        &self,
-        kind: VoteKind,
-        statement: &Statement,
-        by: &[u16],
-    ) -> Certificate {
-        let votes = by.iter().map(|i| self.vote(*i, kind, statement));
-        Certificate {
-            kind,
-            payload: codec::encode(statement),
-            votes: votes.map(|vote| (vote.replica, vote.seal)).collect(),
-            carried: None,
-        }
-    }
-
     /// Returns a decision by `q` commit votes in ballot 1, as if other replicas had reached it.
     pub(crate) fn decision(&self, take: &SignedBytes) -> Decision {
-        let verified = self.verifier.take(take.clone()).expect("a good Take");
+        let verified = self.keys.verifier.take(take.clone()).expect("a good Take");
         let statement = statement(&verified.id, 1, verified.hash());
-        let size = self.configuration.size();
-        let voters: Vec<_> = (0..size.replicas() as u16)
-            .rev()
-            .take(size.ack_quorum())
-            .collect();
+        let size = self.keys.configuration.size();
+        let voters = (0..size.replicas() as u16).rev().take(size.ack_quorum());
         Decision {
-            certificate: self.certificate(VoteKind::Commit, &statement, &voters),
+            certificate: self.keys.certificate(VoteKind::Commit, &statement, voters),
             take: take.clone(),
         }
-    }
-
-    pub(crate) fn promise(&self, by: u16, promise: &PromisePayload) -> SignedBytes {
-        self.signers[usize::from(by)].sign(Kind::Promise, codec::encode(promise))
     }
 }

@@ -12,10 +12,11 @@ use bts_core::message::{
 use bts_core::misbehavior::Evidence;
 use bts_core::replica::Event;
 use bts_core::time::Span;
+use bts_test_signing::statement;
 
 use crate::anti_entropy::is_held;
 use crate::signed_messages::{
-    Client, Target, any, bare, owned_by, promise_of, proposal, read, statement, task,
+    Client, Target, any, bare, owned_by, promise_of, proposal, read, task,
 };
 use crate::support::{Plan, VOTE_IS_LATE, World};
 
@@ -93,15 +94,7 @@ fn votes_a3_takes_with_different_replacements_are_different_values() {
 fn votes_a3_client_cannot_write_a_replacement() {
     let (mut world, client) = alone();
     let target = world.out(&client, 1, task(1), &[0]);
-    let payload = bts_core::content::EntryPayload {
-        id: target.id.next(),
-        tuple: task(2),
-        attributes: None,
-    };
-    let entry = client.signer.sign(
-        bts_core::crypto::sign::Kind::Entry,
-        bts_core::codec::encode(&payload),
-    );
+    let entry = client.key.entry(target.id.next(), task(2));
     let answer = world.ask(&client, 0, ClientBody::Out { entry });
     assert!(matches!(
         answer,
@@ -224,7 +217,7 @@ fn votes_a11_first_vote_after_a_promise_is_refused() {
 fn enter(world: &mut World, target: &Target, ballot: u32, take: &SignedBytes) {
     for peer in [1, 2] {
         let promise = promise_of(&target.id, ballot, &[world.hash(take)]);
-        let promise = world.promise(peer, &promise);
+        let promise = world.keys.promise(peer, &promise);
         let takes = vec![take.clone()];
         world.peer(peer, 0, PeerMessage::Promise { promise, takes });
     }
@@ -260,7 +253,7 @@ fn votes_a11_choice_is_checked() {
             first: Some(hash),
             ..promise_of(&target.id, 1, &[hash])
         };
-        forced.promises.push(world.promise(by, &promise));
+        forced.promises.push(world.keys.promise(by, &promise));
     }
     world.peer(1, 0, PeerMessage::Propose(forced.clone()));
     assert_eq!(prepared(&world), 0, "another value than the forced one");

@@ -16,7 +16,6 @@ pub mod edit;
 pub mod extra_messages;
 pub mod false_snapshots;
 pub mod fault_kind;
-pub mod forge;
 pub mod hand;
 mod keys;
 pub mod knowledge;
@@ -29,5 +28,6 @@ pub mod stale_client;
 pub mod two_faced;
 mod votes;
 
+pub use bts_test_signing::forge;
 pub use fault_kind::FaultKind;
 pub use knowledge::Adversaries;

@@ -9,14 +9,14 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, TakePayload};
-use bts_core::crypto::sign::{Kind, SignedBytes};
-use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeHash, TakeNumber};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, TakeRequest};
 use bts_core::replica::Record;
 use bts_core::time::{Span, Time};
 
 use super::false_snapshots::takes_of;
-use super::forge::write_back;
+use super::forge::{first_statement, write_back};
 use crate::kit::machine::ClientMachine;
 use crate::kit::rng::Rng;
 
@@ -84,13 +84,9 @@ fn replacement_by(decision: Decision) -> Option<ClientBody> {
 
 /// Returns a decision that falsely claims that this Take won in an earlier configuration.
 fn forged_decision(take: &SignedBytes, configuration: &Configuration) -> Option<Decision> {
-    let said: TakePayload = codec::decode_payload(&take.payload).ok()?;
-    let context = configuration.signing_context();
-    let hash = TakeHash(context.leaf(Kind::Take, &take.signer, &take.payload));
     let statement = Statement {
-        id: said.id,
         ballot: Ballot(1),
-        hash,
+        ..first_statement(configuration, take)?
     };
     let certificate = Certificate {
         kind: VoteKind::Commit,

@@ -268,8 +268,7 @@ impl World {
     }
 
     fn signer_of(&self, id: ReplicaId) -> Signer {
-        let context = self.configuration.signing_context();
-        Signer::new(self.setup.replica_key(id.0), *context)
+        bts_test_signing::signer(&self.configuration, self.setup.replica_key(id.0))
     }
 
     /// Verifies a snapshot as the operator's program does.

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::hash::Digest;
-use bts_core::ids::{ClientRef, ClusterId, Incarnation, PublicKey, ReplicaId, Session};
+use bts_core::ids::{ClientRef, ClusterId, Incarnation, ReplicaId, Session};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_core::{client, replica};
+pub use bts_test_signing::public;
 use ed25519_dalek::SigningKey;
 
 use super::network::NetworkConditions;
@@ -149,10 +150,6 @@ impl Setup {
 /// Returns the incarnation of a replica's first log.
 pub fn incarnation(id: ReplicaId) -> Incarnation {
     Incarnation(u64::from(id.0) + 1)
-}
-
-pub fn public(key: &SigningKey) -> PublicKey {
-    PublicKey(key.verifying_key().to_bytes())
 }
 
 pub fn client_ref(key: &SigningKey, session: Session) -> ClientRef {

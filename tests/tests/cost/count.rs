@@ -7,15 +7,14 @@ use std::sync::Arc;
 
 use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::codec;
-use bts_core::configuration::{Configuration, Policy};
-use bts_core::ids::{
-    ClientRef, ClusterId, Incarnation, PublicKey, ReplicaId, RequestId, Session, TakeNumber,
-};
+use bts_core::configuration::Configuration;
+use bts_core::ids::{ClientRef, ReplicaId, RequestId, Session, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
-use bts_core::replica::{self, Limits, Outgoing, Replica};
+use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::verified::{VerifiedRoots, Verifier};
-use ed25519_dalek::SigningKey;
+use bts_test_signing::Keys;
+use bts_tests::sim::setup::client_ref;
 
 use crate::signatures::{self, Shown};
 
@@ -117,48 +116,28 @@ pub(crate) struct Counted {
 impl Counted {
     /// Creates `n` replicas that are connected with each other, and with this many clients.
     pub(crate) fn new(n: u16, f: usize, clients: usize) -> Self {
-        let replica_key = |index: u16| SigningKey::from_bytes(&[100 + index as u8; 32]);
-        let public = |key: &SigningKey| PublicKey(key.verifying_key().to_bytes());
-        let keys = (0..n).map(|index| public(&replica_key(index))).collect();
-        let configuration = Configuration::new(ClusterId([9; 32]), 1, keys, f, Policy::default());
-        let configuration = Arc::new(configuration.expect("a legal cluster"));
+        let keys = Keys::new(100..100 + n as u8, f);
+        let (ballot_timeout, reservation) = (Span::from_millis(200), Span::from_millis(50));
         let replica = |index: u16| {
             Replica::new(replica::Options {
-                id: ReplicaId(index),
-                configuration: configuration.clone(),
-                key: replica_key(index),
-                incarnation: Incarnation(u64::from(index)),
                 run: 7,
-                ballot_timeout: Span::from_millis(200),
-                reservation: Span::from_millis(50),
-                limits: Limits::default(),
-                roots: VerifiedRoots::default(),
-                started_at: Span::default(),
+                ..keys.replica_options(index, ballot_timeout, reservation)
             })
         };
         let client = |number: usize| {
-            let key = SigningKey::from_bytes(&[1 + number as u8; 32]);
-            let session = Session(7);
-            let at = ClientRef {
-                key: public(&key),
-                session,
-            };
-            let roots = VerifiedRoots::default();
-            let client = Client::new(client::Options {
-                configuration: configuration.clone(),
-                key,
-                session,
-                candidates: 4,
+            let options = client::Options {
                 resend: Span::from_millis(250),
                 thrifty_from: 4,
-                roots: roots.clone(),
-            });
-            (at, client, roots)
+                ..keys.client_options(1 + number as u8, Session(7))
+            };
+            let at = client_ref(&options.key, options.session);
+            let roots = options.roots.clone();
+            (at, Client::new(options), roots)
         };
         let mut counted = Self {
             replicas: (0..n).map(replica).collect(),
             clients: (0..clients).map(client).collect(),
-            configuration: configuration.clone(),
+            configuration: keys.configuration,
             now: Time::from_micros(1_000_000),
             messages: Vec::new(),
             done: BTreeMap::new(),

@@ -10,7 +10,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeRequest};
 use bts_core::tuple::Tuple;
-use bts_tests::adversary::forge::take_hash_of;
+use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
 use bts_tests::process::{
     Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Told, Workers, of_key, space_name,
@@ -300,13 +300,5 @@ fn forged(
     };
     let vote = |replica| SealedVote::new(hand.signer(), replica, kind, &said);
     let votes: Vec<_> = hand.configuration().replicas().map(vote).collect();
-    Certificate {
-        kind,
-        payload: votes[0].payload.clone(),
-        votes: votes
-            .into_iter()
-            .map(|vote| (vote.replica, vote.seal))
-            .collect(),
-        carried: None,
-    }
+    certificate(&votes).expect("a cluster has replicas")
 }

@@ -377,15 +377,17 @@ fn won(
 ) -> Won {
     let client = cluster.client(seed);
     let take = client.take(NUMBER, id.clone(), hash, replacement);
-    let said = forge::first_statement(&cluster.configuration, &take).expect("a Take");
-    let vote = |by| cluster.vote(by, VoteKind::Commit, said.clone());
+    let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");
+    let vote = |by| cluster.keys.batch(by, VoteKind::Commit, said.clone());
     Won {
         id: id.clone(),
         hash: said.hash,
         votes: (0..=u16::from(LIAR)).map(vote).collect(),
         winner: session_of(&client),
         decision: Decision {
-            certificate: cluster.certificate(VoteKind::Commit, &said, [0, 1, u16::from(LIAR)]),
+            certificate: cluster
+                .keys
+                .certificate(VoteKind::Commit, &said, [0, 1, u16::from(LIAR)]),
             take,
         },
     }

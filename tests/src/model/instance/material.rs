@@ -52,7 +52,7 @@ impl Material {
             (cluster.writer.content_hash(&entry), entry)
         };
         let contents: Vec<_> = (0..bounds.contents).map(content).collect();
-        let verifier = Verifier::new(Arc::clone(&cluster.configuration));
+        let verifier = Verifier::new(Arc::clone(&cluster.keys.configuration));
         let take = |number: u8| {
             let (content, _) = contents[usize::from(number % bounds.contents)];
             let client = cluster.client(110 + number);
@@ -70,7 +70,7 @@ impl Material {
     }
 
     pub(super) fn size(&self) -> ClusterSize {
-        self.cluster.configuration.size()
+        self.cluster.keys.configuration.size()
     }
 
     pub(super) fn take(&self, pick: Pick) -> SignedBytes {
@@ -121,13 +121,13 @@ impl Material {
         let zero = self.statement(0, 0);
         let one = self.statement(1, 0);
         let prepares = |kind, said: &Statement, votes| {
-            let certificate = self.cluster.certificate(kind, said, 0..votes);
+            let certificate = self.cluster.keys.certificate(kind, said, 0..votes);
             self.verifier
                 .prepared_certificate(certificate, &self.cluster.id)
                 .is_ok()
         };
         let decides = |kind, said: &Statement, votes| {
-            let certificate = self.cluster.certificate(kind, said, 0..votes);
+            let certificate = self.cluster.keys.certificate(kind, said, 0..votes);
             let take = self.take(0);
             self.verifier
                 .decision(Decision { certificate, take })
@@ -150,7 +150,7 @@ impl Material {
             };
             let said = self.statement(ballot, pick);
             let voters = 0..self.size().ack_quorum() as u16;
-            let certificate = self.cluster.certificate(kind, &said, voters);
+            let certificate = self.cluster.keys.certificate(kind, &said, voters);
             let prepared = self
                 .verifier
                 .prepared_certificate(certificate, &self.cluster.id);
@@ -183,7 +183,7 @@ impl Material {
             prepared: prepared.map(|prepared| prepared.certificate().clone()),
             takes: named,
         };
-        let signed = self.cluster.replicas[usize::from(replica)].promise(&payload);
+        let signed = self.cluster.keys.promise(replica, &payload);
         let signed = self
             .verifier
             .signed_promise(signed)

@@ -193,7 +193,7 @@ impl Restarted<'_> {
         let voters = &others[..size.ack_quorum() - own];
         let vote = |from: &ReplicaId, kind| {
             let said = self.material.statement(ballot, pick);
-            let vote = self.material.cluster.vote(from.0, kind, said);
+            let vote = self.material.cluster.keys.batch(from.0, kind, said);
             Input::Peer(*from, PeerMessage::Votes(vote))
         };
         // Without connections, the replica would expect no further votes, and enter ballot 1.

@@ -71,8 +71,8 @@ impl Messages {
         let swapper = cluster.client(101);
         let replacement = NewTuple::from(tuple(Read::Y as u8));
         let take = swapper.take(1, id.clone(), hash, Some(replacement));
-        let said = forge::first_statement(&cluster.configuration, &take).expect("a Take");
-        let certificate = |kind| cluster.certificate(kind, &said, [0, 1, LIAR]);
+        let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");
+        let certificate = |kind| cluster.keys.certificate(kind, &said, [0, 1, LIAR]);
         Self {
             y: (id.next(), ContentHash(said.hash.0)),
             rival: swapper.take(2, id.clone(), hash, None),

@@ -97,8 +97,8 @@ impl SignedMessages {
         let takes: Vec<_> = (0..takes).map(take).collect();
         let lies = takes.iter().map(|(take, _)| {
             [VoteKind::First, VoteKind::Commit].map(|kind| {
-                let said = forge::first_statement(&cluster.configuration, take);
-                let votes = cluster.vote(LIAR, kind, said.expect("a Take"));
+                let said = forge::first_statement(&cluster.keys.configuration, take);
+                let votes = cluster.keys.batch(LIAR, kind, said.expect("a Take"));
                 Event::Message(ReplicaId(LIAR), PeerMessage::Votes(votes).into())
             })
         });
@@ -120,7 +120,7 @@ impl SignedMessages {
     }
 
     fn hash_of(&self, take: &SignedBytes) -> Digest {
-        forge::take_hash_of(&self.cluster.configuration, take).0
+        forge::take_hash_of(&self.cluster.keys.configuration, take).0
     }
 
     /// Returns the commit vote of ballot 0 in a message.

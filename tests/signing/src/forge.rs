@@ -1,20 +1,22 @@
-//! The keys of faulty replicas and malicious clients. They sign anything, whether it is true or not. No adversary can forge the
-//! signature of another key.
+//! The keys of single replicas and clients. They sign anything, whether it is true or not, so adversaries use them too. No
+//! adversary can forge the signature of another key.
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Content, EndPayload, EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::batch;
 use bts_core::crypto::sign::{Kind, Seal, SignedBytes, Signer, SigningContext};
 use bts_core::ids::{
-    Ballot, ClusterId, ContentHash, EntryId, PublicKey, ReplicaId, Seq, Session, SpaceName,
-    TakeHash, TakeNumber,
+    ClusterId, ContentHash, EntryId, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash,
+    TakeNumber,
 };
 use bts_core::message::ClientBody;
 use bts_core::tuple::Tuple;
 use ed25519_dalek::SigningKey;
+
+use crate::{signer, statement};
 
 /// The key of a faulty replica.
 #[derive(Clone, Debug)]
@@ -29,7 +31,7 @@ impl ReplicaForge {
     pub fn new(configuration: &Configuration, id: ReplicaId, key: SigningKey) -> Self {
         Self {
             id,
-            signer: Signer::new(key.clone(), *configuration.signing_context()),
+            signer: signer(configuration, key.clone()),
             key,
             context: *configuration.signing_context(),
         }
@@ -84,7 +86,7 @@ impl ReplicaForge {
     }
 }
 
-/// The key of a malicious client.
+/// The key and the session of a client.
 #[derive(Clone, Debug)]
 pub struct ClientForge {
     signer: Signer,
@@ -95,7 +97,7 @@ pub struct ClientForge {
 impl ClientForge {
     pub fn new(configuration: &Configuration, key: SigningKey, session: Session) -> Self {
         Self {
-            signer: Signer::new(key, *configuration.signing_context()),
+            signer: signer(configuration, key),
             context: *configuration.signing_context(),
             session,
         }
@@ -113,6 +115,14 @@ impl ClientForge {
         self.session
     }
 
+    /// Returns the same key with another session.
+    pub fn in_session(&self, session: Session) -> Self {
+        Self {
+            session,
+            ..self.clone()
+        }
+    }
+
     /// Returns the id of an entry with this counter.
     pub fn id(&self, space: &SpaceName, seq: u64) -> EntryId {
         EntryId::written(space.clone(), self.public(), self.session, Seq(seq))
@@ -120,10 +130,20 @@ impl ClientForge {
 
     /// Signs an entry. Several entries may have the same id.
     pub fn entry(&self, id: EntryId, tuple: Tuple) -> SignedBytes {
+        self.entry_with(id, tuple, None)
+    }
+
+    /// Signs an entry with access lists or an expiry.
+    pub fn entry_with(
+        &self,
+        id: EntryId,
+        tuple: Tuple,
+        attributes: Option<Attributes>,
+    ) -> SignedBytes {
         let payload = EntryPayload {
             id,
             tuple,
-            attributes: None,
+            attributes,
         };
         self.signer.sign(Kind::Entry, codec::encode(&payload))
     }
@@ -188,11 +208,7 @@ pub fn take_hash_of(configuration: &Configuration, take: &SignedBytes) -> TakeHa
 /// Returns the statement of a first vote for this Take.
 pub fn first_statement(configuration: &Configuration, take: &SignedBytes) -> Option<Statement> {
     let payload: TakePayload = codec::decode_payload(&take.payload).ok()?;
-    Some(Statement {
-        id: payload.id,
-        ballot: Ballot::ZERO,
-        hash: take_hash_of(configuration, take),
-    })
+    Some(statement(&payload.id, 0, take_hash_of(configuration, take)))
 }
 
 /// Splits a batch into single votes, without verifying the signature.

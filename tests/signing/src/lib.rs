@@ -1,0 +1,172 @@
+//! Keys and signed messages for tests. [`Keys`] signs for all members of a cluster, and [`forge`] for a single one.
+
+pub mod forge;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bts_core::configuration::{Configuration, Policy};
+use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::hash::Digest;
+use bts_core::ids::{
+    Ballot, ClusterId, EntryId, Incarnation, PublicKey, ReplicaId, Session, TakeHash,
+};
+use bts_core::time::Span;
+use bts_core::verified::{VerifiedRoots, Verifier};
+use bts_core::{client, codec, replica};
+use ed25519_dalek::SigningKey;
+
+use crate::forge::ClientForge;
+
+/// The id of the cluster, unless a test chooses another one.
+pub const CLUSTER: ClusterId = ClusterId([9; 32]);
+
+/// A configuration with the private keys of all its replicas. Each key is made from a seed of one byte.
+#[derive(Debug)]
+pub struct Keys {
+    pub configuration: Arc<Configuration>,
+    pub verifier: Verifier,
+    pub replicas: Vec<Signer>,
+    first_seed: u8,
+}
+
+impl Keys {
+    /// Creates the keys of four replicas, one of which may be faulty.
+    pub fn of_four() -> Self {
+        Self::new(0..4, 1)
+    }
+
+    /// Creates the first configuration of a cluster, with one replica for each seed.
+    pub fn new(seeds: Range<u8>, faults: usize) -> Self {
+        Self::of(seeds, faults, CLUSTER, 1, Policy::default(), None)
+    }
+
+    /// Creates any configuration. The arguments are those of [`Configuration::with_decisions_root`].
+    pub fn of(
+        seeds: Range<u8>,
+        faults: usize,
+        cluster: ClusterId,
+        number: u64,
+        policy: Policy,
+        root: Option<Digest>,
+    ) -> Self {
+        let members = seeds.clone().map(|seed| public(&key(seed))).collect();
+        let configuration =
+            Configuration::with_decisions_root(cluster, number, members, faults, policy, root);
+        let configuration = Arc::new(configuration.expect("a legal cluster"));
+        Self {
+            first_seed: seeds.start,
+            replicas: seeds
+                .map(|seed| signer(&configuration, key(seed)))
+                .collect(),
+            verifier: Verifier::new(Arc::clone(&configuration)),
+            configuration,
+        }
+    }
+
+    /// Returns the public key of a replica.
+    pub fn key(&self, replica: u16) -> PublicKey {
+        self.replica(replica).public()
+    }
+
+    /// Returns the signer of the client with this seed.
+    pub fn client(&self, seed: u8) -> Signer {
+        signer(&self.configuration, key(seed))
+    }
+
+    /// Returns a session of the client with this seed.
+    pub fn session(&self, seed: u8, session: Session) -> ClientForge {
+        ClientForge::new(&self.configuration, key(seed), session)
+    }
+
+    pub fn vote(&self, by: u16, kind: VoteKind, said: &Statement) -> SealedVote {
+        SealedVote::new(self.replica(by), ReplicaId(by), kind, said)
+    }
+
+    /// Returns a vote as a replica sends it to its peers.
+    pub fn batch(&self, by: u16, kind: VoteKind, said: Statement) -> VoteBatch {
+        VoteBatch::sign(self.replica(by), ReplicaId(by), vec![(kind, said)]).0
+    }
+
+    /// Returns a certificate with the votes of these replicas, even if they are too few.
+    pub fn certificate(
+        &self,
+        kind: VoteKind,
+        said: &Statement,
+        by: impl IntoIterator<Item = u16>,
+    ) -> Certificate {
+        let votes = by.into_iter().map(|voter| self.vote(voter, kind, said));
+        Certificate {
+            kind,
+            payload: codec::encode(said),
+            votes: votes.map(|vote| (vote.replica, vote.seal)).collect(),
+            carried: None,
+        }
+    }
+
+    pub fn promise(&self, by: u16, promise: &PromisePayload) -> SignedBytes {
+        self.replica(by).sign(Kind::Promise, codec::encode(promise))
+    }
+
+    /// Returns the options of a replica, with default limits.
+    pub fn replica_options(
+        &self,
+        number: u16,
+        ballot_timeout: Span,
+        reservation: Span,
+    ) -> replica::Options {
+        replica::Options {
+            id: ReplicaId(number),
+            configuration: Arc::clone(&self.configuration),
+            key: key(self.first_seed + number as u8),
+            incarnation: Incarnation(u64::from(number)),
+            run: 0,
+            ballot_timeout,
+            reservation,
+            limits: replica::Limits::default(),
+            roots: VerifiedRoots::default(),
+            started_at: Span::default(),
+        }
+    }
+
+    /// Returns the options of the client with this seed. The client sends each read to all replicas.
+    pub fn client_options(&self, seed: u8, session: Session) -> client::Options {
+        client::Options {
+            configuration: Arc::clone(&self.configuration),
+            key: key(seed),
+            session,
+            candidates: 4,
+            resend: Span::from_millis(500),
+            thrifty_from: usize::MAX,
+            roots: VerifiedRoots::default(),
+        }
+    }
+
+    fn replica(&self, number: u16) -> &Signer {
+        &self.replicas[usize::from(number)]
+    }
+}
+
+/// Returns the private key with this seed.
+pub fn key(seed: u8) -> SigningKey {
+    SigningKey::from_bytes(&[seed; 32])
+}
+
+pub fn public(key: &SigningKey) -> PublicKey {
+    PublicKey(key.verifying_key().to_bytes())
+}
+
+/// Returns a signer that signs with this key in this configuration.
+pub fn signer(configuration: &Configuration, key: SigningKey) -> Signer {
+    Signer::new(key, *configuration.signing_context())
+}
+
+pub fn statement(id: &EntryId, ballot: u32, hash: TakeHash) -> Statement {
+    Statement {
+        id: id.clone(),
+        ballot: Ballot(ballot),
+        hash,
+    }
+}
