@@ -170,7 +170,7 @@ fn crowds_h2_repeated_read_drops_its_pending_pushes() {
 
 /// Thousands of `in`s that ignore every offer do not come before the `in` of another client.
 #[test]
-fn crowds_h3_unused_offers_to_one_key_do_not_delay_other_keys() {
+fn crowds_b4_unused_offers_to_one_key_do_not_delay_other_keys() {
     let mut world = World::with_real(&[0]);
     let (writer, mut crowd, worker) = (world.client(1), world.client(2), world.client(3));
     for session in 0..4 {
@@ -301,7 +301,7 @@ fn crowds_h3_shapes_are_limited_for_renewed_reads_too() {
 
 /// After a match has arrived, the absence check stays broken, even if the entry is removed.
 #[test]
-fn crowds_h3_broken_absence_check_stays_broken() {
+fn crowds_b3_broken_absence_check_stays_broken() {
     let mut world = World::with_real(&[0]);
     let (client, writer) = (world.client(1), world.client(2));
     let answer = world.ask(&client, 0, read(any("task"), ReadMode::Rdp));

@@ -66,7 +66,7 @@ fn reservation_h4_reservation_is_not_renewed_by_another_session_of_the_key() {
 
 /// A client that ignored an offer comes after all others. Otherwise it would delay them by one reservation each time.
 #[test]
-fn reservation_h3_client_that_ignores_an_offer_comes_last() {
+fn reservation_b4_client_that_ignores_an_offer_comes_last() {
     let mut world = World::with_real(&[0]);
     let (writer, mute, worker) = (world.client(1), world.client(2), world.client(3));
     world.send(&mute, 0, read(any("task"), ReadMode::In));
