@@ -1,6 +1,7 @@
 //! Runs the directed schedules against the real protocol. The command `mutants` shows that they fail if a rule is broken.
 
 use bts_tests::directed;
+use bts_tests::directed::restarts::DISK_LOST;
 use bts_tests::sim::batch::quietly;
 
 #[test]
@@ -12,4 +13,12 @@ fn directed_schedules_hold() {
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
+}
+
+/// A8: s0, s1 and s3 decide a Take. s0 loses its disk, and decides another Take with s2 and s3. This test shows that only the
+/// programs prevent this: they keep such a replica out.
+#[test]
+fn a8_replica_that_votes_after_losing_its_disk_votes_twice() {
+    let why = quietly(DISK_LOST.run).expect_err("nothing else keeps it from voting twice");
+    assert!(why.contains("s0 votes for"), "{why}");
 }

@@ -2,47 +2,46 @@
 //! that the model check found with one rule broken. With all rules in force, a correct replica refuses a step, and the attack
 //! ends there.
 
+use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::Ballot;
-use bts_core::message::PeerMessage;
+use bts_core::message::{ClientBody, PeerMessage};
 
 use super::Schedule;
+use super::attackers::{FAULTY, Item, MaliciousClient, say};
 use super::restarts::cut_power;
-use super::stage::{FAULTY, Item, Stage};
+use super::stage::Stage;
 use super::steps::{
     first_vote_after, half_voted, play, prepared_carried_on, promises_of, propose_both,
 };
+use crate::sim::cluster::{Cluster, swap, take, template, tuple};
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("fast_then_nothing", fast_then_nothing),
-    Schedule::new("fast_then_rival", fast_then_rival),
-    Schedule::new("fast_then_too_few_promises", fast_then_too_few_promises),
-    Schedule::new("fast_then_promise_twice", fast_then_promise_twice),
-    Schedule::new("prepared_as_decision", prepared_as_decision),
-    Schedule::new("first_vote_too_late", first_vote_too_late),
-    Schedule::new("prepared_below_promise", prepared_below_promise),
-    Schedule::new("prepared_hidden_by_votes", prepared_hidden_by_votes),
-    Schedule::new("prepared_not_told", prepared_not_told),
-    Schedule::new("prepared_replaced", prepared_replaced),
-    Schedule::new("two_prepared_certificates", two_prepared_certificates),
-    Schedule::new("commit_votes_on_a_lie", commit_votes_on_a_lie),
-    Schedule::new(
-        "commit_votes_on_an_unsigned_vote",
-        commit_votes_on_an_unsigned_vote,
-    ),
-    Schedule::new(
-        "commit_votes_on_unequal_votes",
-        commit_votes_on_unequal_votes,
-    ),
-    Schedule::new("prepared_by_all", prepared_by_all),
-    Schedule::new("prepared_twice", prepared_twice),
-    Schedule::new("voter_counted_twice", voter_counted_twice),
-    Schedule::new("votes_for_another", votes_for_another),
-    Schedule::new("votes_of_another_ballot", votes_of_another_ballot),
-    Schedule::new("a2_decision_with_other_take", a2_decision_with_other_take),
-    Schedule::new("a3_takes_of_one_number", a3_takes_of_one_number),
+pub(super) const ALL: &[Schedule] = schedules![
+    fast_then_nothing,
+    fast_then_rival,
+    fast_then_too_few_promises,
+    fast_then_promise_twice,
+    prepared_as_decision,
+    first_vote_too_late,
+    prepared_below_promise,
+    prepared_hidden_by_votes,
+    prepared_not_told,
+    prepared_replaced,
+    two_prepared_certificates,
+    commit_votes_on_a_lie,
+    commit_votes_on_an_unsigned_vote,
+    commit_votes_on_unequal_votes,
+    prepared_by_all,
+    prepared_twice,
+    voter_counted_twice,
+    votes_for_another,
+    votes_of_another_ballot,
+    a2_decision_with_other_take,
+    a3_takes_of_one_number,
+    a2_only_one_take_of_two_contents_wins
 ];
 
 /// A Take for which all replicas have voted, after which s0 and s1 have entered ballot 1.
@@ -235,9 +234,7 @@ fn commit_votes_on_an_unsigned_vote() {
             s.c.forge(FAULTY)
                 .votes(vec![(VoteKind::First, said.clone())]);
         unsigned.signature[0] ^= 1;
-        for number in [0, 1] {
-            s.say(number, PeerMessage::Votes(unsigned.clone()));
-        }
+        say(&mut s.c, &[0, 1], &PeerMessage::Votes(unsigned));
         s.relay_votes(VoteKind::First, &said, &[0, 1]);
         s.pass(300);
         let commits = s.votes(VoteKind::Commit, &said);
@@ -381,16 +378,63 @@ fn a2_decision_with_other_take() {
     });
 }
 
-/// One client signs two Takes of one number that put different tuples (A3). A decision of one of them must not apply the other.
+/// One client signs two Takes of one number that put different tuples (A3). It presents four first votes as a decision of each
+/// Take. The votes are all for one Take, or half for each. In the end there must be one replacement, at all replicas.
 fn a3_takes_of_one_number() {
-    play(|s| {
-        let item = s.item();
-        let [one, other] =
-            ["one 1", "other 1"].map(|replacement| s.take(0, 0, &item, Some(replacement)));
-        let votes = s.ask_votes(0, &one, &[0, 1, 2]);
-        let fast = s.certify(&votes, true).expect("all vote");
-        s.decide(&fast, &one, &[0]);
-        s.decide(&fast, &other, &[1]);
-        Some(())
-    });
+    for is_split in [false, true] {
+        play(|s| {
+            let item = s.item();
+            let [one, other] = ["y 1", "y 2"].map(|words| s.take(0, 0, &item, Some(words)));
+            let mut votes = s.ask_votes(0, &one, &[0, 1]);
+            votes.retain(|vote| vote.replica.0 != FAULTY);
+            let rest = s.ask_votes(0, if is_split { &other } else { &one }, &[2]);
+            votes.extend(rest.into_iter().filter(|vote| vote.replica.0 >= 2));
+            assert_eq!(votes.len(), 4, "each half votes for what it was sent");
+            let certificate = s.certify(&votes, true).expect("four votes");
+            s.decide(&certificate, &one, &[0]);
+            s.decide(&certificate, &other, &[1]);
+            for (take, to) in [(one, &[0, 1][..]), (other, &[2])] {
+                let certificate = certificate.clone();
+                let write_back = ClientBody::WriteBack {
+                    id: item.id.next(),
+                    content: Content::Replacement(Box::new(Decision { certificate, take })),
+                };
+                s.clients[0].ask(&mut s.c, to, &write_back);
+            }
+            s.connect(&[0, 1, 2]);
+            s.pass(3_000);
+            let reader = s.c.client();
+            let first = s.c.rdp(reader, template("y *"));
+            assert_eq!(first, s.c.inp(reader, template("y *")));
+            assert_eq!(s.c.rdp(reader, template("y *")), None, "one replacement");
+            Some(())
+        });
+    }
+}
+
+/// A2: a faulty writer signs two contents with one id, and sends both to all replicas. Two clients take one each. Only one of
+/// them wins, and both contents are gone.
+fn a2_only_one_take_of_two_contents_wins() {
+    for swaps in [false, true] {
+        let mut c = Cluster::new(4, 1, &[]);
+        let (one, other) = (c.client(), c.client());
+        let [mut villain] = MaliciousClient::join(&mut c);
+        for content in ["left 1", "right 1"] {
+            let entry = villain.item(1, content);
+            villain.write(&mut c, &entry, &[0, 1, 2, 3]);
+        }
+        c.run_ms(20);
+        let take = |words| match swaps {
+            true => swap(template(words), false, tuple("put 1")),
+            false => take(template(words), false),
+        };
+        let handles = [
+            c.start(one, take("left *")),
+            c.start(other, take("right *")),
+        ];
+        let outcomes = handles.map(|handle| c.finish(handle));
+        let won = outcomes.iter().filter(|outcome| **outcome != Outcome::None);
+        assert_eq!(won.count(), 1, "{outcomes:?}");
+        c.check_history();
+    }
 }

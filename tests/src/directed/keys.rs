@@ -11,15 +11,15 @@ use crate::kit::constants::RESTART_US;
 use crate::kit::node::{Flight, Node, replica};
 use crate::sim::cluster::{Cluster, read, space, template, tuple};
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("r82_index_too_early", r82_index_too_early),
-    Schedule::new("r83_get_before_the_decision", r83_get_before_the_decision),
-    Schedule::new("r84_restarted_replica_joins", r84_restarted_replica_joins),
-    Schedule::new("r84_too_few_to_agree", r84_too_few_to_agree),
-    Schedule::new("r84_restart_after_expired", r84_restart_after_expired),
-    Schedule::new("r86_slow_consumer", r86_slow_consumer),
-    Schedule::new("r86_shortened_log", r86_shortened_log),
-    Schedule::new("r87_late_replica", r87_late_replica),
+pub(super) const ALL: &[Schedule] = schedules![
+    r82_index_too_early,
+    r83_get_before_the_decision,
+    r84_restarted_replica_joins,
+    r84_too_few_to_agree,
+    r84_restart_after_expired,
+    r86_slow_consumer,
+    r86_shortened_log,
+    r87_late_replica
 ];
 
 /// Long enough for several repetitions of `Expired`.

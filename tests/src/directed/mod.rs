@@ -1,17 +1,29 @@
 //! Directed schedules. Each of them executes one attack or accident, step by step. They belong to the library because two
-//! programs run them: the tests, and the command `mutants`, which breaks the rules.
+//! programs run them: the tests, and the command `mutants`, which breaks the rules. If a schedule repeats an attack of
+//! docs/attacks.md, its name contains the mark of the attack.
 
+/// Lists schedules under the names of their functions.
+macro_rules! schedules {
+    ($($run:ident),* $(,)?) => {
+        &[$(Schedule::new(stringify!($run), $run)),*]
+    };
+}
+
+pub mod attackers;
 pub mod colluder;
+mod crashes;
 mod instance;
 mod keys;
 mod progress;
 mod reads;
 pub mod restarts;
 mod rights;
+mod secrets;
 mod sessions;
 pub mod stage;
 mod steps;
 mod votes;
+mod waiting;
 
 /// A schedule. It panics if a check fails.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +49,9 @@ pub fn all() -> impl Iterator<Item = &'static Schedule> {
         sessions::ALL,
         votes::ALL,
         keys::ALL,
+        waiting::ALL,
+        crashes::ALL,
+        secrets::ALL,
     ];
     all.into_iter().flatten()
 }

@@ -4,39 +4,33 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bts_core::client::Outcome;
 use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FetchReply, PeerMessage, RangeContents};
 use bts_core::time::Span;
 
 use super::Schedule;
+use super::attackers::say;
 use super::colluder;
-use super::stage::Stage;
-use super::steps::play;
 use crate::adversary::forge::content_hash;
 use crate::adversary::scripted_replica::Heard;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("b1_ballot_of_one", b1_ballot_of_one),
-    Schedule::new("replacement_wakes", replacement_wakes),
-    Schedule::new("a5_later_version_first", a5_later_version_first),
-    Schedule::new("d1_climbing_alone", d1_climbing_alone),
-    Schedule::new("e3_joined_by_propose", e3_joined_by_propose),
-    Schedule::new("e5_missed_decide", e5_missed_decide),
-    Schedule::new("a6_forgotten_by_one", a6_forgotten_by_one),
-    Schedule::new("hole_nobody_tells_of", hole_nobody_tells_of),
-    Schedule::new("removal_nobody_tells_of", removal_nobody_tells_of),
-    Schedule::new("given_unverified", given_unverified),
-    Schedule::new("skipped_version_is_forgotten", skipped_version_is_forgotten),
-    Schedule::new("rd_beside_swaps", rd_beside_swaps),
-    Schedule::new(
-        "reads_postpone_no_commit_vote",
-        reads_postpone_no_commit_vote,
-    ),
-    Schedule::new("votes_lost_without_recovery", votes_lost_without_recovery),
+pub(super) const ALL: &[Schedule] = schedules![
+    replacement_wakes,
+    a5_later_version_first,
+    a6_forgotten_by_one,
+    hole_nobody_tells_of,
+    removal_nobody_tells_of,
+    given_unverified,
+    skipped_version_is_forgotten,
+    rd_beside_swaps,
+    reads_postpone_no_commit_vote,
+    votes_lost_without_recovery,
+    a5_disconnected_winner_learns_that_it_won
 ];
 
 /// s2 misses a swap, and receives votes for the Take of the replacement. Then the others forget the entry, and s2 skips both
@@ -134,24 +128,6 @@ fn votes_lost_without_recovery() {
     c.check_history();
 }
 
-/// The faulty replica promises the last ballot (B1).
-fn b1_ballot_of_one() {
-    play(|s| {
-        let item = s.item();
-        let take = s.take(0, 0, &item, None);
-        let promise = s.lie(&item, u32::MAX, None, &[&take]);
-        for number in 0..3 {
-            let promise = PeerMessage::Promise {
-                promise: promise.clone(),
-                takes: vec![take.clone()],
-            };
-            s.say(number, promise);
-        }
-        s.c.run_ms(20);
-        Some(())
-    });
-}
-
 /// A client that waits for what a swap puts is told of it.
 fn replacement_wakes() {
     let mut c = Cluster::new(4, 1, &[]);
@@ -204,61 +180,6 @@ fn a5_later_version_first() {
     c.run_ms(2_000);
     c.heal();
     c.finish(won);
-    c.check_history();
-}
-
-/// A replica that knows of a Take is cut off for minutes (D1).
-fn d1_climbing_alone() {
-    let mut c = Cluster::new(4, 1, &[3]);
-    let [writer, dead, taker] = [(); 3].map(|()| c.client());
-    c.out(writer, tuple("prize 1"));
-    c.world.lose(|f| f.is("take") && f.to != replica(0));
-    c.isolate(0);
-    c.world.heal_one_way(Node::Client(dead), replica(0));
-    for number in 0..3 {
-        c.world.heal_one_way(replica(number), Node::Client(dead));
-    }
-    c.start(dead, take(template("prize *"), false));
-    c.run_ms(30);
-    c.crash_client(dead);
-    c.isolate(0);
-    c.run_ms(200_000);
-    c.heal();
-    c.run_ms(1_000);
-    let gone = c.start(taker, take(template("prize *"), false));
-    c.run_ms(20_000);
-    assert!(
-        !c.is_open(gone),
-        "the others climb after the one that was away"
-    );
-}
-
-/// s0 and s1 enter ballot 1. The faulty replica, who owns it, sends its proposal to s2 only and falls silent (E3).
-fn e3_joined_by_propose() {
-    play(|s: &mut Stage| {
-        let item = s.item();
-        let take = s.take(0, 0, &item, None);
-        let [one, two] = s.climb(&item, 1, &[&take], [0, 1]);
-        let lie = s.lie(&item, 1, None, &[&take]);
-        let said = s.says(&item, 1, &take);
-        s.propose(&said, &[one, two, lie], &[&take], &[2]);
-        Some(())
-    });
-}
-
-/// An entry is taken while one replica hears nothing; the taker and another replica die (E5).
-fn e5_missed_decide() {
-    let mut c = Cluster::new(4, 1, &[]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
-    c.out(writer, tuple("prize 1"));
-    let deaf = deafen(&mut c, 2);
-    assert!(c.inp(taker, template("prize *")).is_some());
-    c.run_ms(10);
-    c.crash_client(taker);
-    c.world.crash_replica(ReplicaId(3));
-    c.run_ms(100);
-    deaf.store(false, Ordering::Relaxed);
-    assert_eq!(c.rdp(reader, template("prize *")), None);
     c.check_history();
 }
 
@@ -348,15 +269,34 @@ fn given_unverified() {
                 PeerMessage::FetchReply(given),
             ];
             for message in says {
-                c.world.send(Flight {
-                    from: replica(3),
-                    to: Node::Replica(to),
-                    message: Message::Peer(message),
-                });
+                say(&mut c, &[to.0], &message);
                 c.run_ms(5);
             }
         }
     }
     assert_eq!(c.rdp(reader, template("prize *")), None);
+    c.check_history();
+}
+
+/// A5: s0, s1 and s2 vote for a swap, but the client receives no answer and is cut off. The replicas decide the swap. When the
+/// client is back, it learns that it won, and does not swap again.
+fn a5_disconnected_winner_learns_that_it_won() {
+    let mut c = Cluster::new(4, 1, &[3]);
+    let (writer, swapper) = (c.client(), c.client());
+    c.out(writer, tuple("count 1"));
+    let unheard = c.world.lose(|f| f.is("voted") || f.is("won"));
+    let handle = c.start_swap(swapper, template("count *"), tuple("count 2"));
+    c.run_ms(10);
+    for number in 0..4 {
+        c.cut(replica(number), Node::Client(swapper));
+    }
+    c.run_ms(2_000);
+    assert!(c.is_open(handle), "it hears nothing");
+    let found = c.rdp(writer, template("count *")).expect("one of them");
+    assert_eq!(found.tuple, tuple("count 2"), "decided without it");
+    c.world.discard(unheard);
+    c.heal();
+    assert!(matches!(c.finish(handle), Outcome::Swapped(_)));
+    assert_eq!(c.rdp(writer, template("count 1")), None);
     c.check_history();
 }

@@ -3,27 +3,31 @@
 
 use std::sync::atomic::Ordering;
 
+use bts_core::client::Outcome;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, ReplyBody};
 
 use super::Schedule;
+use super::attackers::beside;
 use super::colluder::{self, COLLUDER};
 use super::steps::play;
+use crate::adversary::misbehaviour::Misbehaviour::{Agree, Boast, Empty};
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("a1_swap_half_seen", a1_swap_half_seen),
-    Schedule::new("swap_between_rounds", swap_between_rounds),
-    Schedule::new("none_before_a_take", none_before_a_take),
-    Schedule::new("b3_late_empty", b3_late_empty),
-    Schedule::new("none_of_two_moments", none_of_two_moments),
-    Schedule::new("read_of_few", read_of_few),
-    Schedule::new("read_after_fast_take", read_after_fast_take),
-    Schedule::new("read_after_recovered_take", read_after_recovered_take),
-    Schedule::new("reads_during_indexing", reads_during_indexing),
+pub(super) const ALL: &[Schedule] = schedules![
+    a1_swap_half_seen,
+    swap_between_rounds,
+    none_before_a_take,
+    b3_late_empty,
+    none_of_two_moments,
+    read_of_few,
+    read_after_fast_take,
+    read_after_recovered_take,
+    reads_during_indexing,
+    a7_replacement_is_written_back_with_its_decision
 ];
 
 /// Delays what correct replicas send each other, except votes.
@@ -46,14 +50,11 @@ fn recover(c: &mut Cluster, held: impl IntoIterator<Item = Interception>) {
     c.check_history();
 }
 
-fn has_commit_vote(flight: &Flight) -> bool {
+fn has_vote(flight: &Flight, wanted: VoteKind) -> bool {
     let Message::Peer(PeerMessage::Votes(batch)) = &flight.message else {
         return false;
     };
-    batch
-        .votes
-        .iter()
-        .any(|(kind, _)| *kind == VoteKind::Commit)
+    batch.votes.iter().any(|(kind, _)| *kind == wanted)
 }
 
 /// Lets a client swap `todo 1`, which s2 lacks, for `doing 1`. Only s0 applies the swap, and s1 has voted for it. Returns the
@@ -62,7 +63,7 @@ fn swap_at_one(c: &mut Cluster, swapper: usize) -> Interception {
     c.cut(Node::Client(swapper), replica(2));
     let commits = c
         .world
-        .hold(|f| (f.from, f.to) == (replica(0), replica(1)) && has_commit_vote(f));
+        .hold(|f| (f.from, f.to) == (replica(0), replica(1)) && has_vote(f, VoteKind::Commit));
     c.start(swapper, swap(template("todo *"), false, tuple("doing 1")));
     c.run_ms(200);
     commits
@@ -78,20 +79,26 @@ fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
 }
 
 /// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is gone. Then another reader looks for the new
-/// tuple and asks all replicas but s0. It must not conclude that there is none (A1).
+/// tuple and asks all replicas but s0. It must not conclude that there is none (A1). A reader that reaches s0 finds the new tuple
+/// at once, although the client of the swap has crashed.
 fn a1_swap_half_seen() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, swapper, one, other] = [(); 4].map(|()| c.client());
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "todo 1");
     let commits = swap_at_one(&mut c, swapper);
+    c.crash_client(swapper);
     is_empty.store(true, Ordering::Relaxed);
     c.cut(Node::Client(one), replica(1));
     assert_eq!(c.rdp(one, template("todo *")), None);
     c.cut(Node::Client(other), replica(0));
     c.start(other, read(template("doing *"), false));
     c.run_ms(100);
+    assert!(c.rdp(writer, template("doing *")).is_some(), "s0 has it");
     recover(&mut c, [commits, apart]);
+    assert_eq!(c.rdp(one, template("todo *")), None);
+    assert!(c.rdp(one, template("doing *")).is_some());
+    c.check_history();
 }
 
 /// Something matches all the time. s1 is empty when a reader asks it first. Before the reader asks again, s1 votes for a swap
@@ -157,7 +164,7 @@ fn b3_late_empty() {
         .world
         .hold(move |f| f.is("found") && f.from == replica(2) && f.to == Node::Client(reader));
     is_empty.store(true, Ordering::Relaxed);
-    c.start(reader, read(template("job *"), false));
+    let reading = c.start(reader, read(template("job *"), false));
     c.run_ms(10);
     is_empty.store(false, Ordering::Relaxed);
     out_without(&mut c, writer, 0, "job 2");
@@ -170,8 +177,15 @@ fn b3_late_empty() {
     assert!(c.inp(second, template("job 2")).is_some());
     c.world.release(asked_last);
     c.run_ms(10);
+    assert!(!c.world.held(told_late).is_empty(), "s2 was empty");
+    let round_2 = c.world.observer.coverage.count("still empty");
+    assert!(round_2 > 0, "round 2 is sent");
     c.world.release(told_late);
     c.run_ms(20);
+    assert!(
+        matches!(c.finish(reading), Outcome::Found(_)),
+        "job 3 is there"
+    );
     recover(&mut c, [apart]);
 }
 
@@ -290,5 +304,28 @@ fn reads_during_indexing() {
         .map(|job| c.start(reader, read(template(job), false)))
         .collect();
     reads.into_iter().for_each(|read| drop(c.finish(read)));
+    c.check_history();
+}
+
+/// A7: a swap of `x` to `y` is decided, but only s0 knows, and the client has crashed. A reader finds `y` at s0. It writes back
+/// the whole decision to s2, which has `x`. So nobody finds `x` afterwards, even if s0 is cut off.
+fn a7_replacement_is_written_back_with_its_decision() {
+    let mut c = beside(&[Agree, Boast, Empty]);
+    let [writer, reader, swapper] = [(); 3].map(|()| c.client());
+    c.out(writer, tuple("x 1"));
+    c.world
+        .lose(move |f| f.from == Node::Client(swapper) && f.to == replica(2));
+    // s1 receives first votes. Otherwise it would not help to decide.
+    let unheard = c.world.lose(|f| {
+        let helps = f.to == replica(1) && has_vote(f, VoteKind::First);
+        matches!(f.from, Node::Replica(_)) && [replica(1), replica(2)].contains(&f.to) && !helps
+    });
+    c.start_swap(swapper, template("x *"), tuple("y 1"));
+    c.run_ms(500);
+    c.crash_client(swapper);
+    assert!(c.rdp(reader, template("y *")).is_some());
+    c.isolate(0);
+    c.world.release(unheard);
+    assert_eq!(c.rdp(reader, template("x *")), None, "what was taken");
     c.check_history();
 }

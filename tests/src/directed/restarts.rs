@@ -8,16 +8,13 @@ use super::stage::Stage;
 use super::steps::{decide_twice, first_vote_after, play, prepared_carried_on, propose_both};
 use crate::sim::setup::Setup;
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("a9_vote_before_sync", a9_vote_before_sync),
-    Schedule::new("a10_prepare_vote_forgotten", a10_prepare_vote_forgotten),
-    Schedule::new("a11_first_vote_forgotten", a11_first_vote_forgotten),
-    Schedule::new("a11_promise_forgotten", a11_promise_forgotten),
-    Schedule::new("prepared_forgotten", prepared_forgotten),
-    Schedule::new(
-        "a8_power_cut_between_two_takes",
-        a8_power_cut_between_two_takes,
-    ),
+pub(super) const ALL: &[Schedule] = schedules![
+    a9_vote_before_sync,
+    a10_prepare_vote_forgotten,
+    a11_first_vote_forgotten,
+    a11_promise_forgotten,
+    prepared_forgotten,
+    a8_power_cut_between_two_takes
 ];
 
 /// A replica loses its disk and votes nevertheless (A8). This schedule must fail, which shows why peers keep such a replica out.

@@ -1,22 +1,28 @@
-//! Attacks with Takes that replicas must not vote for, because the client has no right to them or did not sign them (A3, A4).
+//! Takes that replicas must not vote for, because the client has no right to them or did not sign them (A3, A4, E6).
 
+use bts_core::client::Outcome;
 use bts_core::configuration::{Allow, SpacePolicy};
+use bts_core::consensus::ballot::owner;
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::hash::Digest;
-use bts_core::ids::{ContentHash, EntryId, Seq, Session, TakeNumber};
+use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, TakeNumber};
 
 use super::Schedule;
-use super::stage::{Item, Stage};
+use super::attackers::{FAULTY, Item, overhear, send_promise};
+use super::stage::{BALLOT_TIMEOUT_MS, Stage};
 use super::steps::play;
-use crate::sim::cluster::{space, template, tuple};
+use super::waiting::SOON_MS;
+use crate::kit::node::replica;
+use crate::sim::cluster::{Cluster, space, take, template, tuple};
 use crate::sim::setup::{Setup, public};
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("a3_take_by_another", a3_take_by_another),
-    Schedule::new("a3_take_by_nobody", a3_take_by_nobody),
-    Schedule::new("a4_entry_not_held", a4_entry_not_held),
-    Schedule::new("a4_policy", a4_policy),
+pub(super) const ALL: &[Schedule] = schedules![
+    a3_take_by_another,
+    a3_take_by_nobody,
+    a4_entry_not_held,
+    a4_policy,
+    e6_inp_without_the_right_to_take_ends,
+    e6_swap_without_the_right_to_write_ends
 ];
 
 /// Returns a Take in the name of a correct client, signed by a malicious one.
@@ -30,7 +36,7 @@ fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
         content: item.content,
         replacement: None,
     };
-    s.forge(0).sign_take(&payload)
+    s.clients[0].forge.sign_take(&payload)
 }
 
 /// Lets the faulty replica and a malicious client show replicas a Take. After several ballots, the entry must still be there.
@@ -71,47 +77,110 @@ fn a3_take_by_nobody() {
     });
 }
 
-/// A Take of the entry that a correct client will write next, and that no replica holds yet (A4).
+/// A Take of the entry that a correct client will write next, with an invented content (A4). Ballot 1 belongs to the faulty
+/// replica or to a correct one. The correct client can still write and take this entry.
 fn a4_entry_not_held() {
-    play(|s| {
-        let writer = s.c.client();
-        let key = public(&s.c.world.setup.client_key(writer));
-        let id = EntryId::written(space(), key, Session(writer as u64 + 1), Seq(0));
-        let content = ContentHash(Digest([7; 32]));
-        let take = s.take(0, 0, &Item { id, content }, None);
-        let votes = s.ask_votes(0, &take, &[0, 1, 2]);
-        if let Some(decision) = s.certify(&votes, true) {
-            s.decide(&decision, &take, &[0, 1, 2]);
-        }
-        s.c.out(writer, tuple("prize 1"));
-        demand_prize(s);
-        Some(())
-    });
+    for ballot_of in [FAULTY, 0] {
+        play(|s| {
+            let size = s.c.world.configuration.size();
+            let mut item = s.clients[0].item(1, "bogus 1");
+            let writer = loop {
+                let client = s.c.client();
+                let key = public(&s.c.world.setup.client_key(client));
+                item.id = EntryId::written(space(), key, Session(client as u64 + 1), Seq(0));
+                if owner(size, &item.id, Ballot(1)) == ReplicaId(ballot_of) {
+                    break client;
+                }
+            };
+            let take = s.take(0, 0, &item, None);
+            let votes = s.ask_votes(0, &take, &[0, 1, 2]);
+            if let Some(decision) = s.certify(&votes, true) {
+                s.decide(&decision, &take, &[0, 1, 2]);
+            }
+            claim(s, &item, &take);
+            let id = s.c.out(writer, tuple("prize 1"));
+            assert_eq!(id, item.id, "the id was guessed");
+            demand_prize(s);
+            assert!(s.c.inp(writer, template("prize *")).is_some());
+            Some(())
+        });
+    }
 }
 
-/// The faulty replica names a Take in its promise, and proposes it. The client of this Take has no right to take (A4).
+/// The faulty replica names a Take in its promise, and proposes it. The client of this Take has no right to take (A4). Correct
+/// replicas do not promise or vote for the Take. A client with the right can take the entry.
 fn a4_policy() {
-    let mut setup = Setup::calm(4, 1);
-    let rights = SpacePolicy {
-        insert: Allow::All,
-        read: Allow::All,
-        take: Allow::Keys([public(&setup.client_key(1_000_000))].into_iter().collect()),
-    };
-    setup.policy.spaces.insert(space(), rights);
-    let mut stage = Stage::of(setup);
-    take_forbidden(&mut stage);
-    demand_prize(&mut stage);
-}
-
-fn take_forbidden(s: &mut Stage) -> Option<()> {
+    // The two malicious clients come first.
+    let entitled = 2;
+    let s = &mut Stage::of(restricted(entitled, |rights| &mut rights.take));
+    assert_eq!(s.c.client(), entitled);
     let item = s.item();
     let take = s.take(1, 0, &item, None);
-    s.show(&item, 1, &[&take], &[0, 1, 2]);
+    let signs = overhear(&mut s.c, |f| {
+        let binds = ["promise", "votes", "voted"].iter().any(|kind| f.is(kind));
+        (binds && f.from != replica(FAULTY)).then(|| f.message.kind())
+    });
+    propose_forbidden(s, &item, &take);
+    claim(s, &item, &take);
+    assert_eq!(*signs.lock().expect("one thread"), Vec::<&str>::new());
+    demand_prize(s);
+    assert!(s.c.inp(entitled, template("prize *")).is_some());
+    s.c.check_history();
+}
+
+fn propose_forbidden(s: &mut Stage, item: &Item, take: &SignedBytes) -> Option<()> {
+    s.show(item, 1, &[take], &[0, 1, 2]);
     s.pass(3_000);
-    let lie = s.lie(&item, 1, None, &[&take]);
-    let [one, two] = [0, 1].map(|number| s.promise_of(number, &item, 1));
-    let said = s.says(&item, 1, &take);
-    let decision = s.ballot(&said, &[one?, two?, lie], &[&take], &[0, 1, 2])?;
-    s.decide(&decision, &take, &[0, 1, 2]);
+    let lie = s.lie(item, 1, None, &[take]);
+    let [one, two] = [0, 1].map(|number| s.promise_of(number, item, 1));
+    let said = s.says(item, 1, take);
+    let decision = s.ballot(&said, &[one?, two?, lie], &[take], &[0, 1, 2])?;
+    s.decide(&decision, take, &[0, 1, 2]);
     Some(())
+}
+
+/// Connects the correct replicas, and sends them a Take. The faulty replica promises that it has voted for the Take.
+fn claim(s: &mut Stage, item: &Item, take: &SignedBytes) {
+    s.connect(&[0, 1, 2]);
+    let signer = s.signer_of(take);
+    s.clients[signer].send_take(&mut s.c, item, take, &[0, 1, 2]);
+    let promise = s.lie(item, 1, Some(take), &[take]);
+    send_promise(&mut s.c, promise, &[take], &[0, 1, 2]);
+    s.pass(20 * BALLOT_TIMEOUT_MS);
+}
+
+/// E6: a client that may read but not take calls `inp`. The operation ends soon, and the entry stays.
+fn e6_inp_without_the_right_to_take_ends() {
+    let mut c = Cluster::of(restricted(0, |rights| &mut rights.take), &[FAULTY]);
+    let (entitled, other) = (c.client(), c.client());
+    c.out(entitled, tuple("x 1"));
+    let handle = c.start(other, take(template("x *"), false));
+    c.run_ms(SOON_MS);
+    assert!(!c.is_open(handle), "it waits for a right");
+    assert!(!matches!(c.finish(handle), Outcome::Taken(..)));
+    assert!(c.inp(entitled, template("x *")).is_some());
+    c.check_history();
+}
+
+/// E6: a client that may take but not write calls `swapp`. All replicas refuse its Take because of the replacement. The operation
+/// ends with the reason, and the entry stays.
+fn e6_swap_without_the_right_to_write_ends() {
+    let mut c = Cluster::of(restricted(0, |rights| &mut rights.insert), &[FAULTY]);
+    let (entitled, other) = (c.client(), c.client());
+    c.out(entitled, tuple("x 1"));
+    let handle = c.start_swap(other, template("x *"), tuple("y 1"));
+    c.run_ms(SOON_MS);
+    assert!(!c.is_open(handle), "it waits for a right");
+    assert!(matches!(c.finish(handle), Outcome::Refused(_)));
+    assert!(c.inp(other, template("x *")).is_some(), "it may take");
+    c.check_history();
+}
+
+/// Returns a setup in which only this client has the right that `right` selects.
+fn restricted(client: usize, right: fn(&mut SpacePolicy) -> &mut Allow) -> Setup {
+    let mut setup = Setup::calm(4, 1);
+    let mut rights = SpacePolicy::default();
+    *right(&mut rights) = Allow::Keys([public(&setup.client_key(client))].into());
+    setup.policy.spaces.insert(space(), rights);
+    setup
 }

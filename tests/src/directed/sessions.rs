@@ -2,21 +2,20 @@
 //! its process is gone.
 
 use bts_core::client::{Op, Outcome};
-use bts_core::ids::{RequestId, Session, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Refused};
+use bts_core::ids::Session;
+use bts_core::message::{ClientBody, Refused};
 use bts_core::time::Span;
 
 use super::Schedule;
-use super::stage::Mute;
-use crate::adversary::forge::ClientForge;
-use crate::kit::node::{Flight, Message, Node, replica};
+use super::attackers::MaliciousClient;
+use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, take, template, tuple};
-use crate::sim::setup::{Setup, client_ref, public};
+use crate::sim::setup::{Setup, public};
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("f1_living_sibling", f1_living_sibling),
-    Schedule::new("f3_end_of_another", f3_end_of_another),
-    Schedule::new("f5_goes_on_after_its_end", f5_goes_on_after_its_end),
+pub(super) const ALL: &[Schedule] = schedules![
+    f1_living_sibling,
+    f3_end_of_another,
+    f5_goes_on_after_its_end
 ];
 
 fn cluster() -> Cluster {
@@ -54,26 +53,10 @@ fn f3_end_of_another() {
     let mut c = cluster();
     let victim = c.client();
     c.out(victim, tuple("job 1"));
-    let key = c.world.setup.client_key(1_000_000);
-    let forge = ClientForge::new(&c.world.configuration, key.clone(), Session(1));
-    let identity = client_ref(&key, Session(1));
-    let malicious = c.world.add_client_machine(Box::new(Mute), identity, false);
-    c.world.connect_client(malicious, 1);
-    c.run_ms(10);
+    let [mut malicious] = MaliciousClient::join(&mut c);
     let of = public(&c.world.setup.client_key(victim));
-    let end = forge.end(of, Session(victim as u64 + 1));
-    for number in 0..4 {
-        let message = Message::Request(ClientRequest {
-            request: RequestId(1),
-            settled_below: TakeNumber(0),
-            body: ClientBody::EndSession(end.clone()),
-        });
-        c.world.send(Flight {
-            from: Node::Client(malicious),
-            to: replica(number),
-            message,
-        });
-    }
+    let end = malicious.forge.end(of, Session(victim as u64 + 1));
+    malicious.ask(&mut c, &[0, 1, 2, 3], &ClientBody::EndSession(end));
     c.run_ms(50);
     assert!(c.inp(victim, template("job *")).is_some());
     c.check_history();

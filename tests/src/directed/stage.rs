@@ -6,32 +6,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use bts_core::client;
 use bts_core::codec;
 use bts_core::consensus::ballot::owner;
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
-use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Decision, NewTuple};
+use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
-};
+use bts_core::ids::{Ballot, ClientRef, ReplicaId, TakeHash};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Proposal, TakeRequest};
-use bts_core::time::{Span, Time};
+use bts_core::time::Span;
+use bts_test_signing::statement;
 
-use crate::adversary::forge::{
-    ClientForge, certificate, content_hash, first_statement, take_hash_of,
-};
-use crate::kit::machine::ClientMachine;
+use super::attackers::{FAULTY, Item, MaliciousClient, promise, say, send_promise};
+use crate::adversary::forge::{certificate, first_statement, take_hash_of};
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
-use crate::sim::cluster::{Cluster, space, template, tuple};
-use crate::sim::setup::{Setup, client_ref};
+use crate::sim::cluster::{Cluster, template};
+use crate::sim::setup::Setup;
 
 mod received;
-
-/// The number of the faulty replica.
-pub const FAULTY: u16 = 3;
 
 /// The time between two steps of an attack. Within it, a vote becomes durable and reaches the faulty replica.
 const STEP_MS: u64 = 20;
@@ -51,34 +43,10 @@ const NONE: u8 = 0b0000;
 /// All replicas are connected.
 const ALL: u8 = 0b1111;
 
-/// A client that never acts by itself. The test sends messages in its name.
-#[derive(Debug)]
-pub(super) struct Mute;
-
-impl ClientMachine for Mute {
-    fn handle(&mut self, _now: Time, _input: client::Input, _out: &mut client::Outputs) {}
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        None
-    }
-
-    fn is_idle(&self) -> bool {
-        true
-    }
-}
-
-/// An entry that both malicious clients want to take.
-#[derive(Clone, Debug)]
-pub struct Item {
-    pub id: EntryId,
-    pub content: ContentHash,
-}
-
 #[derive(Debug)]
 pub struct Stage {
     pub c: Cluster,
-    forges: [ClientForge; 2],
-    clients: [usize; 2],
+    pub clients: [MaliciousClient; 2],
     /// Delays the messages between correct replicas that are not connected.
     between: Interception,
     /// One bit for each replica. Those whose bits are set are connected: they receive all messages from each other.
@@ -91,7 +59,6 @@ pub struct Stage {
     /// The Takes that replicas were asked to vote for.
     takes: Vec<SignedBytes>,
     written: u64,
-    requests: u64,
 }
 
 impl Stage {
@@ -105,16 +72,7 @@ impl Stage {
     pub fn of(mut setup: Setup) -> Self {
         setup.ballot_timeout = Span::from_millis(BALLOT_TIMEOUT_MS);
         let mut c = Cluster::of(setup, &[FAULTY]);
-        let keys = [0, 1].map(|number| c.world.setup.client_key(1_000_000 + number));
-        let forges = [0, 1].map(|number| c.client_forge(number));
-        let clients = keys.map(|key| {
-            let identity = client_ref(&key, Session(1));
-            c.world.add_client_machine(Box::new(Mute), identity, false)
-        });
-        clients
-            .iter()
-            .for_each(|one| c.world.connect_client(*one, 1));
-        c.run_ms(10);
+        let clients = MaliciousClient::join(&mut c);
         let [connected, promises_connected] = [(); 2].map(|()| Arc::new(AtomicU8::new(NONE)));
         let (open, promises) = (Arc::clone(&connected), Arc::clone(&promises_connected));
         let between = c.world.hold(move |flight| {
@@ -126,7 +84,6 @@ impl Stage {
         });
         Self {
             c,
-            forges,
             clients,
             between,
             connected,
@@ -135,13 +92,7 @@ impl Stage {
             asked: Vec::new(),
             takes: Vec::new(),
             written: 0,
-            requests: 1_000,
         }
-    }
-
-    /// Returns the key of a malicious client.
-    pub fn forge(&self, who: usize) -> &ClientForge {
-        &self.forges[who]
     }
 
     /// Connects these replicas to each other, and disconnects the others.
@@ -152,26 +103,21 @@ impl Stage {
     /// Writes an entry whose ballot 1 the faulty replica owns, to all correct replicas.
     pub fn item(&mut self) -> Item {
         let size = self.c.world.configuration.size();
-        let id = loop {
-            let id = self.forges[0].id(&space(), self.written);
+        let item = loop {
+            let item = self.clients[0].item(self.written, "prize 1");
             self.written += 1;
-            if owner(size, &id, Ballot(1)) == ReplicaId(FAULTY) {
-                break id;
+            if owner(size, &item.id, Ballot(1)) == ReplicaId(FAULTY) {
+                break item;
             }
         };
-        self.write(id)
+        self.write(&item);
+        item
     }
 
     /// Writes an entry, or writes it again because a disk may have lost it.
-    pub fn write(&mut self, id: EntryId) -> Item {
-        let entry = self.forges[0].entry(id.clone(), tuple("prize 1"));
-        let content = content_hash(&self.c.world.configuration, &entry);
-        for number in 0..FAULTY {
-            let entry = entry.clone();
-            self.ask(0, number, ClientBody::Out { entry });
-        }
+    pub fn write(&mut self, item: &Item) {
+        self.clients[0].write(&mut self.c, item, &[0, 1, 2]);
         self.c.run_ms(STEP_MS);
-        Item { id, content }
     }
 
     /// Returns a Take by a malicious client.
@@ -182,8 +128,7 @@ impl Stage {
         item: &Item,
         replacement: Option<&str>,
     ) -> SignedBytes {
-        let replacement = replacement.map(|words| NewTuple::from(tuple(words)));
-        self.forges[who].take(number, item.id.clone(), item.content, replacement)
+        self.clients[who].take(number, item, replacement)
     }
 
     /// Returns the Takes of both malicious clients, in the order of their hashes.
@@ -197,7 +142,7 @@ impl Stage {
 
     /// Returns the malicious client that signed a Take.
     pub fn signer_of(&self, take: &SignedBytes) -> usize {
-        usize::from(self.forges[1].public() == take.signer)
+        usize::from(self.clients[1].forge.public() == take.signer)
     }
 
     pub fn hash(&self, take: &SignedBytes) -> TakeHash {
@@ -206,31 +151,7 @@ impl Stage {
 
     /// Returns the statement of the votes for a Take in a ballot.
     pub fn says(&self, item: &Item, ballot: u32, take: &SignedBytes) -> Statement {
-        Statement {
-            id: item.id.clone(),
-            ballot: Ballot(ballot),
-            hash: self.hash(take),
-        }
-    }
-
-    /// Sends a request of a malicious client to a replica.
-    pub fn ask(&mut self, who: usize, number: u16, body: ClientBody) {
-        self.requests += 1;
-        let request = ClientRequest {
-            request: RequestId(self.requests),
-            settled_below: TakeNumber(0),
-            body,
-        };
-        self.send(
-            Node::Client(self.clients[who]),
-            number,
-            Message::Request(request),
-        );
-    }
-
-    /// Sends a message of the faulty replica to a replica.
-    pub fn say(&mut self, number: u16, message: PeerMessage) {
-        self.send(replica(FAULTY), number, Message::Peer(message));
+        statement(&item.id, ballot, self.hash(take))
     }
 
     /// Lets time pass. Meanwhile the faulty replica gives replicas the Takes that they ask for.
@@ -244,13 +165,11 @@ impl Stage {
     /// Asks these replicas for their first votes. Returns all first votes for the Take, including that of the faulty replica.
     pub fn ask_votes(&mut self, who: usize, take: &SignedBytes, of: &[u16]) -> Vec<SealedVote> {
         self.takes.push(take.clone());
-        for number in of {
-            let request = TakeRequest {
-                take: take.clone(),
-                content: None,
-            };
-            self.ask(who, *number, ClientBody::Take(request));
-        }
+        let request = TakeRequest {
+            take: take.clone(),
+            content: None,
+        };
+        self.clients[who].ask(&mut self.c, of, &ClientBody::Take(request));
         self.pass(STEP_MS);
         let said = first_statement(&self.c.world.configuration, take).expect("a Take");
         self.votes(VoteKind::First, &said)
@@ -259,11 +178,7 @@ impl Stage {
     /// Sends these replicas a promise of the faulty replica. So they learn of the Takes without voting for one.
     pub fn show(&mut self, item: &Item, ballot: u32, takes: &[&SignedBytes], to: &[u16]) {
         let promise = self.lie(item, ballot, None, takes);
-        for number in to {
-            let takes = takes.iter().map(|take| (*take).clone()).collect();
-            let promise = promise.clone();
-            self.say(*number, PeerMessage::Promise { promise, takes });
-        }
+        send_promise(&mut self.c, promise, takes, to);
     }
 
     /// Waits until these replicas have entered a ballot. They receive promises of each other and of the faulty replica. Returns
@@ -295,7 +210,7 @@ impl Stage {
         first: Option<&SignedBytes>,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
-        self.promise(item, ballot, (first, None), takes)
+        promise(&self.c, item, ballot, (first, None), takes)
     }
 
     /// Returns a promise of the faulty replica with this prepared certificate and without a first vote.
@@ -306,25 +221,7 @@ impl Stage {
         prepared: Certificate,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
-        self.promise(item, ballot, (None, Some(prepared)), takes)
-    }
-
-    fn promise(
-        &self,
-        item: &Item,
-        ballot: u32,
-        (first, prepared): (Option<&SignedBytes>, Option<Certificate>),
-        takes: &[&SignedBytes],
-    ) -> SignedBytes {
-        let ops = takes.iter().map(|take| self.hash(take));
-        let payload = PromisePayload {
-            id: item.id.clone(),
-            ballot: Ballot(ballot),
-            first: first.map(|take| self.hash(take)),
-            prepared,
-            takes: ops.take(2).collect(),
-        };
-        self.c.forge(FAULTY).promise(&payload)
+        promise(&self.c, item, ballot, (None, Some(prepared)), takes)
     }
 
     /// Lets the faulty replica propose a Take to these replicas. Returns the prepare votes, including that of the faulty replica.
@@ -335,16 +232,14 @@ impl Stage {
         takes: &[&SignedBytes],
         to: &[u16],
     ) -> Vec<SealedVote> {
-        for number in to {
-            let proposal = Proposal {
-                id: said.id.clone(),
-                ballot: said.ballot,
-                hash: said.hash,
-                promises: promises.to_vec(),
-                takes: takes.iter().map(|take| (*take).clone()).collect(),
-            };
-            self.say(*number, PeerMessage::Propose(proposal));
-        }
+        let proposal = Proposal {
+            id: said.id.clone(),
+            ballot: said.ballot,
+            hash: said.hash,
+            promises: promises.to_vec(),
+            takes: takes.iter().map(|take| (*take).clone()).collect(),
+        };
+        say(&mut self.c, to, &PeerMessage::Propose(proposal));
         self.pass(STEP_MS);
         self.votes(VoteKind::Prepare, said)
     }
@@ -369,9 +264,7 @@ impl Stage {
     /// Delivers all votes for this statement to these replicas, including one of the faulty replica.
     pub fn pass_votes(&mut self, kind: VoteKind, said: &Statement, to: &[u16]) {
         let own = self.c.forge(FAULTY).votes(vec![(kind, said.clone())]);
-        for number in to {
-            self.say(*number, PeerMessage::Votes(own.clone()));
-        }
+        say(&mut self.c, to, &PeerMessage::Votes(own));
         self.relay_votes(kind, said, to);
     }
 
@@ -399,13 +292,11 @@ impl Stage {
 
     /// Lets the faulty replica send a decision to these replicas.
     pub fn decide(&mut self, certificate: &Certificate, take: &SignedBytes, to: &[u16]) {
-        for number in to {
-            let decision = Decision {
-                certificate: certificate.clone(),
-                take: take.clone(),
-            };
-            self.say(*number, PeerMessage::Decide(decision));
-        }
+        let decision = Decision {
+            certificate: certificate.clone(),
+            take: take.clone(),
+        };
+        say(&mut self.c, to, &PeerMessage::Decide(decision));
         self.pass(STEP_MS);
     }
 
@@ -438,15 +329,7 @@ impl Stage {
     pub fn end(&mut self) {
         self.connected.store(ALL, Ordering::Relaxed);
         self.c.run_ms(3_000);
-        let reader = self.c.client();
-        self.c.rdp(reader, template("* *"));
-        while self.c.inp(reader, template("* *")).is_some() {}
-        self.c.check_history();
-    }
-
-    fn send(&mut self, from: Node, number: u16, message: Message) {
-        let to = replica(number);
-        self.c.world.send(Flight { from, to, message });
+        take_all(&mut self.c);
     }
 }
 
@@ -454,6 +337,14 @@ impl Default for Stage {
     fn default() -> Self {
         Self::new()
     }
+}
+
+/// Lets a correct client take all pairs. Checks that it finishes, and that the history is linearizable.
+pub fn take_all(c: &mut Cluster) {
+    let reader = c.client();
+    c.rdp(reader, template("* *"));
+    while c.inp(reader, template("* *")).is_some() {}
+    c.check_history();
 }
 
 /// Returns whether a message may arrive. Correct replicas must be connected to each other.

@@ -3,7 +3,8 @@
 use bts_core::consensus::certificate::Certificate;
 use bts_core::crypto::sign::SignedBytes;
 
-use super::stage::{BALLOT_TIMEOUT_MS, Item, Stage};
+use super::attackers::Item;
+use super::stage::{BALLOT_TIMEOUT_MS, Stage};
 
 /// Plays an attack until a correct replica refuses, and checks that the replicas still agree.
 pub(super) fn play(attack: impl FnOnce(&mut Stage) -> Option<()>) {
@@ -110,7 +111,7 @@ pub(super) fn decide_twice(s: &mut Stage, between: impl FnOnce(&mut Stage)) -> O
     let (b, a) = s.rivals(&item);
     let one = decide_slowly(s, &item, &a, &[0, 1])?;
     between(s);
-    s.write(item.id.clone());
+    s.write(&item);
     let other = decide_slowly(s, &item, &b, &[0, 2])?;
     s.reveal((&one, &a), (&other, &b));
     Some(())

@@ -10,19 +10,19 @@ use bts_core::ids::Lsn;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
 use super::Schedule;
-use super::stage::FAULTY;
+use super::attackers::{FAULTY, say};
 use super::steps::play;
 use crate::adversary::forge::first_statement;
 use crate::adversary::scripted_replica::Heard;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, take, template, tuple};
 
-pub(super) const ALL: &[Schedule] = &[
-    Schedule::new("clients_compete", clients_compete),
-    Schedule::new("won_by_few", won_by_few),
-    Schedule::new("vote_for_one_replica_only", vote_for_one_replica_only),
-    Schedule::new("applied_by_one", applied_by_one),
-    Schedule::new("discarded_too_early", discarded_too_early),
+pub(super) const ALL: &[Schedule] = schedules![
+    clients_compete,
+    won_by_few,
+    vote_for_one_replica_only,
+    applied_by_one,
+    discarded_too_early
 ];
 
 /// Returns the latest Take that a client sent to the faulty replica.
@@ -36,17 +36,6 @@ fn take_heard(c: &mut Cluster) -> SignedBytes {
         Heard::Peer(..) => None,
     });
     takes.next().expect("clients send a Take to all replicas")
-}
-
-/// Sends a message of the faulty replica to these replicas.
-fn say(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
-    for number in to {
-        c.world.send(Flight {
-            from: replica(FAULTY),
-            to: replica(*number),
-            message: Message::Peer(message.clone()),
-        });
-    }
 }
 
 /// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas only. Returns the Take and its

@@ -1,6 +1,8 @@
-//! Checks that each attack in docs/attacks.md has a test with its mark in the name.
+//! Checks that each attack in docs/attacks.md has a test or a directed schedule with its mark in the name.
 
 use std::collections::BTreeSet;
+
+use bts_tests::directed;
 
 use crate::demand_none;
 use crate::tree::{self, Source};
@@ -14,7 +16,8 @@ const WITHOUT_TEST: &[(&str, &str)] = &[("A13", "the tests of R-8.5 cover expiry
 fn attacks_have_tests_named_by_their_mark() {
     let marks = marks(&tree::read(DOCUMENT));
     assert!(marks.len() > 30, "{DOCUMENT} has a heading for each attack");
-    let tests: BTreeSet<String> = tree::files("rs").iter().flat_map(tests).collect();
+    let mut tests: BTreeSet<String> = tree::files("rs").iter().flat_map(tests).collect();
+    tests.extend(directed::all().map(|schedule| schedule.name.to_owned()));
     let findings = gaps(&marks, &tests, WITHOUT_TEST);
     demand_none(
         "each attack has a test with its mark in its name",

@@ -7,9 +7,10 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, Reply, ReplyBody};
 
-use super::{FAULTY, Item, Stage};
+use super::Stage;
 use crate::adversary::forge::votes_of;
 use crate::adversary::scripted_replica::Heard;
+use crate::directed::attackers::{FAULTY, Item, say};
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::setup::public;
 
@@ -96,7 +97,8 @@ impl Stage {
             if let PeerMessage::Fetch(FetchKey::Take(_, hash)) = &message {
                 let take = self.takes.iter().find(|take| self.hash(take) == *hash);
                 if let Some(take) = take.cloned() {
-                    self.say(from.0, PeerMessage::FetchReply(FetchReply::Take(take)));
+                    let reply = PeerMessage::FetchReply(FetchReply::Take(take));
+                    say(&mut self.c, &[from.0], &reply);
                 }
             }
             self.heard.push((from, message));

@@ -2,15 +2,17 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bts_tests::kit::node::Node;
-use bts_tests::sim::cluster::{Cluster, out, swap, take, template, tuple};
+use super::Schedule;
+use crate::kit::node::Node;
+use crate::sim::cluster::{Cluster, out, swap, take, template, tuple};
+
+pub(super) const ALL: &[Schedule] = schedules![a1_b2_clients_may_die_after_any_message];
 
 /// Maximum number of messages before a client crashes. None of its operations needs more.
 const MESSAGES: usize = 40;
 
 /// A client crashes after each possible number of messages. Its operation has taken effect completely or not at all, and no other
 /// client waits for it.
-#[test]
 fn a1_b2_clients_may_die_after_any_message() {
     for operation in 0..3 {
         for survivors in 0..MESSAGES {

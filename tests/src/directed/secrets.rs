@@ -6,12 +6,18 @@ use bts_core::client::{Op, Outcome, With};
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
-use bts_tests::kit::node::{Message, Node, replica};
-use bts_tests::sim::cluster::{Cluster, read, space, take, template, tuple};
-use bts_tests::sim::setup::public;
-use bts_tests::sim::world::World;
 
-use crate::support::overhear;
+use super::Schedule;
+use super::attackers::overhear;
+use crate::kit::node::{Message, Node, replica};
+use crate::sim::cluster::{Cluster, read, space, take, template, tuple};
+use crate::sim::setup::public;
+use crate::sim::world::World;
+
+pub(super) const ALL: &[Schedule] = schedules![
+    g1_secret_swap_does_not_block_clients_without_rights,
+    g1_restarted_replica_finds_out_that_a_swap_was_decided
+];
 
 /// The text that only Alice may read.
 const SECRET: &str = "swordfish";
@@ -40,7 +46,6 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
 
 /// G1: Alice swaps a public entry for a secret one, and crashes after any number of messages. Bob may not read the secret. His
 /// operations on the public entry must end soon with a correct result, and no reply to him may contain the secret.
-#[test]
 fn g1_secret_swap_does_not_block_clients_without_rights() {
     let old = || template("old *");
     let operations: [&dyn Fn() -> Op; 5] = [
@@ -97,7 +102,6 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
 /// G1: Alice swaps a public entry for a secret one, and s0 loses its power before it knows the decision. Alice may also take the
 /// secret. When s0 is back, it misses the announcements of the others, and s3 is gone. Bob looks for the public entry. Before s0
 /// answers, it must find out by itself that the swap was decided.
-#[test]
 fn g1_restarted_replica_finds_out_that_a_swap_was_decided() {
     for is_taken in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);

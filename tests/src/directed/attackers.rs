@@ -1,0 +1,192 @@
+//! Malicious clients that a schedule drives step by step, and the faulty replica that helps them.
+
+use std::sync::{Arc, Mutex};
+
+use bts_core::client;
+use bts_core::consensus::certificate::Certificate;
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::content::{Content, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, RequestId, TakeNumber};
+use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeRequest};
+use bts_core::time::{Span, Time};
+
+use crate::adversary::forge::{ClientForge, take_hash_of};
+use crate::adversary::misbehaviour::Misbehaviour;
+use crate::adversary::{Adversaries, FaultKind};
+use crate::kit::machine::ClientMachine;
+use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::rng::Rng;
+use crate::sim::cluster::{Cluster, space, tuple};
+use crate::sim::setup::Setup;
+
+/// The number of the faulty replica.
+pub const FAULTY: u16 = 3;
+
+/// An entry that a malicious client has signed.
+#[derive(Clone, Debug)]
+pub struct Item {
+    pub id: EntryId,
+    pub content: ContentHash,
+    signed: SignedBytes,
+}
+
+/// A client that sends only what a schedule makes it send.
+#[derive(Debug)]
+pub struct MaliciousClient {
+    pub node: usize,
+    pub forge: ClientForge,
+    requests: u64,
+}
+
+impl MaliciousClient {
+    /// Connects `N` malicious clients to all replicas.
+    pub fn join<const N: usize>(c: &mut Cluster) -> [Self; N] {
+        let clients = std::array::from_fn(|number| {
+            let forge = c.client_forge(number);
+            let identity = ClientRef {
+                key: forge.public(),
+                session: forge.session(),
+            };
+            let node = c.world.add_client_machine(Box::new(Mute), identity, false);
+            c.world.connect_client(node, 1);
+            Self {
+                node,
+                forge,
+                requests: 0,
+            }
+        });
+        c.run_ms(10);
+        clients
+    }
+
+    /// Signs an entry with this counter.
+    pub fn item(&self, seq: u64, words: &str) -> Item {
+        let id = self.forge.id(&space(), seq);
+        let signed = self.forge.entry(id.clone(), tuple(words));
+        let content = self.forge.content_hash(&signed);
+        Item {
+            id,
+            content,
+            signed,
+        }
+    }
+
+    /// Signs a Take, or with a replacement a swap.
+    pub fn take(&self, number: u64, item: &Item, replacement: Option<&str>) -> SignedBytes {
+        let replacement = replacement.map(|words| NewTuple::from(tuple(words)));
+        self.forge
+            .take(number, item.id.clone(), item.content, replacement)
+    }
+
+    pub fn write(&mut self, c: &mut Cluster, item: &Item, to: &[u16]) {
+        let entry = item.signed.clone();
+        self.ask(c, to, &ClientBody::Out { entry });
+    }
+
+    /// Sends a Take together with the content of its entry.
+    pub fn send_take(&mut self, c: &mut Cluster, item: &Item, take: &SignedBytes, to: &[u16]) {
+        let request = TakeRequest {
+            take: take.clone(),
+            content: Some(Content::Signed(item.signed.clone())),
+        };
+        self.ask(c, to, &ClientBody::Take(request));
+    }
+
+    /// Sends a request to these replicas.
+    pub fn ask(&mut self, c: &mut Cluster, to: &[u16], body: &ClientBody) {
+        self.requests += 1;
+        for number in to {
+            let request = ClientRequest {
+                request: RequestId(self.requests),
+                settled_below: TakeNumber(0),
+                body: body.clone(),
+            };
+            c.world.send(Flight {
+                from: Node::Client(self.node),
+                to: replica(*number),
+                message: Message::Request(request),
+            });
+        }
+    }
+}
+
+/// Creates four replicas. The faulty one always misbehaves in these ways.
+pub fn beside(misbehaviours: &[Misbehaviour]) -> Cluster {
+    let setup = Setup {
+        // Longer than replicas wait for missing votes, as it is by default.
+        ballot_timeout: Span::from_millis(200),
+        ..Setup::calm(4, 1)
+    };
+    let configuration = setup.configuration();
+    let options = setup.replica_options(&configuration, FAULTY);
+    let always = misbehaviours.iter().map(|one| (one.clone(), 1000));
+    let liar = FaultKind::Liar(always.collect());
+    let machine = liar.machine(options, Adversaries::new(configuration), Rng::new(7));
+    Cluster::with(setup, vec![(FAULTY, machine)])
+}
+
+/// Sends a message of the faulty replica to these replicas.
+pub fn say(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
+    for number in to {
+        c.world.send(Flight {
+            from: replica(FAULTY),
+            to: replica(*number),
+            message: Message::Peer(message.clone()),
+        });
+    }
+}
+
+/// Returns a promise of the faulty replica with this first vote and this prepared certificate.
+pub fn promise(
+    c: &Cluster,
+    item: &Item,
+    ballot: u32,
+    (first, prepared): (Option<&SignedBytes>, Option<Certificate>),
+    takes: &[&SignedBytes],
+) -> SignedBytes {
+    let hash = |take: &SignedBytes| take_hash_of(&c.world.configuration, take);
+    c.forge(FAULTY).promise(&PromisePayload {
+        id: item.id.clone(),
+        ballot: Ballot(ballot),
+        first: first.map(hash),
+        prepared,
+        takes: takes.iter().copied().map(hash).take(2).collect(),
+    })
+}
+
+/// Sends a promise of the faulty replica to these replicas, with the Takes that it names.
+pub fn send_promise(c: &mut Cluster, promise: SignedBytes, takes: &[&SignedBytes], to: &[u16]) {
+    let takes = takes.iter().copied().cloned().collect();
+    say(c, to, &PeerMessage::Promise { promise, takes });
+}
+
+/// Records what `pick` returns for the messages that are sent from now on.
+pub fn overhear<T: Send + 'static>(
+    c: &mut Cluster,
+    pick: impl Fn(&Flight) -> Option<T> + Send + 'static,
+) -> Arc<Mutex<Vec<T>>> {
+    let heard = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&heard);
+    c.world.lose(move |flight| {
+        recorded.lock().expect("one thread").extend(pick(flight));
+        false
+    });
+    heard
+}
+
+/// A client that never acts by itself.
+#[derive(Debug)]
+struct Mute;
+
+impl ClientMachine for Mute {
+    fn handle(&mut self, _now: Time, _input: client::Input, _out: &mut client::Outputs) {}
+
+    fn deadline(&self) -> Option<(Time, &'static str)> {
+        None
+    }
+
+    fn is_idle(&self) -> bool {
+        true
+    }
+}
