@@ -1,11 +1,9 @@
 //! Tests with clients that have many blocked operations, or many entries that others may not see. These
 //! clients must neither hide tuples from others nor make the requests of others expensive.
 
-use bts_core::codec;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, EntryPayload};
-use bts_core::crypto::sign::Kind;
-use bts_core::ids::{ClientRef, EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::content::Attributes;
+use bts_core::ids::{ClientRef, PublicKey, Session, SpaceName};
 use bts_core::limits::{
     CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, PUSHES_PER_WAITER_MAX,
     WAITING_SHAPES_PER_CLIENT_MAX,
@@ -26,13 +24,9 @@ fn write(
     tuple: Tuple,
     attributes: Option<Attributes>,
 ) {
-    let space = SpaceName::new("jobs").expect("a good name");
-    let payload = EntryPayload {
-        id: EntryId::written(space, writer.at.key, writer.at.session, Seq(seq)),
-        tuple,
-        attributes,
-    };
-    let entry = writer.signer.sign(Kind::Entry, codec::encode(&payload));
+    let entry = writer
+        .key
+        .entry_with(writer.id_in("jobs", seq), tuple, attributes);
     let answer = world.ask(writer, 0, ClientBody::Out { entry });
     assert_eq!(answer, Some(ReplyBody::Ack));
 }
@@ -176,7 +170,7 @@ fn crowds_h2_repeated_read_drops_its_pending_pushes() {
 
 /// Thousands of `in`s that ignore every offer do not come before the `in` of another client.
 #[test]
-fn crowds_h3_unused_offers_to_one_key_do_not_delay_other_keys() {
+fn crowds_b4_unused_offers_to_one_key_do_not_delay_other_keys() {
     let mut world = World::with_real(&[0]);
     let (writer, mut crowd, worker) = (world.client(1), world.client(2), world.client(3));
     for session in 0..4 {
@@ -307,7 +301,7 @@ fn crowds_h3_shapes_are_limited_for_renewed_reads_too() {
 
 /// After a match has arrived, the absence check stays broken, even if the entry is removed.
 #[test]
-fn crowds_h3_broken_absence_check_stays_broken() {
+fn crowds_b3_broken_absence_check_stays_broken() {
     let mut world = World::with_real(&[0]);
     let (client, writer) = (world.client(1), world.client(2));
     let answer = world.ask(&client, 0, read(any("task"), ReadMode::Rdp));
