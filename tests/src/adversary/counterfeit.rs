@@ -11,7 +11,7 @@ use bts_core::replica::{Input, Outgoing};
 
 use super::forge;
 use super::hand::{Hand, answer};
-use super::pieces::{self, Piece};
+use crate::kit::parts::{HasParts, Part};
 
 /// Relays a forged entry to the peers when a client writes, and offers one to each client that reads.
 pub(super) fn spread_invented(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
@@ -87,11 +87,15 @@ pub(super) fn miscertify(hand: &mut Hand, mut outgoing: Outgoing) -> Outgoing {
         .some_take(&mut hand.rng, None)
         .map(|(_, take)| take);
     let how = hand.rng.below(4);
-    pieces::visit(&mut outgoing, &mut |piece| match (piece, &take) {
-        (Piece::Certificate(certificate), _) => spoil(certificate, how, other.as_ref()),
-        (Piece::Take(signed), Some(other)) if how == 0 => *signed = other.clone(),
-        (Piece::Take(_), _) => {}
-    });
+    let mut falsify = |part: Part<'_>| match (part, &take) {
+        (Part::Decision(decision), _) => spoil(&mut decision.certificate, how, other.as_ref()),
+        (Part::Take(signed), Some(other)) if how == 0 => *signed = other.clone(),
+        _ => {}
+    };
+    match &mut outgoing {
+        Outgoing::Client(_, reply) => reply.visit_mut(&mut falsify),
+        Outgoing::Peer(_, message) => message.visit_mut(&mut falsify),
+    }
     outgoing
 }
 

@@ -22,7 +22,6 @@ mod keys;
 pub mod knowledge;
 pub mod liar;
 pub mod misbehaviour;
-mod pieces;
 mod random_messages;
 pub mod scripted_replica;
 pub mod stale_client;

@@ -1,31 +1,29 @@
-//! Finds the signed parts of messages, for the observer and the adversaries.
+//! Finds the signed parts of messages, so that tests can read or change them.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bts_core::consensus::certificate::VoteBatch;
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::message::{
-    Candidate, ClientBody, Disclosed, FetchReply, PeerMessage, Proposal, ReplyBody, TakeRequest,
-};
+use bts_core::message::{ClientBody, ClientRequest, FetchReply, PeerMessage, Reply, ReplyBody};
 
 use super::node::Message;
 
 /// A signed part of a message, or a part that consists of signed ones.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub enum Part<'a> {
     /// A signed entry.
-    Entry(&'a SignedBytes),
+    Entry(&'a mut SignedBytes),
     /// A signed Take.
-    Take(&'a SignedBytes),
+    Take(&'a mut SignedBytes),
     /// A signed promise.
-    Promise(&'a SignedBytes),
+    Promise(&'a mut SignedBytes),
     /// The signed end of a session.
-    End(&'a SignedBytes),
+    End(&'a mut SignedBytes),
     /// Votes under one signature.
-    Votes(&'a VoteBatch),
+    Votes(&'a mut VoteBatch),
     /// A decision. Its Take is visited as a part of its own.
-    Decision(&'a Decision),
+    Decision(&'a mut Decision),
 }
 
 /// Identifies signed bytes. The signature alone does not, because several messages may share it.
@@ -37,120 +35,128 @@ pub fn mark(signed: &SignedBytes) -> Mark {
     (signed.seal.signature, hasher.finish())
 }
 
-/// Calls `see` with each signed part of a message.
-pub fn visit<'a>(message: &'a Message, see: &mut dyn FnMut(Part<'a>)) {
-    match message {
-        Message::Request(request) => of_request(&request.body, see),
-        Message::Reply(reply) => of_reply(&reply.body, see),
-        Message::Peer(message) => of_peer(message, see),
-    }
+/// Calls `see` with each signed part of a copy of the message.
+pub fn visit(message: &(impl HasParts + Clone), see: Visitor<'_>) {
+    message.clone().visit_mut(see);
 }
 
-pub type See<'s, 'a> = &'s mut dyn FnMut(Part<'a>);
+pub type Visitor<'a> = &'a mut dyn FnMut(Part<'_>);
 
-fn of_request<'a>(body: &'a ClientBody, see: See<'_, 'a>) {
-    match body {
-        ClientBody::Out { entry } => see(Part::Entry(entry)),
-        ClientBody::WriteBack { content, .. } => of_content(content, see),
-        ClientBody::Take(take) => of_take(take, see),
-        ClientBody::EndSession(end) => see(Part::End(end)),
-        ClientBody::Read(_)
-        | ClientBody::StillEmpty { .. }
-        | ClientBody::Fetch { .. }
-        | ClientBody::Dropped { .. }
-        | ClientBody::Cancel { .. }
-        | ClientBody::Inspect
-        | ClientBody::Get { .. }
-        | ClientBody::Watch(_)
-        | ClientBody::List { .. }
-        | ClientBody::Sessions => {}
-    }
+/// A message, or a field of a message, that may contain signed parts.
+pub trait HasParts {
+    /// Calls `see` with each signed part. `see` may change the part.
+    fn visit_mut(&mut self, see: Visitor<'_>);
 }
 
-/// Passes each signed part of a reply to `see`.
-pub fn of_reply<'a>(body: &'a ReplyBody, see: See<'_, 'a>) {
-    match body {
-        ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
-            candidates.iter().for_each(|c| of_candidate(c, see));
+impl HasParts for Message {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        match self {
+            Self::Request(request) => request.visit_mut(see),
+            Self::Reply(reply) => reply.visit_mut(see),
+            Self::Peer(message) => message.visit_mut(see),
         }
-        ReplyBody::Push(candidate) => of_candidate(candidate, see),
-        ReplyBody::FetchReply { content, .. } | ReplyBody::Current(Some((_, content))) => {
-            of_content(&content.0, see)
+    }
+}
+
+impl HasParts for ClientRequest {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        match &mut self.body {
+            ClientBody::Out { entry } => see(Part::Entry(entry)),
+            ClientBody::WriteBack { content, .. } => content.visit_mut(see),
+            ClientBody::Take(request) => {
+                see(Part::Take(&mut request.take));
+                request.content.iter_mut().for_each(|it| it.visit_mut(see));
+            }
+            ClientBody::EndSession(end) => see(Part::End(end)),
+            ClientBody::Read(_)
+            | ClientBody::StillEmpty { .. }
+            | ClientBody::Fetch { .. }
+            | ClientBody::Dropped { .. }
+            | ClientBody::Cancel { .. }
+            | ClientBody::Inspect
+            | ClientBody::Get { .. }
+            | ClientBody::Watch(_)
+            | ClientBody::List { .. }
+            | ClientBody::Sessions => {}
         }
-        ReplyBody::Ack
-        | ReplyBody::EmptySince { .. }
-        | ReplyBody::Voted
-        | ReplyBody::Won
-        | ReplyBody::Current(None)
-        | ReplyBody::Journal(_)
-        | ReplyBody::Changed
-        | ReplyBody::Removed { .. }
-        | ReplyBody::NotHeld { .. }
-        | ReplyBody::Refused(_)
-        | ReplyBody::Report(_)
-        | ReplyBody::Sessions { .. } => {}
     }
 }
 
-fn of_peer<'a>(message: &'a PeerMessage, see: See<'_, 'a>) {
-    match message {
-        PeerMessage::Promise { promise, takes } => {
-            see(Part::Promise(promise));
-            takes.iter().for_each(|take| see(Part::Take(take)));
+impl HasParts for Reply {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        self.body.visit_mut(see);
+    }
+}
+
+impl HasParts for ReplyBody {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        match self {
+            Self::Found { candidates, .. } | Self::Page { candidates, .. } => {
+                let contents = candidates.iter_mut().flat_map(|it| &mut it.full);
+                contents.for_each(|it| it.0.visit_mut(see));
+            }
+            Self::Push(candidate) => candidate.full.iter_mut().for_each(|it| it.0.visit_mut(see)),
+            Self::FetchReply { content, .. } | Self::Current(Some((_, content))) => {
+                content.0.visit_mut(see)
+            }
+            Self::Ack
+            | Self::EmptySince { .. }
+            | Self::Voted
+            | Self::Won
+            | Self::Current(None)
+            | Self::Journal(_)
+            | Self::Changed
+            | Self::Removed { .. }
+            | Self::NotHeld { .. }
+            | Self::Refused(_)
+            | Self::Report(_)
+            | Self::Sessions { .. } => {}
         }
-        PeerMessage::Propose(proposal) => of_proposal(proposal, see),
-        PeerMessage::Votes(votes) => see(Part::Votes(votes)),
-        PeerMessage::Decide(decision) => of_decision(decision, see),
-        PeerMessage::Relay { entry } => see(Part::Entry(entry)),
-        PeerMessage::EndSession(end) => see(Part::End(end)),
-        PeerMessage::FetchReply(given) => of_given(given, see),
-        PeerMessage::Applied { .. }
-        | PeerMessage::Fetch(_)
-        | PeerMessage::NotHeld(_)
-        | PeerMessage::Forgotten { .. }
-        | PeerMessage::Resume { .. }
-        | PeerMessage::Expired(..)
-        | PeerMessage::RangeDigest(_)
-        | PeerMessage::RangeContents(_) => {}
     }
 }
 
-fn of_take<'a>(take: &'a TakeRequest, see: See<'_, 'a>) {
-    see(Part::Take(&take.take));
-    if let Some(content) = &take.content {
-        of_content(content, see);
+impl HasParts for PeerMessage {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        match self {
+            Self::Promise { promise, takes } => {
+                see(Part::Promise(promise));
+                takes.iter_mut().map(Part::Take).for_each(see);
+            }
+            Self::Propose(proposal) => {
+                let promises = proposal.promises.iter_mut().map(Part::Promise);
+                let takes = proposal.takes.iter_mut().map(Part::Take);
+                promises.chain(takes).for_each(see);
+            }
+            Self::Votes(votes) => see(Part::Votes(votes)),
+            Self::Decide(decision) => decision.visit_mut(see),
+            Self::Relay { entry } => see(Part::Entry(entry)),
+            Self::EndSession(end) => see(Part::End(end)),
+            Self::FetchReply(FetchReply::Content(_, content)) => content.visit_mut(see),
+            Self::FetchReply(FetchReply::Take(take)) => see(Part::Take(take)),
+            Self::Applied { .. }
+            | Self::Fetch(_)
+            | Self::NotHeld(_)
+            | Self::Forgotten { .. }
+            | Self::Resume { .. }
+            | Self::Expired(..)
+            | Self::RangeDigest(_)
+            | Self::RangeContents(_) => {}
+        }
     }
 }
 
-fn of_proposal<'a>(proposal: &'a Proposal, see: See<'_, 'a>) {
-    proposal
-        .promises
-        .iter()
-        .for_each(|promise| see(Part::Promise(promise)));
-    proposal.takes.iter().for_each(|take| see(Part::Take(take)));
-}
-
-fn of_decision<'a>(decision: &'a Decision, see: See<'_, 'a>) {
-    see(Part::Decision(decision));
-    see(Part::Take(&decision.take));
-}
-
-fn of_given<'a>(given: &'a FetchReply, see: See<'_, 'a>) {
-    match given {
-        FetchReply::Content(_, content) => of_content(content, see),
-        FetchReply::Take(take) => see(Part::Take(take)),
+impl HasParts for Content {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        match self {
+            Self::Signed(entry) => see(Part::Entry(entry)),
+            Self::Replacement(decision) => decision.visit_mut(see),
+        }
     }
 }
 
-fn of_content<'a>(content: &'a Content, see: See<'_, 'a>) {
-    match content {
-        Content::Signed(entry) => see(Part::Entry(entry)),
-        Content::Replacement(decision) => of_decision(decision, see),
-    }
-}
-
-fn of_candidate<'a>(candidate: &'a Candidate, see: See<'_, 'a>) {
-    if let Some(Disclosed(content)) = &candidate.full {
-        of_content(content, see);
+impl HasParts for Decision {
+    fn visit_mut(&mut self, see: Visitor<'_>) {
+        see(Part::Decision(self));
+        see(Part::Take(&mut self.take));
     }
 }

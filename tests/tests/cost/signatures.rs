@@ -5,29 +5,21 @@ use std::collections::BTreeSet;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::ReplyBody;
 use bts_core::verified::Verifier;
-use bts_tests::kit::parts::{self, Part};
-use serde::Serialize;
-use serde_json::Value;
+use bts_tests::kit::parts::{self, HasParts, Part};
 
-/// Adds all signatures in a message. Nothing else in a message has this name.
-pub(crate) fn collect(message: &impl Serialize, into: &mut BTreeSet<String>) {
-    let value = serde_json::to_value(message).expect("messages have names and lists only");
-    walk(&value, into);
-}
-
-fn walk(value: &Value, into: &mut BTreeSet<String>) {
-    match value {
-        Value::Array(values) => values.iter().for_each(|value| walk(value, into)),
-        Value::Object(members) => {
-            for (name, value) in members {
-                match name == "signature" {
-                    true => drop(into.insert(value.to_string())),
-                    false => walk(value, into),
-                }
-            }
+/// Adds all signatures in a message.
+pub(crate) fn collect(message: &(impl HasParts + Clone), into: &mut BTreeSet<String>) {
+    let mut add = |signature: [u8; 64]| into.extend([format!("{signature:?}")]);
+    parts::visit(message, &mut |part| match part {
+        Part::Entry(signed) | Part::Take(signed) | Part::Promise(signed) | Part::End(signed) => {
+            add(signed.seal.signature)
         }
-        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
-    }
+        Part::Votes(batch) => add(batch.signature),
+        Part::Decision(decision) => {
+            let votes = decision.certificate.votes.iter();
+            votes.for_each(|(_, seal)| add(seal.signature));
+        }
+    });
 }
 
 /// A signed entry that a client has received.
@@ -38,7 +30,7 @@ impl Shown {
     /// Returns the signed entries in a reply.
     pub(crate) fn of(body: &ReplyBody) -> Vec<Self> {
         let mut shown = Vec::new();
-        parts::of_reply(body, &mut |part| {
+        parts::visit(body, &mut |part| {
             if let Part::Entry(entry) = part {
                 shown.push(Self(entry.clone()));
             }
