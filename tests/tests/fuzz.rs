@@ -20,7 +20,7 @@ use bts_core::replica::ranges::WriterSession;
 use bts_core::replica::reconfiguration::{Snapshot, sign_snapshot};
 use bts_core::tuple::{Field, Tuple};
 use bts_core::verified::Verifier;
-use bts_tests::fuzz::machines::spoken;
+use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::{TARGETS, Target};
 use bts_tests::kit::node::Message;
 use bts_tests::sim::setup::{Setup, public};
@@ -216,7 +216,7 @@ proptest! {
 
     #[test]
     fn fuzz_messages_round_trip(bytes in vec(any::<u8>(), 0..400)) {
-        let message = spoken(&bytes);
+        let message = message_from(&bytes);
         prop_assert_eq!(message.over_the_wire(), Ok(message.clone()));
         let (name, encoded) = match &message {
             Message::Request(request) => ("request", codec::encode(request)),

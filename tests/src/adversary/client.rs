@@ -248,10 +248,7 @@ impl MaliciousClient {
 
     /// Sends each replica a different random request.
     fn random_messages(&mut self) -> Sent {
-        let mut random = RandomMessages {
-            adversaries: &self.adversaries,
-            rng: &mut self.rng,
-        };
+        let mut random = RandomMessages::new(&self.adversaries, &mut self.rng);
         let everybody = self.connected.iter();
         everybody
             .filter_map(|to| Some((*to, random.request()?)))

@@ -316,10 +316,7 @@ fn propose(hand: &mut Hand) -> Vec<Outgoing> {
 /// Sends a random message to a peer, and a random reply to the client that asked.
 fn random_messages(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
     let to = hand.some_peer();
-    let mut random = RandomMessages {
-        adversaries: &hand.adversaries,
-        rng: &mut hand.rng,
-    };
+    let mut random = RandomMessages::new(&hand.adversaries, &mut hand.rng);
     let said = to.zip(random.peer_message());
     let said = said.map(|(to, message)| Outgoing::Peer(to, message));
     let answered = match input {

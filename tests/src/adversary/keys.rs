@@ -167,7 +167,7 @@ fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> 
     })
 }
 
-fn unsigned(take: &TakePayload) -> SignedBytes {
+pub(super) fn unsigned(take: &TakePayload) -> SignedBytes {
     SignedBytes::unsigned(codec::encode(take))
 }
 
@@ -186,7 +186,7 @@ fn latest_write(
 }
 
 /// Draws the next content of a key. It may be missing, have another name, or have access lists that the key does not allow.
-fn replacement(name: &str, rng: &mut Rng) -> Option<NewTuple> {
+pub(super) fn replacement(name: &str, rng: &mut Rng) -> Option<NewTuple> {
     let (name, attributes) = match rng.below(10) {
         0 => return None,
         1 => ("another", None),

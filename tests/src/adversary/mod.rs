@@ -22,7 +22,7 @@ mod keys;
 pub mod knowledge;
 pub mod liar;
 pub mod misbehaviour;
-mod random_messages;
+pub(crate) mod random_messages;
 pub mod scripted_replica;
 pub mod stale_client;
 pub mod two_faced;

@@ -1,29 +1,54 @@
 //! The random adversary. It creates well-formed messages of all kinds, with any content that faulty nodes can sign. Most ids,
 //! hashes, votes and certificates come from real messages and are combined at random. Some are new, or belong to another ballot,
 //! space or cluster.
+//!
+//! The simulator and the fuzz targets share this generator. The wide mode of the fuzz targets adds message kinds and values.
+//! Outside that mode, the additions draw no random numbers, so they do not change what a seed of the simulator means.
 
 mod parts;
+#[cfg(test)]
+mod tests;
+mod wide;
 
 use bts_core::content::Content;
 use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, Lsn, RequestId};
-use bts_core::message::{ClientBody, Disclosed, PeerMessage, RangeDigest, ReplyBody, Since};
+use bts_core::message::{ClientBody, Disclosed, PeerMessage, RangeDigest, ReplyBody};
 
 use super::knowledge::Adversaries;
 use crate::kit::rng::Rng;
 
-/// Creates random messages.
+/// Creates random messages. A method returns `None` if the adversaries know too little for the message that it has chosen.
 #[derive(Debug)]
-pub(super) struct RandomMessages<'a> {
-    pub(super) adversaries: &'a Adversaries,
-    pub(super) rng: &'a mut Rng,
+pub(crate) struct RandomMessages<'a> {
+    adversaries: &'a Adversaries,
+    pub(crate) rng: &'a mut Rng,
+    is_wide: bool,
 }
 
-impl RandomMessages<'_> {
+impl<'a> RandomMessages<'a> {
+    /// Creates the generator for the simulator.
+    pub(super) fn new(adversaries: &'a Adversaries, rng: &'a mut Rng) -> Self {
+        Self {
+            adversaries,
+            rng,
+            is_wide: false,
+        }
+    }
+
+    /// Creates the generator for the fuzz targets. It never returns `None` if the adversaries have keys of a replica and a client.
+    pub(crate) fn wide(adversaries: &'a Adversaries, rng: &'a mut Rng) -> Self {
+        Self {
+            adversaries,
+            rng,
+            is_wide: true,
+        }
+    }
+
     /// Returns a random message from a replica to a peer.
-    pub(super) fn peer_message(&mut self) -> Option<PeerMessage> {
+    pub(crate) fn peer_message(&mut self) -> Option<PeerMessage> {
         let id = self.id()?;
-        Some(match self.rng.below(15) {
+        Some(match self.kind(15, 17) {
             0 | 1 => PeerMessage::Promise {
                 promise: self.promise(&id)?,
                 takes: self.takes(&id),
@@ -32,63 +57,56 @@ impl RandomMessages<'_> {
             4..=6 => PeerMessage::Votes(self.votes(&id)?),
             7 => PeerMessage::Decide(self.decision(&id)?),
             8 => PeerMessage::Applied {
-                after: self.rng.below(50),
-                items: {
-                    let number = self.rng.below(50);
-                    let take = self.take(&id).map(|(hash, _)| (number, id, hash));
-                    take.into_iter().collect()
-                },
-                durable: Lsn(self.rng.below(50)),
+                after: self.number(50),
+                items: self.one_or_several(|random| {
+                    let (number, id) = (random.number(50), random.related(&id));
+                    random.take(&id).map(|(hash, _)| (number, id, hash))
+                }),
+                durable: Lsn(self.number(50)),
             },
             9 => PeerMessage::Relay {
                 entry: self.entry()?,
             },
             10 => PeerMessage::Fetch(self.fetch_key(id)),
-            11 => PeerMessage::FetchReply(self.given(id)?),
+            11 => PeerMessage::FetchReply(self.fetch_reply(id)?),
             12 => match self.rng.chance(500) {
                 true => PeerMessage::NotHeld(self.fetch_key(id)),
                 false => PeerMessage::Resume {
-                    next: self.rng.below(50),
+                    next: self.number(50),
                 },
             },
             13 => match self.rng.chance(300) {
                 true => PeerMessage::RangeDigest(RangeDigest {
                     from: self.rng.chance(300).then(|| id.clone()),
-                    to: self.rng.chance(300).then_some(id),
-                    count: self.rng.below(3),
+                    to: self.rng.chance(300).then(|| self.related(&id)),
+                    count: self.number(3),
                     digest: Digest(self.rng.bytes()),
                 }),
-                false => PeerMessage::RangeContents(self.compared(id)),
+                false => PeerMessage::RangeContents(self.range_contents(id)),
             },
-            _ => PeerMessage::Forgotten {
+            14 => PeerMessage::Forgotten {
                 until: match self.rng.chance(500) {
+                    true if self.wide_once_in(2) => self.number(4),
                     true => u64::MAX,
-                    false => id.version() + self.rng.below(4),
+                    false => id.version().saturating_add(self.rng.below(4)),
                 },
                 id,
             },
+            15 => PeerMessage::EndSession(self.session_end()?),
+            _ => PeerMessage::Expired(id.clone(), self.hash(&id)?),
         })
     }
 
     /// Returns a random reply to a client.
-    pub(super) fn reply(&mut self) -> Option<ReplyBody> {
+    pub(crate) fn reply(&mut self) -> Option<ReplyBody> {
         let id = self.id()?;
-        Some(match self.rng.below(12) {
+        Some(match self.kind(12, 18) {
             0 => ReplyBody::Ack,
-            1 | 2 => ReplyBody::Found {
-                candidates: self.candidates(),
-                check: self
-                    .rng
-                    .chance(500)
-                    .then(|| AbsenceCheckId(self.rng.below(20))),
-            },
+            1 | 2 => self.found(),
             3 | 4 => ReplyBody::EmptySince {
-                nonce: self.rng.below(50),
-                check: AbsenceCheckId(self.rng.below(20)),
-                since: *self
-                    .rng
-                    .pick(&[Since::Nothing, Since::MaybeMatched])
-                    .expect("two"),
+                nonce: self.number(50),
+                check: AbsenceCheckId(self.number(20)),
+                since: self.since(),
             },
             5 => ReplyBody::Voted,
             6 => ReplyBody::Won,
@@ -99,17 +117,26 @@ impl RandomMessages<'_> {
                 id,
             },
             10 => ReplyBody::NotHeld {
-                hash: self.content(&id)?.0,
+                hash: self.hash(&id)?,
                 id,
             },
-            _ => ReplyBody::Refused(self.refusal()),
+            11 => ReplyBody::Refused(self.refusal()),
+            12 => ReplyBody::Report(Box::default()),
+            13 => self.page(),
+            14 => self.sessions(),
+            15 => self.current(&id),
+            16 => {
+                let from = self.rng.once_in(2).then(|| self.cursor());
+                self.journal(from)
+            }
+            _ => ReplyBody::Changed,
         })
     }
 
     /// Returns a random request of a client.
-    pub(super) fn request(&mut self) -> Option<ClientBody> {
+    pub(crate) fn request(&mut self) -> Option<ClientBody> {
         let id = self.id()?;
-        Some(match self.rng.below(10) {
+        Some(match self.kind(10, 17) {
             0 => ClientBody::Out {
                 entry: self.entry()?,
             },
@@ -125,17 +152,28 @@ impl RandomMessages<'_> {
             3 => ClientBody::Read(self.read()),
             4 | 5 => ClientBody::Take(self.take_request(&id)?),
             6 => ClientBody::Fetch {
-                hash: self.content(&id)?.0,
+                hash: self.hash(&id)?,
                 id,
             },
             7 => ClientBody::Dropped { id },
             8 => ClientBody::StillEmpty {
-                check: AbsenceCheckId(self.rng.below(20)),
-                nonce: self.rng.below(50),
+                check: AbsenceCheckId(self.number(20)),
+                nonce: self.number(50),
             },
-            _ => ClientBody::Cancel {
-                waiter: RequestId(self.rng.below(50)),
+            9 => ClientBody::Cancel {
+                waiter: RequestId(self.number(50)),
             },
+            10 => ClientBody::Inspect,
+            11 => ClientBody::List {
+                space: self.space(),
+                template: self.template(),
+                after: self.page_position(),
+            },
+            12 => ClientBody::EndSession(self.session_end()?),
+            13 => ClientBody::Sessions,
+            14 => ClientBody::Get { id },
+            15 => ClientBody::Get { id: self.key_id() },
+            _ => ClientBody::Watch(self.watch()),
         })
     }
 }

@@ -8,13 +8,13 @@ use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::message::ClientRequest;
 use bts_core::time::Time;
 
-use super::Draw;
-use super::machines::Faulty;
+use super::faulty::Faulty;
 use crate::adversary::Adversaries;
 use crate::adversary::scripted_replica::Heard;
 use crate::check;
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::rng::Rng;
 use crate::sim::Invocation;
 use crate::sim::cluster::{Cluster, take, template};
 use crate::sim::setup::{Setup, public};
@@ -32,13 +32,13 @@ const FAULTY: u16 = 3;
 
 /// Runs a cluster. The bytes determine each step.
 pub fn cluster(bytes: &[u8]) {
-    let mut draw = Draw::new(bytes);
+    let mut rng = Rng::from_input(bytes);
     let mut stage = Stage::new();
     for _ in 0..STEPS_MAX {
-        if draw.is_over() {
+        if rng.is_exhausted() {
             break;
         }
-        stage.step(&mut draw);
+        stage.step(&mut rng);
         stage.listen();
         stage.demand_nothing_wrong();
     }
@@ -58,7 +58,7 @@ struct Stage {
 impl Stage {
     fn new() -> Self {
         let mut cluster = Cluster::of(Setup::calm(4, 1), &[FAULTY]);
-        let faulty = Faulty::new(&cluster.world.setup, FAULTY);
+        let faulty = Faulty::new(&cluster.world.setup, &[FAULTY]);
         let correct = vec![cluster.client(), cluster.client()];
         let malicious = |name: &ClientRef| {
             let ear = Box::new(Ear(faulty.adversaries.clone()));
@@ -78,39 +78,39 @@ impl Stage {
         }
     }
 
-    fn step(&mut self, draw: &mut Draw<'_>) {
-        match draw.below(16) {
+    fn step(&mut self, rng: &mut Rng) {
+        match rng.index(16) {
             0..=2 => {
-                let span_us = 200 << draw.below(12);
+                let span_us = 200 << rng.index(12);
                 self.cluster.world.run_for(span_us);
             }
             3..=5 => {
-                let from = Node::Client(self.malicious[draw.below(2)]);
-                let request = self.faulty.speaker(draw).request();
-                self.tell(draw, from, 4, &Message::Request(request));
+                let from = Node::Client(self.malicious[rng.index(2)]);
+                let request = self.faulty.request(rng);
+                self.tell(rng, from, 4, &Message::Request(request));
             }
             6..=8 => {
-                let message = self.faulty.speaker(draw).peer();
+                let message = self.faulty.peer_message(rng);
                 self.faulty
                     .adversaries
                     .learn_from(ReplicaId(FAULTY), &message);
-                self.tell(draw, replica(FAULTY), 3, &Message::Peer(message));
+                self.tell(rng, replica(FAULTY), 3, &Message::Peer(message));
             }
-            9 | 10 => self.answer(draw),
+            9 | 10 => self.answer(rng),
             11 => {
-                if let Ok(message) = codec::decode_peer(draw.piece()) {
-                    self.tell(draw, replica(FAULTY), 3, &Message::Peer(message));
+                if let Ok(message) = codec::decode_peer(&rng.chunk()) {
+                    self.tell(rng, replica(FAULTY), 3, &Message::Peer(message));
                 }
             }
-            12..=14 => self.operate(draw),
-            _ => self.trouble(draw),
+            12..=14 => self.operate(rng),
+            _ => self.trouble(rng),
         }
     }
 
     /// Sends a message to some of the first `among` replicas.
-    fn tell(&mut self, draw: &mut Draw<'_>, from: Node, among: u16, message: &Message) {
+    fn tell(&mut self, rng: &mut Rng, from: Node, among: u16, message: &Message) {
         self.faulty.adversaries.learn(message);
-        let chosen = draw.byte();
+        let chosen = rng.byte();
         for number in (0..among).filter(|number| chosen >> number & 1 == 0) {
             let (to, message) = (replica(number), message.clone());
             self.cluster.world.send(Flight { from, to, message });
@@ -118,12 +118,12 @@ impl Stage {
     }
 
     /// Makes the malicious replica answer one of the latest requests.
-    fn answer(&mut self, draw: &mut Draw<'_>) {
+    fn answer(&mut self, rng: &mut Rng) {
         let latest: Vec<_> = self.asked.iter().rev().take(8).cloned().collect();
-        let Some((client, request)) = draw.pick(&latest).cloned() else {
+        let Some((client, request)) = rng.pick(&latest).cloned() else {
             return;
         };
-        let reply = self.faulty.speaker(draw).reply(&request);
+        let reply = self.faulty.reply(&request, rng);
         let setup = &self.cluster.world.setup;
         let is_it = |number: &&usize| public(&setup.client_key(**number)) == client.key;
         let Some(to) = self.correct.iter().find(is_it).copied() else {
@@ -135,25 +135,25 @@ impl Stage {
         self.cluster.world.send(Flight { from, to, message });
     }
 
-    fn operate(&mut self, draw: &mut Draw<'_>) {
+    fn operate(&mut self, rng: &mut Rng) {
         if self.operations.len() >= OPERATIONS_MAX {
             return;
         }
-        let client = self.correct[draw.below(2)];
-        let op = self.faulty.speaker(draw).operation(false);
+        let client = self.correct[rng.index(2)];
+        let op = self.faulty.operation(false, rng);
         self.operations.push(self.cluster.start(client, op));
     }
 
-    fn trouble(&mut self, draw: &mut Draw<'_>) {
+    fn trouble(&mut self, rng: &mut Rng) {
         let nodes = self.cluster.world.nodes();
-        let one = nodes[draw.below(nodes.len())];
-        let other = nodes[draw.below(3)];
-        match draw.below(4) {
+        let one = nodes[rng.index(nodes.len())];
+        let other = nodes[rng.index(3)];
+        match rng.index(4) {
             0 => self.cluster.world.cut_one_way(one, other),
             1 => self.cluster.heal(),
             2 => self.cluster.world.reset((one, other)),
             _ => {
-                if let Some(handle) = draw.pick(&self.operations) {
+                if let Some(handle) = rng.pick(&self.operations) {
                     self.cluster.world.cancel(*handle);
                 }
             }

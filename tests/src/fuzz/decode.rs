@@ -14,16 +14,16 @@ use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 use bts_link::FrameDecoder;
 
-use super::Draw;
 use crate::kit::node::Message;
+use crate::kit::rng::Rng;
 
 /// Decodes a stream of frames. The first bytes determine the maximum length of a frame, and the size of the pieces in which the
 /// stream arrives. This size must not change the frames.
 pub fn frames(bytes: &[u8]) {
-    let mut draw = Draw::new(bytes);
-    let limit = 1 << draw.below(25);
-    let cut = 1 + draw.below(64);
-    let stream = draw.rest();
+    let mut rng = Rng::from_input(bytes);
+    let limit = 1 << rng.index(25);
+    let cut = 1 + rng.index(64);
+    let stream = &rng.rest()[..];
     let mut whole = FrameDecoder::new(limit);
     let mut rest = stream;
     let mut frames = Vec::new();
@@ -87,9 +87,9 @@ pub fn hello(bytes: &[u8]) {
 /// Decodes something that is signed, stored or matched. The first byte determines the type. Well-formed values must be within the
 /// limits.
 pub fn payload(bytes: &[u8]) {
-    let mut draw = Draw::new(bytes);
-    let kind = draw.below(7);
-    let bytes = draw.rest();
+    let mut rng = Rng::from_input(bytes);
+    let kind = rng.index(7);
+    let bytes = &rng.rest()[..];
     match kind {
         0 => of_entry(bytes),
         1 => of_take(bytes),

@@ -11,7 +11,7 @@ use bts_link::{Identity, LocalIdentity};
 use bts_replica::Settings;
 use tempfile::TempDir;
 
-use super::Draw;
+use crate::kit::rng::Rng;
 
 /// Parses tuples, templates and replacements. Their text form must be parsed as the same value.
 pub fn text(bytes: &[u8]) {
@@ -70,11 +70,12 @@ thread_local! {
 /// Parses the settings of a replica or of a client, as the first byte says. The files that settings of a real deployment name
 /// exist.
 pub fn settings(bytes: &[u8]) {
-    let mut draw = Draw::new(bytes);
-    let is_client = draw.once_in(2);
+    let mut rng = Rng::from_input(bytes);
+    let is_client = rng.once_in(2);
+    let text = rng.rest();
     DEPLOYMENT.with(|folder| {
         let path = folder.path().join("settings.toml");
-        let Ok(said) = str::from_utf8(draw.rest()) else {
+        let Ok(said) = str::from_utf8(&text) else {
             return;
         };
         let file = TomlFile::given(path, said);

@@ -6,17 +6,15 @@ use std::sync::Arc;
 
 use bts_core::client::{self, Client, Handle};
 use bts_core::codec;
-use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, Session};
+use bts_core::ids::{Lsn, ReplicaId, RequestId, Session};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody, Report};
 use bts_core::replica::{self, Limits, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 
-use super::Draw;
-use super::words::Speaker;
-use crate::adversary::Adversaries;
-use crate::adversary::forge::{ClientForge, ReplicaForge};
+use super::faulty::Faulty;
 use crate::kit::node::Message;
-use crate::sim::setup::{Setup, client_ref};
+use crate::kit::rng::Rng;
+use crate::sim::setup::Setup;
 
 /// Maximum number of inputs.
 const STEPS_MAX: usize = 100;
@@ -25,60 +23,11 @@ const SENT_MAX: usize = 500;
 /// The limits of the replica are this low.
 const LIMIT: usize = 3;
 
-/// The keys and the knowledge of the malicious processes: all replicas from `first` on, and two clients.
-#[derive(Clone)]
-pub(super) struct Faulty {
-    pub(super) adversaries: Adversaries,
-    pub(super) replicas: Vec<ReplicaForge>,
-    pub(super) clients: Vec<ClientForge>,
-    pub(super) names: Vec<ClientRef>,
-}
-
-impl Faulty {
-    pub(super) fn new(setup: &Setup, first: u16) -> Self {
-        let configuration = setup.configuration();
-        let replica = |n| ReplicaForge::new(&configuration, ReplicaId(n), setup.replica_key(n));
-        let key = |n: usize| setup.client_key(1_000_000 + n);
-        let client = |n| ClientForge::new(&configuration, key(n), Session(1));
-        Self {
-            replicas: (first..setup.replicas).map(replica).collect(),
-            clients: (0..2).map(client).collect(),
-            names: (0..2).map(|n| client_ref(&key(n), Session(1))).collect(),
-            adversaries: Adversaries::new(configuration),
-        }
-    }
-
-    pub(super) fn speaker<'s, 'b>(&'s self, draw: &'s mut Draw<'b>) -> Speaker<'s, 'b> {
-        Speaker {
-            draw,
-            adversaries: &self.adversaries,
-            replicas: &self.replicas,
-            clients: &self.clients,
-        }
-    }
-}
-
-/// Returns a message of a malicious process. The bytes determine it.
-pub fn spoken(bytes: &[u8]) -> Message {
-    let faulty = Faulty::new(&Setup::calm(4, 1), 0);
-    let mut draw = Draw::new(bytes);
-    let which = draw.below(3);
-    let mut speaker = faulty.speaker(&mut draw);
-    match which {
-        0 => Message::Request(speaker.request()),
-        1 => {
-            let asked = speaker.request();
-            Message::Reply(speaker.reply(&asked))
-        }
-        _ => Message::Peer(speaker.peer()),
-    }
-}
-
 /// Fuzzes a replica. One of its peers and two clients are malicious, and the other two peers send nothing.
 pub fn replica(bytes: &[u8]) {
     let mut setup = Setup::calm(4, 1);
     setup.ballot_timeout = Span::from_millis(20);
-    let faulty = Faulty::new(&setup, 3);
+    let faulty = Faulty::new(&setup, &[3]);
     let mut options = setup.replica_options(faulty.adversaries.configuration(), 0);
     options.limits = Limits {
         open_votes_per_client: LIMIT,
@@ -97,13 +46,13 @@ pub fn replica(bytes: &[u8]) {
         last: Lsn(0),
         report: None,
     };
-    let mut draw = Draw::new(bytes);
+    let mut rng = Rng::from_input(bytes);
     host.connect();
     for _ in 0..STEPS_MAX {
-        if draw.is_over() {
+        if rng.is_exhausted() {
             break;
         }
-        let input = host.input(&mut draw);
+        let input = host.input(&mut rng);
         host.handle(input);
     }
     host.end();
@@ -127,27 +76,27 @@ impl ReplicaHost {
         }
     }
 
-    fn input(&mut self, draw: &mut Draw<'_>) -> replica::Input {
-        let which = draw.below(16);
-        let client = self.faulty.names[draw.below(2)];
+    fn input(&mut self, rng: &mut Rng) -> replica::Input {
+        let which = rng.index(16);
+        let client = self.faulty.names[rng.index(2)];
         let faulty = ReplicaId(3);
         match which {
             0..=5 => {
-                let request = self.faulty.speaker(draw).request();
+                let request = self.faulty.request(rng);
                 replica::Input::Client(client, request)
             }
-            6..=9 => replica::Input::Peer(faulty, self.faulty.speaker(draw).peer()),
-            10 => match codec::decode_client(draw.piece()) {
+            6..=9 => replica::Input::Peer(faulty, self.faulty.peer_message(rng)),
+            10 => match codec::decode_client(&rng.chunk()) {
                 Ok(request) => replica::Input::Client(client, request),
                 Err(_) => replica::Input::Tick,
             },
-            11 => match codec::decode_peer(draw.piece()) {
+            11 => match codec::decode_peer(&rng.chunk()) {
                 Ok(message) => replica::Input::Peer(faulty, message),
                 Err(_) => replica::Input::Tick,
             },
             12 => replica::Input::Synced(self.last),
             13 => {
-                self.now = self.now + Span::from_millis(u64::from(draw.byte()));
+                self.now = self.now + Span::from_millis(u64::from(rng.byte()));
                 replica::Input::Tick
             }
             14 => {
@@ -156,7 +105,7 @@ impl ReplicaHost {
             }
             _ => {
                 self.handle(replica::Input::PeerGone(faulty));
-                replica::Input::PeerConnected(faulty, u64::from(draw.byte()))
+                replica::Input::PeerConnected(faulty, u64::from(rng.byte()))
             }
         }
     }
@@ -207,7 +156,7 @@ impl ReplicaHost {
 /// when they are cancelled.
 pub fn client(bytes: &[u8]) {
     let setup = Setup::calm(4, 1);
-    let faulty = Faulty::new(&setup, 0);
+    let faulty = Faulty::new(&setup, &[0, 1, 2, 3]);
     let configuration = Arc::clone(faulty.adversaries.configuration());
     let options = setup.client_options(&configuration, setup.client_key(0), Session(1));
     let mut host = ClientHost {
@@ -218,15 +167,15 @@ pub fn client(bytes: &[u8]) {
         open: BTreeMap::new(),
         begun: 0,
     };
-    let mut draw = Draw::new(bytes);
+    let mut rng = Rng::from_input(bytes);
     for id in 0..4 {
         host.handle(client::Input::Connected(ReplicaId(id)));
     }
     for _ in 0..STEPS_MAX {
-        if draw.is_over() {
+        if rng.is_exhausted() {
             break;
         }
-        let input = host.input(&mut draw);
+        let input = host.input(&mut rng);
         host.handle(input);
     }
     for handle in host.open.keys().copied().collect::<Vec<_>>() {
@@ -245,48 +194,48 @@ struct ClientHost {
 }
 
 impl ClientHost {
-    fn input(&mut self, draw: &mut Draw<'_>) -> client::Input {
-        match draw.below(16) {
-            0..=10 => self.reply(draw),
-            11 => match codec::decode_client(draw.piece()) {
-                Ok(reply) => client::Input::Reply(ReplicaId(draw.below(4) as u16), reply),
+    fn input(&mut self, rng: &mut Rng) -> client::Input {
+        match rng.index(16) {
+            0..=10 => self.reply(rng),
+            11 => match codec::decode_client(&rng.chunk()) {
+                Ok(reply) => client::Input::Reply(ReplicaId(rng.index(4) as u16), reply),
                 Err(_) => client::Input::Tick,
             },
-            12 if self.open.len() < 4 => self.invoke(draw),
+            12 if self.open.len() < 4 => self.invoke(rng),
             13 => {
-                self.now = self.now + Span::from_millis(u64::from(draw.byte()));
+                self.now = self.now + Span::from_millis(u64::from(rng.byte()));
                 client::Input::Tick
             }
             14 => {
-                let replica = ReplicaId(draw.below(4) as u16);
+                let replica = ReplicaId(rng.index(4) as u16);
                 self.handle(client::Input::Disconnected(replica));
                 client::Input::Connected(replica)
             }
             _ => {
                 let handles: Vec<_> = self.open.keys().copied().collect();
-                let handle = draw.pick(&handles).copied();
-                handle.map_or(client::Input::Tick, |handle| match draw.once_in(4) {
+                let handle = rng.pick(&handles).copied();
+                handle.map_or(client::Input::Tick, |handle| match rng.once_in(4) {
                     false => client::Input::Cancel(handle),
-                    true => client::Input::Consumed(handle, draw.below(4)),
+                    true => client::Input::Consumed(handle, rng.index(4)),
                 })
             }
         }
     }
 
     /// Returns a reply to one of the latest requests.
-    fn reply(&mut self, draw: &mut Draw<'_>) -> client::Input {
+    fn reply(&mut self, rng: &mut Rng) -> client::Input {
         let latest: Vec<_> = self.asked.iter().rev().take(16).cloned().collect();
-        let Some((to, request)) = draw.pick(&latest).cloned() else {
-            return self.invoke(draw);
+        let Some((to, request)) = rng.pick(&latest).cloned() else {
+            return self.invoke(rng);
         };
-        client::Input::Reply(to, self.faulty.speaker(draw).reply(&request))
+        client::Input::Reply(to, self.faulty.reply(&request, rng))
     }
 
-    fn invoke(&mut self, draw: &mut Draw<'_>) -> client::Input {
+    fn invoke(&mut self, rng: &mut Rng) -> client::Input {
         let handle = Handle(self.begun);
         self.begun += 1;
         self.open.insert(handle, ());
-        client::Input::Invoke(handle, self.faulty.speaker(draw).operation(true))
+        client::Input::Invoke(handle, self.faulty.operation(true, rng))
     }
 
     fn handle(&mut self, input: client::Input) {

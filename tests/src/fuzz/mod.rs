@@ -8,21 +8,17 @@
 //! * [`machines`]: a replica or a client among malicious processes
 //! * [`operators`]: administration, and the snapshots at the end of a configuration
 //! * [`cluster`]: a whole cluster with malicious members
+//! * [`faulty`]: the malicious processes of the last three, and their messages
 //! * [`seeds`]: the initial corpus
 
 pub mod cluster;
 pub mod decode;
-mod draw;
+pub mod faulty;
 pub mod files;
-mod keys;
 pub mod machines;
 pub mod operators;
 pub mod seeds;
-mod speech;
 pub mod verify;
-mod words;
-
-pub use draw::Draw;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Target {

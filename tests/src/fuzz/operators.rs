@@ -9,7 +9,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::crypto::sign::{SignedBytes, Signer};
 use bts_core::hash::Digest;
-use bts_core::ids::{ClientRef, EntryId, Lsn, PublicKey, ReplicaId, Session, TakeNumber};
+use bts_core::ids::{ClientRef, EntryId, Lsn, ReplicaId, Session, TakeNumber};
 use bts_core::message::{AdminReply, AdminRequest, ClientBody};
 use bts_core::replica::ranges::WriterSession;
 use bts_core::replica::reconfiguration::{
@@ -19,13 +19,12 @@ use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::time::Time;
 use bts_core::verified::Verifier;
 
-use super::Draw;
 use super::decode::same_again;
-use super::machines::Faulty;
-use super::words::Speaker;
-use crate::adversary::forge::ReplicaForge;
+use super::faulty::{Faulty, HAS_KEYS};
+use crate::adversary::random_messages::RandomMessages;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::node::{Message, Node, replica};
+use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, take, template, tuple};
 use crate::sim::setup::Setup;
 
@@ -54,11 +53,11 @@ thread_local! {
 /// the records of these. An entry that three correct replicas hold must not be lost, and one that was taken must not come back. A
 /// replica must be able to start from the result.
 pub fn snapshot(bytes: &[u8]) {
-    let mut draw = Draw::new(bytes);
-    let all_are_faulty = draw.once_in(4);
+    let mut rng = Rng::from_input(bytes);
+    let all_are_faulty = rng.once_in(4);
     SCENES.with(|scenes| match all_are_faulty {
-        false => scenes[0].one_lies(&mut draw),
-        true => scenes[1].all_lie(&mut draw),
+        false => scenes[0].one_lies(&mut rng),
+        true => scenes[1].all_lie(&mut rng),
     });
 }
 
@@ -79,10 +78,7 @@ impl Scene {
     fn new(life: &Life, liars: &[u16]) -> Self {
         let setup = Setup::calm(REPLICAS, 1);
         let configuration = setup.configuration();
-        let mut faulty = Faulty::new(&setup, REPLICAS);
-        let forge =
-            |n: &u16| ReplicaForge::new(&configuration, ReplicaId(*n), setup.replica_key(*n));
-        faulty.replicas = liars.iter().map(forge).collect();
+        let faulty = Faulty::new(&setup, liars);
         for (from, message) in &life.messages {
             match (from, message) {
                 (Node::Replica(from), Message::Peer(message)) => {
@@ -132,21 +128,21 @@ impl Scene {
     }
 
     /// Returns a snapshot that the bytes determine, if it is valid.
-    fn made_up(&self, draw: &mut Draw<'_>, replica: ReplicaId) -> Option<Snapshot> {
+    fn made_up(&self, rng: &mut Rng, replica: ReplicaId) -> Option<Snapshot> {
         let mut records = Vec::new();
         let mut copied = [0; REPLICAS as usize];
-        while records.len() < RECORDS_MAX && !draw.is_over() {
-            let Some(record) = self.record(draw, &mut copied) else {
+        while records.len() < RECORDS_MAX && !rng.is_exhausted() {
+            let Some(record) = self.record(rng, &mut copied) else {
                 break;
             };
             records.push(record);
         }
-        let whole = !draw.once_in(16);
+        let whole = !rng.once_in(16);
         records.extend(whole.then(stopped));
         let mut header = self.signed_header(replica, &records);
-        let is_altered = match draw.below(32) {
+        let is_altered = match rng.index(32) {
             30 => {
-                header.payload.push(draw.byte());
+                header.payload.push(rng.byte());
                 true
             }
             31 => records.pop().is_some(),
@@ -160,26 +156,26 @@ impl Scene {
     }
 
     /// Returns a record: one of a real log, an invented one, or any bytes. `None` ends the log.
-    fn record(&self, draw: &mut Draw<'_>, copied: &mut [usize]) -> Option<Vec<u8>> {
-        Some(match draw.below(16) {
+    fn record(&self, rng: &mut Rng, copied: &mut [usize]) -> Option<Vec<u8>> {
+        Some(match rng.index(16) {
             0..=4 => {
-                let of = draw.below(copied.len());
+                let of = rng.index(copied.len());
                 let log = self.logs.get(of)?;
                 let at = copied.get_mut(of)?;
                 // Sometimes leaves out a record.
-                *at += usize::from(draw.once_in(8));
+                *at += usize::from(rng.once_in(8));
                 let record = log.get(*at)?;
                 *at += 1;
                 codec::encode(record)
             }
-            5 => draw.piece().to_vec(),
+            5 => rng.chunk(),
             6 => return None,
-            _ => codec::encode(&invented(&mut self.faulty.speaker(draw))),
+            _ => codec::encode(&invented(&mut self.faulty.random(rng)).expect(HAS_KEYS)),
         })
     }
 
-    fn one_lies(&self, draw: &mut Draw<'_>) {
-        let Some(lie) = self.made_up(draw, FAULTY) else {
+    fn one_lies(&self, rng: &mut Rng) {
+        let Some(lie) = self.made_up(rng, FAULTY) else {
             return;
         };
         let merged = self.merged(Some(lie)).expect("one may lie");
@@ -207,11 +203,11 @@ impl Scene {
         before.next().is_some()
     }
 
-    fn all_lie(&self, draw: &mut Draw<'_>) {
+    fn all_lie(&self, rng: &mut Rng) {
         let replicas = (0..REPLICAS).map(ReplicaId);
         let snapshots: Vec<_> = replicas
             .clone()
-            .filter_map(|replica| self.made_up(draw, replica))
+            .filter_map(|replica| self.made_up(rng, replica))
             .collect();
         let sent = |replica: &ReplicaId| snapshots.iter().any(|one| one.replica() == *replica);
         let lost = replicas.filter(|replica| !sent(replica)).collect();
@@ -236,47 +232,35 @@ impl Scene {
     }
 }
 
-/// Returns a record of any type about known entries. Its signatures may be invalid.
-fn invented(speaker: &mut Speaker<'_, '_>) -> Record {
-    let id = speaker.id();
-    match speaker.draw.below(12) {
-        0 => Record::Entry(speaker.entry(), None),
-        1 => Record::FirstVote(speaker.take()),
-        2 => Record::Entered(speaker.promise(), speaker.takes()),
-        3 => Record::PrepareVote(id, speaker.ballot(), speaker.take_hash()),
-        4 => Record::CommitVote(speaker.certificate(), speaker.take()),
-        5 => Record::Decided(speaker.decision()),
-        6 => gone(speaker, &id),
-        7..=9 => Record::Settled(client(speaker), TakeNumber(u64::from(speaker.draw.byte()))),
-        10 => Record::Ended(speaker.end()),
-        _ => Record::Stopped(Digest([speaker.draw.byte(); 32])),
-    }
+/// Returns a record of any type, usually about a known entry. Its signatures may be invalid.
+fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
+    let id = &random.id()?;
+    Some(match random.rng.below(12) {
+        0 => Record::Entry(random.entry()?, None),
+        1 => Record::FirstVote(random.take(id)?.1),
+        2 => Record::Entered(random.promise(id)?, random.takes(id)),
+        3 => Record::PrepareVote(id.clone(), random.ballot(), random.take_hash(id)?),
+        4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
+        5 => Record::Decided(random.decision(id)?),
+        6 => forgotten(random, id),
+        7..=9 => {
+            let (key, session) = (random.client()?.public(), Session(random.number(4)));
+            Record::Settled(ClientRef { key, session }, TakeNumber(random.number(5)))
+        }
+        10 => Record::Ended(random.session_end()?),
+        _ => Record::Stopped(Digest([random.rng.byte(); 32])),
+    })
 }
 
 /// Returns a record of forgotten entries. The counters are close to those in use, or to the maximum.
-fn gone(speaker: &mut Speaker<'_, '_>, id: &EntryId) -> Record {
+fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
     let session = WriterSession {
         space: id.space().clone(),
         writer: *id.writer(),
         session: id.session(),
     };
-    let count = speaker.draw.below(4);
-    let mut counter = || match speaker.draw.byte() {
-        255 => u64::MAX,
-        254 => u64::MAX - 1,
-        low => u64::from(low & 15),
-    };
-    let ranges = (0..count).map(|_| (counter(), counter())).collect();
-    Record::Forgot(session, ranges)
-}
-
-fn client(speaker: &mut Speaker<'_, '_>) -> ClientRef {
-    let known = speaker.draw.pick(speaker.clients);
-    let key = known.map_or(PublicKey([0; 32]), |forge| forge.public());
-    ClientRef {
-        key,
-        session: Session(u64::from(speaker.draw.byte())),
-    }
+    let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
+    Record::Forgot(session, ranges.collect())
 }
 
 fn stopped() -> Vec<u8> {

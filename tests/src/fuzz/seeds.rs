@@ -13,8 +13,8 @@ use bts_core::message::{
 };
 use bts_core::replica::Record;
 
+use super::faulty::message_from;
 use super::files;
-use super::machines::spoken;
 use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 use crate::kit::rng::Rng;
@@ -84,7 +84,7 @@ fn overheard() -> Vec<(String, Message)> {
 /// Returns messages of the fuzzer. They provide the kinds that the simulated runs lack.
 fn invented() -> impl Iterator<Item = Message> {
     let mut rng = Rng::new(7);
-    (0..400).map(move |_| spoken(&[rng.bytes(), rng.bytes()].concat()))
+    (0..400).map(move |_| message_from(&[rng.bytes(), rng.bytes()].concat()))
 }
 
 fn length(message: &Message) -> usize {

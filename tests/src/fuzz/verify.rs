@@ -13,7 +13,7 @@ use bts_core::crypto::sign::{Kind, Seal, SignedBytes, Signer};
 use bts_core::ids::{EntryId, ReplicaId};
 use bts_core::verified::Verifier;
 
-use super::Draw;
+use crate::kit::rng::Rng;
 use crate::sim::setup::Setup;
 
 /// The keys of the cluster: four replicas and two clients.
@@ -38,12 +38,12 @@ impl Keys {
         }
     }
 
-    fn sign(&self, draw: &mut Draw<'_>, kind: Kind, signed: &mut SignedBytes) {
+    fn sign(&self, rng: &mut Rng, kind: Kind, signed: &mut SignedBytes) {
         let signers = match kind {
             Kind::Promise => &self.replicas,
             _ => &self.clients,
         };
-        if let Some(signer) = draw.pick(signers) {
+        if let Some(signer) = rng.pick(signers) {
             *signed = signer.sign(kind, std::mem::take(&mut signed.payload));
         }
     }
@@ -77,9 +77,9 @@ impl Keys {
         }
     }
 
-    fn decide(&self, draw: &mut Draw<'_>, decision: &mut Decision) {
+    fn decide(&self, rng: &mut Rng, decision: &mut Decision) {
         self.certify(&mut decision.certificate);
-        self.sign(draw, Kind::Take, &mut decision.take);
+        self.sign(rng, Kind::Take, &mut decision.take);
     }
 }
 
@@ -97,15 +97,15 @@ thread_local! {
 /// valid when it is relayed.
 pub fn verify(bytes: &[u8]) {
     KEYS.with(|keys| {
-        let mut draw = Draw::new(bytes);
+        let mut rng = Rng::from_input(bytes);
         let claim = Claim {
             keys,
             verifier: Verifier::new(Arc::clone(&keys.configuration)),
-            kind: draw.below(8),
-            sign: draw.once_in(2),
-            key: draw.byte(),
+            kind: rng.index(8),
+            sign: rng.once_in(2),
+            key: rng.byte(),
         };
-        claim.check(draw.rest());
+        claim.check(&rng.rest());
     });
 }
 
@@ -135,18 +135,18 @@ impl Claim<'_> {
     fn read<T: codec::Payload>(
         &self,
         bytes: &[u8],
-        sign: impl Fn(&Keys, &mut Draw<'_>, &mut T),
+        sign: impl Fn(&Keys, &mut Rng, &mut T),
     ) -> Option<T> {
         let mut value = codec::decode_peer(bytes).ok()?;
         if self.sign {
-            sign(self.keys, &mut Draw::new(&[self.key]), &mut value);
+            sign(self.keys, &mut Rng::from_input(&[self.key]), &mut value);
         }
         Some(value)
     }
 
     fn entry(&self, bytes: &[u8]) {
-        let entry = self.read(bytes, |keys, draw, signed| {
-            keys.sign(draw, Kind::Entry, signed)
+        let entry = self.read(bytes, |keys, rng, signed| {
+            keys.sign(rng, Kind::Entry, signed)
         });
         let Some(Ok(entry)) = entry.map(|signed| self.verifier.entry(signed)) else {
             return;
@@ -156,8 +156,8 @@ impl Claim<'_> {
     }
 
     fn take(&self, bytes: &[u8]) {
-        let take = self.read(bytes, |keys, draw, signed| {
-            keys.sign(draw, Kind::Take, signed)
+        let take = self.read(bytes, |keys, rng, signed| {
+            keys.sign(rng, Kind::Take, signed)
         });
         if let Some(Ok(take)) = take.map(|signed| self.verifier.take(signed)) {
             assert_eq!(take.client, take.signer());
@@ -167,8 +167,8 @@ impl Claim<'_> {
     }
 
     fn end(&self, bytes: &[u8]) {
-        let end = self.read(bytes, |keys, draw, signed| {
-            keys.sign(draw, Kind::EndSession, signed);
+        let end = self.read(bytes, |keys, rng, signed| {
+            keys.sign(rng, Kind::EndSession, signed);
         });
         if let Some(Ok(end)) = end.map(|signed| self.verifier.end(signed)) {
             assert_eq!(end.key, end.signer());
@@ -177,8 +177,8 @@ impl Claim<'_> {
 
     /// Verifies a promise. It is never valid if its Takes are unknown.
     fn promise(&self, bytes: &[u8]) {
-        let promise = self.read(bytes, |keys, draw, signed| {
-            keys.sign(draw, Kind::Promise, signed);
+        let promise = self.read(bytes, |keys, rng, signed| {
+            keys.sign(rng, Kind::Promise, signed);
         });
         if let Some(Ok(promise)) = promise.map(|signed| self.verifier.signed_promise(signed)) {
             let valid = TakePromise::new(&self.verifier, promise, |_| None, |_| true);
@@ -216,7 +216,7 @@ impl Claim<'_> {
     }
 
     fn decision(&self, bytes: &[u8]) {
-        let decision = self.read(bytes, |keys, draw, found| keys.decide(draw, found));
+        let decision = self.read(bytes, |keys, rng, found| keys.decide(rng, found));
         let decided = decision.map(|decision| self.verifier.decision(decision));
         let Some(Ok(decided)) = decided else {
             return;
@@ -232,9 +232,9 @@ impl Claim<'_> {
     fn content(&self, bytes: &[u8]) {
         let content = self.read(
             bytes,
-            |keys, draw, found: &mut (EntryId, Content)| match &mut found.1 {
-                Content::Signed(entry) => keys.sign(draw, Kind::Entry, entry),
-                Content::Replacement(decision) => keys.decide(draw, decision),
+            |keys, rng, found: &mut (EntryId, Content)| match &mut found.1 {
+                Content::Signed(entry) => keys.sign(rng, Kind::Entry, entry),
+                Content::Replacement(decision) => keys.decide(rng, decision),
             },
         );
         let Some((id, content)) = content else {

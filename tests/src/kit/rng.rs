@@ -1,22 +1,51 @@
 //! The random numbers of simulated runs. They do not come from a library, because an update could change what a seed means.
+//! Fuzz targets take the same choices from the bytes of a fuzzer, so that the fuzzer can learn which choices reach new code.
 
-/// SplitMix64 (Steele, Lea and Flood 2014).
+/// A source of choices: SplitMix64 (Steele, Lea and Flood 2014), or the input of a fuzzer.
 #[derive(Clone, Debug)]
-pub struct Rng(u64);
+pub struct Rng {
+    state: u64,
+    input: Option<std::vec::IntoIter<u8>>,
+}
 
 impl Rng {
-    pub fn new(seed: u64) -> Self {
-        Self(seed)
+    pub fn new(state: u64) -> Self {
+        Self { state, input: None }
+    }
+
+    /// Takes all choices from these bytes. A choice among at most 256 values uses one byte. After the last byte, every number is 0.
+    pub fn from_input(bytes: &[u8]) -> Self {
+        let input = Some(Vec::from(bytes).into_iter());
+        Self { state: 0, input }
+    }
+
+    /// Returns whether the input of a fuzzer is used up.
+    pub fn is_exhausted(&self) -> bool {
+        self.input.as_ref().is_some_and(|input| input.len() == 0)
+    }
+
+    /// Returns a part of the fuzzer's input. The two bytes before the part are its length.
+    pub fn chunk(&mut self) -> Vec<u8> {
+        let length = self.index(1 << 16);
+        self.input.iter_mut().flatten().take(length).collect()
+    }
+
+    /// Returns the rest of the fuzzer's input.
+    pub fn rest(&mut self) -> Vec<u8> {
+        self.input.iter_mut().flatten().collect()
     }
 
     /// Returns an independent sequence. So changes to what one part of a run draws do not affect the other parts.
     pub fn fork(&mut self) -> Self {
-        Self(self.number())
+        Self::new(self.number())
     }
 
     pub fn number(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut mixed = self.0;
+        if let Some(number) = self.read(u64::MAX) {
+            return number;
+        }
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut mixed = self.state;
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ (mixed >> 31)
@@ -24,6 +53,9 @@ impl Rng {
 
     /// Returns a number below `bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
+        if let Some(number) = self.read(bound.saturating_sub(1)) {
+            return number.checked_rem(bound).unwrap_or(0);
+        }
         ((u128::from(self.number()) * u128::from(bound)) >> 64) as u64
     }
 
@@ -42,9 +74,18 @@ impl Rng {
         self.below(1000) < per_mille
     }
 
+    /// Returns true for one choice in `times`.
+    pub fn once_in(&mut self, times: u64) -> bool {
+        self.below(times) + 1 == times
+    }
+
     /// Returns a random item, or `None` if there is none.
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> Option<&'a T> {
         among.get(self.index(among.len()))
+    }
+
+    pub fn byte(&mut self) -> u8 {
+        self.below(256) as u8
     }
 
     pub fn bytes(&mut self) -> [u8; 32] {
@@ -57,6 +98,17 @@ impl Rng {
             items.swap(last, self.index(last + 1));
         }
     }
+
+    /// Reads as many bytes of the fuzzer's input as `max` has, least significant first. Returns `None` if there is no fuzzer.
+    fn read(&mut self, max: u64) -> Option<u64> {
+        let bytes = self.input.as_mut()?.take((max | 1).ilog(256) as usize + 1);
+        Some(
+            (0..)
+                .zip(bytes)
+                .map(|(i, byte)| u64::from(byte) << (8 * i))
+                .sum(),
+        )
+    }
 }
 
 #[cfg(test)]
@@ -68,6 +120,14 @@ mod tests {
         let mut rng = Rng::new(7);
         assert_eq!(rng.number(), 7_191_089_600_892_374_487);
         assert_eq!(rng.below(10), 0);
+    }
+
+    #[test]
+    fn rng_reads_its_choices_from_an_input() {
+        let mut rng = Rng::from_input(&[13, 255, 1, 2, 1, 0, 7, 8, 9]);
+        assert_eq!([10, 256, 1000].map(|bound| rng.below(bound)), [3, 255, 513]);
+        assert_eq!((rng.chunk(), rng.rest()), (vec![7], vec![8, 9]));
+        assert!(rng.is_exhausted() && rng.number() == 0);
     }
 
     #[test]

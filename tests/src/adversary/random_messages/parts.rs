@@ -6,50 +6,65 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, ContentHash, EntryId, TakeHash};
+use bts_core::ids::{AbsenceCheckId, Ballot, ContentHash, EntryId, ReplicaId, SpaceName, TakeHash};
+use bts_core::key;
 use bts_core::message::{
     Candidate, Disclosed, EntryStatus, FetchKey, FetchReply, Proposal, RangeContents, ReadMode,
-    ReadRequest, Refused, TakeRequest,
+    ReadRequest, Refused, ReplyBody, Since, TakeRequest,
 };
 use bts_core::tuple::Tuple;
 
-use super::super::forge;
+use super::super::forge::{self, ClientForge};
 use super::RandomMessages;
 use crate::kit::constants::{shared, trusted};
-use crate::kit::tuples::{self, anything};
+use crate::kit::tuples;
 
 impl RandomMessages<'_> {
-    pub(super) fn id(&mut self) -> Option<EntryId> {
+    pub(crate) fn id(&mut self) -> Option<EntryId> {
+        match self.is_wide {
+            true => self.any_id(),
+            false => self.known_id(),
+        }
+    }
+
+    pub(super) fn known_id(&mut self) -> Option<EntryId> {
         let knowledge = self.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.keys().collect();
         let id = (*self.rng.pick(&ids)?).clone();
         Some(match self.rng.chance(100) {
-            true => id.at(id.version() + self.rng.below(3)),
+            true => id.at(id.version().saturating_add(self.rng.below(3))),
             false => id,
         })
     }
 
-    pub(super) fn ballot(&mut self) -> Ballot {
+    pub(crate) fn ballot(&mut self) -> Ballot {
         match self.rng.chance(950) {
-            true => Ballot(self.rng.below(5) as u32),
+            true => Ballot(self.number(5) as u32),
             false => Ballot(self.rng.number() as u32),
         }
     }
 
     /// Returns a Take of this entry, a Take of another one, or a new one by a malicious client.
-    pub(super) fn take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
-        match self.rng.below(6) {
+    pub(crate) fn take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+        let take = match self.rng.below(6) {
             0 => self.adversaries.some_take(self.rng, None),
-            1 | 2 => self.new_take(id),
+            1 | 2 if !self.is_wide => self.new_take(id),
+            1 | 2 => None,
             _ => self.adversaries.some_take(self.rng, Some(id)),
+        };
+        match take {
+            None if self.is_wide => self.any_take(id),
+            take => take,
         }
     }
 
-    pub(super) fn new_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
-        let (hash, _) = self.content(id)?;
-        let knowledge = self.adversaries.knowledge();
-        let client = self.rng.pick(&knowledge.clients)?.clone();
-        drop(knowledge);
+    pub(crate) fn take_hash(&mut self, id: &EntryId) -> Option<TakeHash> {
+        self.take(id).map(|(hash, _)| hash)
+    }
+
+    fn new_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+        let hash = self.hash(id)?;
+        let client = self.client()?;
         let is_swap = self.rng.chance(600);
         let replacement = is_swap.then(|| NewTuple::from(self.tuple()));
         let number = self.rng.below(1000);
@@ -60,13 +75,38 @@ impl RandomMessages<'_> {
         ))
     }
 
-    pub(super) fn takes(&mut self, id: &EntryId) -> Vec<SignedBytes> {
-        let count = self.rng.below(3);
+    pub(crate) fn takes(&mut self, id: &EntryId) -> Vec<SignedBytes> {
+        let count = self.kind(3, 4);
         let takes = (0..count).filter_map(|_| self.take(id));
         takes.map(|(_, take)| take).collect()
     }
 
+    /// Returns the keys of a malicious client.
+    pub(crate) fn client(&mut self) -> Option<ClientForge> {
+        self.rng
+            .pick(&self.adversaries.knowledge().clients)
+            .cloned()
+    }
+
+    /// Returns the hash of a known content. The wide mode invents a hash if there is none.
+    pub(crate) fn hash(&mut self, id: &EntryId) -> Option<ContentHash> {
+        let invented = match key::is_unwritten(id) {
+            true => key::UNWRITTEN,
+            false => ContentHash(Digest([3; 32])),
+        };
+        let known = self.known_content(id).map(|(hash, _)| hash);
+        known.or(self.is_wide.then_some(invented))
+    }
+
     pub(super) fn content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
+        let known = self.known_content(id);
+        match self.is_invented(&known, 4) {
+            true => self.any_content(id),
+            false => known,
+        }
+    }
+
+    fn known_content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
         let knowledge = self.adversaries.knowledge();
         let other = self.rng.chance(50);
         let of_id = knowledge
@@ -78,16 +118,13 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a known entry, or a new one by a malicious client, in any space.
-    pub(super) fn entry(&mut self) -> Option<SignedBytes> {
-        let knowledge = self.adversaries.knowledge();
-        let client = self.rng.pick(&knowledge.clients).cloned();
-        drop(knowledge);
-        if let (Some(client), true) = (client, self.rng.chance(500)) {
-            let space = if self.rng.chance(800) {
-                shared()
-            } else {
-                trusted()
-            };
+    pub(crate) fn entry(&mut self) -> Option<SignedBytes> {
+        if self.is_wide {
+            let id = self.id()?;
+            return self.any_entry(&id);
+        }
+        if let (Some(client), true) = (self.client(), self.rng.chance(500)) {
+            let space = self.space_or(800, shared(), trusted());
             let id = client.id(&space, 1000 + self.rng.below(50));
             let tuple = self.tuple();
             return Some(client.entry(id, tuple));
@@ -99,14 +136,17 @@ impl RandomMessages<'_> {
         }
     }
 
-    pub(super) fn tuple(&mut self) -> Tuple {
+    pub(crate) fn tuple(&mut self) -> Tuple {
+        if self.is_wide {
+            return self.common_tuple();
+        }
         let number = 8_000_000 + self.rng.below(1_000_000);
         let key = format!("k{}", self.rng.below(3)).into();
         tuples::tuple(key, number, self.adversaries.fields())
     }
 
     /// Returns a statement to vote for: a known one, or a new one.
-    pub(super) fn statement(&mut self, id: &EntryId) -> Option<Statement> {
+    fn statement(&mut self, id: &EntryId) -> Option<Statement> {
         let knowledge = self.adversaries.knowledge();
         let known: Vec<_> = knowledge
             .votes
@@ -121,7 +161,7 @@ impl RandomMessages<'_> {
         Some(Statement {
             id: id.clone(),
             ballot: self.ballot(),
-            hash: self.take(id)?.0,
+            hash: self.take_hash(id)?,
         })
     }
 
@@ -142,10 +182,15 @@ impl RandomMessages<'_> {
         if votes.is_empty() {
             return None;
         }
-        let batch = match self.rng.chance(900) {
+        let mut batch = match self.rng.chance(900) {
             true => own.votes(votes),
             false => own.abroad().votes(votes),
         };
+        if self.wide_once_in(16) {
+            batch.votes.pop();
+        } else if self.wide_once_in(16) {
+            self.alter(&mut batch.signature);
+        }
         let other = self.statement(id).filter(|_| self.rng.chance(50));
         let other = other.map(|said| own.vote(VoteKind::Commit, &said));
         Some(VoteBatch {
@@ -161,8 +206,9 @@ impl RandomMessages<'_> {
 
     /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another entry are
     /// added, or the statement is replaced.
-    pub(super) fn certificate(&mut self, id: &EntryId) -> Option<Certificate> {
+    pub(crate) fn certificate(&mut self, id: &EntryId) -> Option<Certificate> {
         let kind = self.vote_kind();
+        let id = &self.related(id);
         let mut certificate = self.collected(kind, id)?;
         match self.rng.below(6) {
             0 => {
@@ -180,7 +226,7 @@ impl RandomMessages<'_> {
         Some(certificate)
     }
 
-    pub(super) fn collected(&mut self, kind: VoteKind, id: &EntryId) -> Option<Certificate> {
+    fn collected(&mut self, kind: VoteKind, id: &EntryId) -> Option<Certificate> {
         let knowledge = self.adversaries.knowledge();
         let of_id = |certificate: &&(Certificate, Statement)| certificate.1.id == *id;
         let known: Vec<_> = knowledge.certificates.iter().filter(of_id).collect();
@@ -188,33 +234,35 @@ impl RandomMessages<'_> {
             .rng
             .pick(&known)
             .map(|(certificate, _)| certificate.clone());
-        let mut votes: Vec<_> = knowledge
-            .votes
-            .iter()
-            .filter(|(said, _)| said.id == *id)
-            .collect();
-        self.rng.shuffle(&mut votes);
-        let votes = votes.first().map(|(said, votes)| {
-            let of_kind = votes.values().filter(|vote| vote.kind == kind).cloned();
-            let own = knowledge.replicas.iter().map(|own| own.vote(kind, said));
-            let mut votes: Vec<_> = of_kind.chain(own).collect();
+        let voted = knowledge.votes.keys().filter(|said| said.id == *id);
+        let mut voted: Vec<_> = voted.cloned().collect();
+        drop(knowledge);
+        self.rng.shuffle(&mut voted);
+        if let (Some(known), true) = (known, self.rng.chance(500)) {
+            return Some(known);
+        }
+        let said = match self.is_invented(&voted.first(), 2) {
+            true => self.statement(id)?,
+            false => voted.first()?.clone(),
+        };
+        let knowledge = self.adversaries.knowledge();
+        let seen = knowledge.votes.get(&said).into_iter().flatten();
+        let of_kind = seen.map(|(_, vote)| vote).filter(|vote| vote.kind == kind);
+        let own = knowledge.replicas.iter().map(|own| own.vote(kind, &said));
+        let mut votes: Vec<_> = of_kind.cloned().chain(own).collect();
+        if !self.wide_once_in(8) {
             votes.sort_by_key(|vote| vote.replica);
             votes.dedup_by_key(|vote| vote.replica);
-            votes
-        });
-        drop(knowledge);
-        match (known, self.rng.chance(500)) {
-            (Some(known), true) => Some(known),
-            _ => forge::certificate(&votes?),
         }
+        forge::certificate(&votes)
     }
 
-    pub(super) fn maybe_certificate(&mut self, id: &EntryId) -> Option<Certificate> {
+    fn maybe_certificate(&mut self, id: &EntryId) -> Option<Certificate> {
         let some = self.rng.chance(300);
         some.then(|| self.certificate(id)).flatten()
     }
 
-    pub(super) fn promise(&mut self, id: &EntryId) -> Option<SignedBytes> {
+    pub(crate) fn promise(&mut self, id: &EntryId) -> Option<SignedBytes> {
         let knowledge = self.adversaries.knowledge();
         let seen = knowledge
             .promises
@@ -224,15 +272,15 @@ impl RandomMessages<'_> {
         let seen = self.rng.pick(&seen).map(|promise| (*promise).clone());
         let own = self.rng.pick(&knowledge.replicas).cloned();
         drop(knowledge);
-        if self.rng.chance(300) {
+        if self.rng.chance(300) && !self.is_invented(&seen, 8) {
             return seen;
         }
         let payload = PromisePayload {
             id: id.clone(),
             ballot: self.ballot(),
-            first: self.take(id).map(|(hash, _)| hash),
+            first: self.take_hash(id).filter(|_| !self.wide_once_in(2)),
             prepared: self.maybe_certificate(id),
-            takes: self.take(id).map(|(hash, _)| hash).into_iter().collect(),
+            takes: self.one_or_several(|random| random.take_hash(id)),
         };
         own.map(|own| own.promise(&payload))
     }
@@ -252,22 +300,25 @@ impl RandomMessages<'_> {
         drop(knowledge);
         promises.extend(self.promise(&id));
         self.rng.shuffle(&mut promises);
-        let count = self.adversaries.configuration().size().promise_quorum();
+        let count = match self.wide_once_in(4) {
+            true => self.rng.index(6),
+            false => self.adversaries.configuration().size().promise_quorum(),
+        };
         promises.truncate(count);
         Some(Proposal {
             ballot: known.unwrap_or(self.ballot()),
-            hash: self.take(&id)?.0,
+            hash: self.take_hash(&id)?,
             promises,
             takes: self.takes(&id),
             id,
         })
     }
 
-    pub(super) fn decision(&mut self, id: &EntryId) -> Option<Decision> {
+    pub(crate) fn decision(&mut self, id: &EntryId) -> Option<Decision> {
         let knowledge = self.adversaries.knowledge();
         let seen = self.rng.pick(&knowledge.decisions).cloned();
         drop(knowledge);
-        if self.rng.chance(300) {
+        if self.rng.chance(300) && !self.is_invented(&seen, 8) {
             return seen;
         }
         Some(Decision {
@@ -277,10 +328,24 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn take_request(&mut self, id: &EntryId) -> Option<TakeRequest> {
-        Some(TakeRequest {
-            take: self.take(id)?.1,
-            content: self.content(id).map(|(_, content)| content),
-        })
+        let take = self.take(id)?.1;
+        let content = self.content(id).map(|(_, content)| content);
+        let content = content.filter(|_| !self.wide_once_in(2));
+        Some(TakeRequest { take, content })
+    }
+
+    pub(super) fn found(&mut self) -> ReplyBody {
+        ReplyBody::Found {
+            candidates: self.candidates(),
+            check: self
+                .rng
+                .chance(500)
+                .then(|| AbsenceCheckId(self.number(20))),
+        }
+    }
+
+    pub(super) fn since(&mut self) -> Since {
+        [Since::Nothing, Since::MaybeMatched, Since::UnknownCheck][self.kind(2, 3) as usize]
     }
 
     pub(super) fn candidates(&mut self) -> Vec<Candidate> {
@@ -299,15 +364,15 @@ impl RandomMessages<'_> {
         })
     }
 
-    pub(super) fn status(&mut self, id: &EntryId) -> EntryStatus {
+    fn status(&mut self, id: &EntryId) -> EntryStatus {
         EntryStatus {
-            contents: self.content(id).map(|(hash, _)| hash).into_iter().collect(),
+            contents: self.one_or_several(|random| random.hash(id)),
             is_contested: self.rng.chance(300),
             is_reserved: self.rng.chance(200),
         }
     }
 
-    pub(super) fn given(&mut self, id: EntryId) -> Option<FetchReply> {
+    pub(super) fn fetch_reply(&mut self, id: EntryId) -> Option<FetchReply> {
         Some(match self.rng.chance(500) {
             true => FetchReply::Content(id.clone(), self.content(&id)?.1),
             false => FetchReply::Take(self.take(&id)?.1),
@@ -315,8 +380,8 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn fetch_key(&mut self, id: EntryId) -> FetchKey {
-        let hash = self.content(&id).map(|(hash, _)| hash);
-        let take = self.take(&id).map(|(hash, _)| hash);
+        let hash = self.hash(&id);
+        let take = self.take_hash(&id);
         match (self.rng.below(3), hash, take) {
             (0, Some(hash), _) => FetchKey::Content(id, hash),
             (1, _, Some(hash)) => FetchKey::Take(id, hash),
@@ -325,51 +390,60 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a list of contents that a replica claims to hold. Some exist, and some are invented.
-    pub(super) fn compared(&mut self, id: EntryId) -> RangeContents {
+    pub(super) fn range_contents(&mut self, id: EntryId) -> RangeContents {
         let item = |random: &mut Self| {
             let id = random.id()?;
-            let known = random.content(&id).map(|(hash, _)| hash);
+            let known = random.hash(&id);
             let invented = ContentHash(Digest(random.rng.bytes()));
             Some((id, known.unwrap_or(invented)))
         };
         let count = self.rng.below(6);
         let mut items: Vec<_> = (0..count).filter_map(|_| item(self)).collect();
         items.sort();
-        items.dedup();
+        if !self.wide_once_in(8) {
+            items.dedup();
+        }
         RangeContents {
             from: self.rng.chance(200).then(|| id.clone()),
-            upto: self.rng.chance(200).then_some(id),
+            upto: self.rng.chance(200).then(|| self.related(&id)),
             items: self.rng.chance(700).then_some(items),
         }
     }
 
     pub(super) fn read(&mut self) -> ReadRequest {
         let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
-        let replicas: Vec<_> = self.adversaries.configuration().replicas().collect();
+        let replicas = self.adversaries.configuration().replicas().count() as u64;
         ReadRequest {
-            space: if self.rng.chance(500) {
-                trusted()
-            } else {
-                shared()
-            },
-            template: anything(self.adversaries.fields()),
+            space: self.space_or(500, trusted(), shared()),
+            template: self.template(),
             mode: *self.rng.pick(&modes).expect("there are modes"),
             start: self.rng.number(),
             candidates: self.rng.below(300) as u8,
-            full: *self.rng.pick(&replicas).expect("there are replicas"),
+            full: ReplicaId(self.kind(replicas, replicas + 1) as u16),
+        }
+    }
+
+    /// Returns `one` with a probability of `per_mille` in 1000, or else `other`. The wide mode has its own spaces.
+    fn space_or(&mut self, per_mille: u64, one: SpaceName, other: SpaceName) -> SpaceName {
+        match self.is_wide {
+            true => self.space(),
+            false if self.rng.chance(per_mille) => one,
+            false => other,
         }
     }
 
     pub(super) fn refusal(&mut self) -> Refused {
         let why = "because".to_owned();
-        match self.rng.below(7) {
+        match self.kind(7, 9) {
             0 => Refused::Limit(why),
             1 => Refused::Forbidden(why),
             2 => Refused::IllFormed(why),
             3 => Refused::SessionEnded,
             4 => Refused::Starting,
             5 => Refused::NoRoom(why),
-            _ => Refused::Forged(why),
+            6 => Refused::Forged(why),
+            7 => Refused::Ended,
+            _ => Refused::TooManySessions,
         }
     }
 }

@@ -1,0 +1,314 @@
+//! The additions of the wide mode, which the fuzz targets use: replies that fit a request, keys, watches, sessions, altered
+//! signed parts and extreme numbers. This mode invents the parts that the adversaries do not know.
+
+use bts_core::content::{Attributes, Content, NewTuple, TakePayload};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::expiry::Expiry;
+use bts_core::hash::Digest;
+use bts_core::ids::{
+    ContentHash, EntryId, Lsn, PublicKey, Session, SpaceName, TakeHash, TakeNumber,
+};
+use bts_core::key;
+use bts_core::message::{
+    ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
+};
+use bts_core::template::{Pattern, Template};
+use bts_core::tuple::{FieldType, Tuple};
+
+use super::super::{forge, keys};
+use super::RandomMessages;
+use crate::kit::tuples::{self, anything};
+
+/// The name of all keys and logs.
+const NAME: &str = "k";
+
+impl RandomMessages<'_> {
+    /// Returns a reply of a kind with which a correct replica answers this request. Its content is random.
+    pub(crate) fn reply_to(&mut self, request: &ClientBody) -> Option<ReplyBody> {
+        let is_negative = self.rng.once_in(3);
+        Some(match request.clone() {
+            ClientBody::WriteBack { id, .. } if is_negative => ReplyBody::Removed { id },
+            ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
+                ReplyBody::Ack
+            }
+            ClientBody::Read(_) => self.found(),
+            ClientBody::StillEmpty { check, nonce } => {
+                let since = self.since();
+                ReplyBody::EmptySince {
+                    nonce,
+                    check,
+                    since,
+                }
+            }
+            ClientBody::Take(_) if self.rng.once_in(3) => ReplyBody::Won,
+            ClientBody::Take(_) => ReplyBody::Voted,
+            ClientBody::Fetch { id, hash } if is_negative => ReplyBody::NotHeld { id, hash },
+            ClientBody::Fetch { id, .. } => ReplyBody::FetchReply {
+                content: Disclosed(self.content(&id)?.1),
+                id,
+            },
+            ClientBody::Inspect => ReplyBody::Report(Box::default()),
+            ClientBody::List { .. } => self.page(),
+            ClientBody::Sessions => self.sessions(),
+            ClientBody::Get { id } => self.current(&id),
+            ClientBody::Watch(watch) => self.journal(watch.cursor),
+            ClientBody::Dropped { .. } | ClientBody::Cancel { .. } => self.reply()?,
+        })
+    }
+
+    /// Returns a number below `usual`, or below `wide` in the wide mode.
+    pub(super) fn kind(&mut self, usual: u64, wide: u64) -> u64 {
+        self.rng.below(if self.is_wide { wide } else { usual })
+    }
+
+    /// Returns a number below `bound`. The wide mode ignores the bound, and prefers the smallest and the largest numbers.
+    pub(crate) fn number(&mut self, bound: u64) -> u64 {
+        match self.kind(bound, 16) {
+            number if !self.is_wide => number,
+            number @ 0..8 => number % 4,
+            number @ 8..12 => number - 4,
+            12 | 13 => self.rng.below(256),
+            14 => u64::MAX - 1,
+            _ => u64::MAX,
+        }
+    }
+
+    /// Returns true for one choice in `times`, and only in the wide mode.
+    pub(super) fn wide_once_in(&mut self, times: u64) -> bool {
+        self.is_wide && self.rng.once_in(times)
+    }
+
+    /// Returns whether the wide mode invents a part: always if none is known, or else for one choice in `times`.
+    pub(super) fn is_invented<T>(&mut self, known: &Option<T>, times: u64) -> bool {
+        self.is_wide && (known.is_none() || self.rng.once_in(times))
+    }
+
+    /// Returns one item, or up to three in the wide mode.
+    pub(super) fn one_or_several<T>(&mut self, item: impl Fn(&mut Self) -> Option<T>) -> Vec<T> {
+        let count = if self.is_wide { self.rng.below(4) } else { 1 };
+        (0..count).filter_map(|_| item(self)).collect()
+    }
+
+    /// Returns this id. The wide mode sometimes returns another one.
+    pub(super) fn related(&mut self, id: &EntryId) -> EntryId {
+        let other = self.wide_once_in(4).then(|| self.id()).flatten();
+        other.unwrap_or_else(|| id.clone())
+    }
+
+    /// Returns the space that the correct clients of the fuzz targets use, or another one.
+    pub(crate) fn space(&mut self) -> SpaceName {
+        let name = if self.rng.once_in(8) { "t" } else { "s" };
+        SpaceName::new(name).expect("a good name")
+    }
+
+    /// Returns one of five tuples, so that templates often match.
+    pub(super) fn common_tuple(&mut self) -> Tuple {
+        let all = [
+            ("a", 1, 2),
+            ("a", 2, 2),
+            ("b", 1, 2),
+            ("", 0, 0),
+            ("a", 1, 3),
+        ];
+        let (key, number, fields) = all[self.rng.index(all.len())];
+        tuples::tuple(key.into(), number, fields)
+    }
+
+    /// Returns a template that matches all tuples of correct clients. The wide mode also returns narrower ones.
+    pub(crate) fn template(&mut self) -> Template {
+        match self.is_wide.then(|| self.rng.below(6)) {
+            None | Some(0) => anything(self.adversaries.fields()),
+            Some(1) => Template(vec![Pattern::Exact("a".into()), Pattern::Any]),
+            Some(2) => Template(vec![Pattern::Any, Pattern::Typed(FieldType::Uint)]),
+            Some(3) => Template(vec![Pattern::Typed(FieldType::Bytes)]),
+            Some(4) => Template(Vec::new()),
+            Some(_) => self.tuple().into(),
+        }
+    }
+
+    /// Returns the id of a known entry, of a new one, or of a key. The version may not exist.
+    pub(super) fn any_id(&mut self) -> Option<EntryId> {
+        let known = self.known_id();
+        let id = match self.is_invented(&known, 4) {
+            true => self.client()?.id(&self.space(), self.rng.below(4)),
+            false => known?,
+        };
+        Some(match self.rng.below(8) {
+            5 => self.key_id(),
+            6 => id.next(),
+            7 => id.at(self.number(4)),
+            _ => id,
+        })
+    }
+
+    /// Returns version 0 of a key, or of an index of a log.
+    pub(crate) fn key_id(&mut self) -> EntryId {
+        let index = [0, 0, 1, u64::MAX][self.rng.index(4)];
+        match self.rng.once_in(3) {
+            false => key::id(&self.space(), NAME, index),
+            true => key::log_id(&self.space(), NAME, index),
+        }
+    }
+
+    /// Returns a new entry or replacement. The hash sometimes belongs to another content.
+    pub(super) fn any_content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
+        let (configuration, id) = (self.adversaries.configuration(), &self.related(id));
+        let (hash, content) = if self.rng.once_in(3) {
+            let decision = self.decision(&id.previous().unwrap_or(id.clone()))?;
+            let hash = forge::take_hash_of(configuration, &decision.take);
+            (
+                ContentHash(hash.0),
+                Content::Replacement(Box::new(decision)),
+            )
+        } else {
+            let entry = self.any_entry(id)?;
+            (
+                forge::content_hash(configuration, &entry),
+                Content::Signed(entry),
+            )
+        };
+        let other = self.rng.once_in(4).then(|| self.hash(id)).flatten();
+        Some((other.unwrap_or(hash), content))
+    }
+
+    /// Returns a new entry that any malicious client has signed. Some are altered, and some are Takes instead.
+    pub(super) fn any_entry(&mut self, id: &EntryId) -> Option<SignedBytes> {
+        let mut entry = self.client()?.entry(id.clone(), self.tuple());
+        match self.rng.below(16) {
+            13 | 14 => self.alter(&mut entry.payload),
+            15 => entry = self.take(id)?.1,
+            _ => {}
+        }
+        Some(entry)
+    }
+
+    /// Returns a new Take of a malicious client, or an expiry Take. Some are altered.
+    pub(super) fn any_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+        let client = self.client()?;
+        let payload = TakePayload {
+            client: client.public(),
+            session: client.session(),
+            number: TakeNumber(self.number(5)),
+            id: id.clone(),
+            content: self.hash(id)?,
+            replacement: self.replacement(id, client.public()),
+        };
+        let mut take = match self.rng.once_in(8) {
+            false => client.sign_take(&payload),
+            true => keys::unsigned(&TakePayload {
+                session: Session(0),
+                number: TakeNumber::EXPIRY,
+                replacement: id.is_key().then(|| key::tuple(NAME, None).into()),
+                ..payload
+            }),
+        };
+        if self.rng.once_in(16) {
+            self.alter(&mut take.payload);
+        }
+        let hash = forge::take_hash_of(self.adversaries.configuration(), &take);
+        Some((hash, take))
+    }
+
+    /// Returns the replacement in a Take of this entry. For a key, the replacement is usually well-formed.
+    pub(crate) fn replacement(&mut self, id: &EntryId, author: PublicKey) -> Option<NewTuple> {
+        if !id.is_key() || self.rng.once_in(8) {
+            return self.rng.once_in(2).then(|| NewTuple {
+                tuple: self.tuple(),
+                attributes: self.rng.once_in(4).then(|| Attributes {
+                    read: Some(vec![author]),
+                    ..Attributes::default()
+                }),
+            });
+        }
+        let attributes = match self.rng.below(4) {
+            0 => None,
+            1 => Some(Attributes::PERMANENT),
+            2 => return keys::replacement(NAME, self.rng),
+            _ => Some(Attributes {
+                expiry: Some(Expiry {
+                    ttl_ms: self.number(200),
+                    written_at_ms: self.number(200),
+                }),
+                ..Attributes::default()
+            }),
+        };
+        let value = (!self.rng.once_in(4)).then(|| self.rng.below(256).into());
+        let tuple = key::tuple(NAME, value);
+        Some(NewTuple { tuple, attributes })
+    }
+
+    /// Changes one byte.
+    pub(super) fn alter(&mut self, bytes: &mut [u8]) {
+        if let Some(byte) = bytes.get_mut(self.rng.index(bytes.len())) {
+            *byte ^= self.rng.byte() | 1;
+        }
+    }
+
+    /// Returns the end of a session. Another key may have signed it.
+    pub(crate) fn session_end(&mut self) -> Option<SignedBytes> {
+        let (signer, owner) = (self.client()?, self.client()?);
+        Some(signer.end(owner.public(), Session(self.number(4))))
+    }
+
+    pub(super) fn sessions(&mut self) -> ReplyBody {
+        let mut some = || self.one_or_several(|random| Some(Session(random.number(4))));
+        let (present, gone) = (some(), some());
+        ReplyBody::Sessions { present, gone }
+    }
+
+    pub(super) fn page(&mut self) -> ReplyBody {
+        let (candidates, next) = (self.candidates(), self.page_position());
+        ReplyBody::Page { candidates, next }
+    }
+
+    pub(super) fn page_position(&mut self) -> Option<Digest> {
+        self.rng.once_in(2).then(|| Digest([self.rng.byte(); 32]))
+    }
+
+    pub(super) fn current(&mut self, id: &EntryId) -> ReplyBody {
+        let version = [None, Some(1), Some(self.number(4))][self.rng.index(3)];
+        let with_content = |version| Some((version, Disclosed(self.content(&id.at(version))?.1)));
+        ReplyBody::Current(version.and_then(with_content))
+    }
+
+    pub(crate) fn watch(&mut self) -> WatchRequest {
+        let (space, template) = match self.rng.once_in(3) {
+            false => (self.space(), self.template()),
+            true if self.rng.once_in(4) => (self.space().keys(), self.template()),
+            true => (self.space().keys(), key::template(NAME)),
+        };
+        WatchRequest {
+            space,
+            template,
+            with_taken: self.rng.once_in(2),
+            cursor: (!self.rng.once_in(3)).then(|| self.cursor()),
+        }
+    }
+
+    /// Returns a page that answers a request with the cursor `from`.
+    pub(super) fn journal(&mut self, from: Option<Cursor>) -> ReplyBody {
+        let changes = self.one_or_several(|random| {
+            Some(TupleChange {
+                id: random.id()?,
+                tuple: random.tuple(),
+                is_taken: random.rng.once_in(2),
+            })
+        });
+        ReplyBody::Journal(Box::new(JournalPage {
+            from,
+            changes,
+            next: self.cursor(),
+            has_gap: self.rng.once_in(4),
+            has_more: self.rng.once_in(2),
+        }))
+    }
+
+    pub(super) fn cursor(&mut self) -> Cursor {
+        let [changed_at, written_at, since] = [(); 3].map(|()| Lsn(self.number(4)));
+        let after = Position {
+            changed_at,
+            written_at,
+        };
+        Cursor { after, since }
+    }
+}
