@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn config_of_a_made_deployment_loads() {
+    fn config_of_a_generated_deployment_loads() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         deployment(folder.path());
         let path = settings_path(folder.path(), "alice");

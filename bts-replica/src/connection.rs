@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn connection_frame_timer_begins_anew_with_every_frame() {
+    fn connection_frame_timer_restarts_with_every_frame() {
         let mut timer = FrameTimer::default();
         for _ in 0..3 {
             assert!(!timer.check(true));

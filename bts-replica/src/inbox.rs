@@ -397,7 +397,7 @@ mod tests {
 
     /// A batch gets no more turns than the same items sent one by one.
     #[tokio::test]
-    async fn inbox_what_comes_together_is_taken_one_by_one() {
+    async fn inbox_batch_gets_no_more_turns_than_single_items() {
         let inbox = Inbox::new();
         let crowded = inbox.lane(client(1));
         let mut batch = Batch::new();

@@ -163,7 +163,7 @@ mod tests {
 
     /// A few malicious clients cannot keep out other clients, or replicas that restart.
     #[test]
-    fn registry_connections_without_hello_are_limited_but_the_first_of_a_key() {
+    fn registry_limits_connections_without_hello_except_the_first_of_a_key() {
         let registry = SessionRegistry::new(ConnectionLimits::default());
         let mut held = Vec::new();
         for seed in 0..16 {

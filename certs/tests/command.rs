@@ -140,7 +140,7 @@ fn command_failure_exits_1_and_names_the_file() {
 }
 
 #[test]
-fn command_show_warns_about_the_end() {
+fn command_show_warns_about_expiry() {
     let folder = folder();
     run(&folder, "cluster lab --replicas 1 --days 3");
     let shown = run(&folder, "show lab/ca.crt");

@@ -307,7 +307,7 @@ fn local_debug_shows_no_secret() {
 }
 
 #[test]
-fn describe_warns_about_the_end() {
+fn describe_warns_about_expiry() {
     let authority = Authority::create(Validity::days(1000)).expect("an authority");
     let subject = Subject::client("w1").expect("a subject");
     let issued = authority

@@ -10,7 +10,7 @@ use bts_certs::deployment::settings_path;
 use bts_client::tasks::Finished;
 use bts_client::template;
 
-use crate::faulty::Behaviour;
+use crate::faulty::Behavior;
 use crate::process::farm_worker::{HESITATES, LEASE, QUEUE, REFUSED, STUCK, Squares, space};
 use crate::process::{Cluster, Deployment, Node, Role};
 
@@ -73,7 +73,7 @@ impl Report {
 /// Runs a farm. `program` must be `bts-node`. `told` receives messages about the progress.
 pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<Report, String> {
     let deployment = Deployment::new(REPLICAS, FAULTS, 1 + plan.workers);
-    let mut cluster = Cluster::start(program, deployment, &[(LIES, Behaviour::Liar)]).await;
+    let mut cluster = Cluster::start(program, deployment, &[(LIES, Behavior::Liar)]).await;
     let folder = cluster.deployment().path().to_owned();
     let space = space(&settings_path(&folder, "c0")).await?;
     let queue: Squares = space.tasks(QUEUE).lease(plan.lease);

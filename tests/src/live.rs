@@ -147,8 +147,8 @@ async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start),
     let began = Instant::now();
     let mut node = Node::start(Command::new(program), Role::Replica, &settings);
     loop {
-        let mut hand = ScriptedClient::new(deployment, 0);
-        let attempt = timeout(ATTEMPT, hand.connect(REPLICA)).await;
+        let mut scripted = ScriptedClient::new(deployment, 0);
+        let attempt = timeout(ATTEMPT, scripted.connect(REPLICA)).await;
         let took = began.elapsed();
         if let Ok(Ok(())) = attempt {
             let pid = node.pid();

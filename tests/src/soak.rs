@@ -66,7 +66,7 @@ impl fmt::Display for Sample {
 }
 
 /// The duration of each operation, in the order in which they ended.
-type Took = Arc<Mutex<Vec<Duration>>>;
+type Latencies = Arc<Mutex<Vec<Duration>>>;
 
 /// Runs the measurement. `program` must be able to run as a replica, like `bts-node`. `told` receives each sample. Returns the
 /// last sample, with the latency of all operations.
@@ -77,7 +77,7 @@ pub async fn run(
 ) -> Result<Sample, String> {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients).durable();
     let mut cluster = Cluster::start(program, deployment, &[]).await;
-    let took = Took::default();
+    let took = Latencies::default();
     let mut work = JoinSet::new();
     let began = Instant::now();
     let end = began + plan.duration;
@@ -127,7 +127,7 @@ async fn pairs(
     space: Space,
     worker: u64,
     end: Instant,
-    took: Took,
+    took: Latencies,
 ) -> Result<(), String> {
     let payload = vec![7_u8; PAYLOAD_BYTES];
     for number in 0_u64.. {
@@ -194,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn soak_latency_is_of_the_right_places() {
+    fn soak_latency_reports_the_right_quantiles() {
         let mut all: Vec<Duration> = (1..=1000).rev().map(Duration::from_millis).collect();
         let [p50, p999, max] = latency(&mut all).map(|took| took.as_millis());
         assert_eq!([p50, p999, max], [501, 1000, 1000]);

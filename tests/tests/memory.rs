@@ -103,7 +103,7 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
 /// A replica remembers one range of counters for each session, however many entries were written and taken in it. After 100
 /// million takes in 100,000 sessions, that is less than 64 MB.
 #[test]
-fn memory_of_what_was_taken_is_one_range_for_each_session() {
+fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {
         let space = SpaceName::new(SPACE).expect("a good name");
         let forgotten = move |session| {

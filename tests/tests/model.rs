@@ -4,7 +4,7 @@
 use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::search::Verdict;
-use bts_tests::model::swap::rules::{self, BrokenSwapRule, RuleBounds, Sought};
+use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
 use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
 use clap::ValueEnum;
@@ -140,7 +140,7 @@ fn swap_rules(broken: Option<BrokenSwapRule>) -> impl Iterator<Item = Verdict> {
         broken,
         ..RuleBounds::default()
     };
-    let pairs = Sought::PAIRS.into_iter();
+    let pairs = ReadTemplate::PAIRS.into_iter();
     pairs.map(move |reads| rules::run(&bounds(reads)))
 }
 

@@ -36,7 +36,7 @@ fn sim_seeds_hold() {
 
 /// The configuration ends at any time, and any replica may be faulty.
 #[test]
-fn sim_configurations_end_and_begin() {
+fn sim_reconfigurations_succeed() {
     for seed in 1_000..1_000 + RECONFIGURATIONS {
         let mut swarm = Swarm::draw(seed);
         swarm.reconfigures = true;

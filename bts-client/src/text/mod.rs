@@ -137,7 +137,7 @@ mod tests {
         }
 
         #[test]
-        fn text_almost_right_is_parsed_or_refused(text in r#"[(\[]("(a|\\n|\\u\{[0-9a-f]{0,7}\}|é)*"?|x"[0-9a-f]*"|[?$_*,:.eu+-]|[0-9]{1,25}|nan|inf|int|true|null|[{}]|"float":| |\\)*[)\]]?"#) {
+        fn text_that_is_almost_valid_is_parsed_or_refused(text in r#"[(\[]("(a|\\n|\\u\{[0-9a-f]{0,7}\}|é)*"?|x"[0-9a-f]*"|[?$_*,:.eu+-]|[0-9]{1,25}|nan|inf|int|true|null|[{}]|"float":| |\\)*[)\]]?"#) {
             let _ = (parse_tuple(&text), parse_template(&text), parse_replacement(&text));
             let _ = parse_tuples(&text);
         }

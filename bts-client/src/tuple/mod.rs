@@ -77,7 +77,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn tuple_of_fields_is_itself(fields in prop::collection::vec(any_field(), 0..12)) {
+        fn tuple_of_fields_converts_to_itself(fields in prop::collection::vec(any_field(), 0..12)) {
             let tuple = Tuple(fields);
             prop_assert_eq!(to_tuple(&tuple), Ok(tuple.clone()));
             prop_assert_eq!(to_tuple(&tuple.0), Ok(tuple.clone()));
@@ -86,7 +86,7 @@ pub(crate) mod tests {
         }
 
         #[test]
-        fn tuple_of_values_comes_back(
+        fn tuple_of_values_round_trips(
             values in any::<(i8, u16, f64, f32, bool, char, String, Vec<u8>, [u8; 3])>()
         ) {
             let tuple = to_tuple(&values).expect("all are fields");

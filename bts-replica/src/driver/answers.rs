@@ -144,7 +144,7 @@ mod tests {
 
     /// The driver disconnects a session of the client key with the most waiting bytes, even if another key has a longer queue.
     #[test]
-    fn answers_over_the_total_cost_the_busiest_key_a_session() {
+    fn answers_over_the_total_limit_end_a_session_of_the_busiest_key() {
         let queues = [(1, 1, 30), (1, 2, 31), (1, 3, 32), (2, 1, 80), (3, 1, 80)];
         assert_eq!(slow(&queues), [client(1, 3)]);
         assert_eq!(slow(&queues[1..]), []);

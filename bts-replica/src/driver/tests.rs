@@ -21,8 +21,8 @@ use crate::settings::{Durability, Settings};
 use crate::store::Log;
 
 #[tokio::test]
-async fn driver_tells_of_a_sync_only_after_it_and_once_per_batch() {
-    let (mut driver, trace) = driver(Failing::Never);
+async fn driver_reports_each_batch_once_after_its_sync() {
+    let (mut driver, trace) = driver(StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     for _ in 0..3 {
         lane.tell(Arrival::Peer(PEER, message()));
@@ -40,7 +40,7 @@ async fn driver_tells_of_a_sync_only_after_it_and_once_per_batch() {
 /// A sender with expensive inputs does not delay the answers to others.
 #[tokio::test]
 async fn driver_charges_the_time_of_an_input_to_its_sender() {
-    let (mut driver, trace) = driver(Failing::Never);
+    let (mut driver, trace) = driver(StoreFault::Never);
     for peer in [PEER, EXPENSIVE] {
         let lane = driver.shared.inbox.lane(Sender::Replica(peer));
         (0..5).for_each(|_| lane.tell(Arrival::Peer(peer, message())));
@@ -70,7 +70,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
 }
 
 #[tokio::test]
-async fn driver_gathers_the_next_commit_while_one_is_under_way() {
+async fn driver_batches_the_next_commit_while_one_is_in_flight() {
     let (mut driver, trace) = slow_driver();
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
@@ -94,8 +94,8 @@ async fn driver_gathers_the_next_commit_while_one_is_under_way() {
 }
 
 #[tokio::test]
-async fn driver_of_a_failed_store_stops_and_promises_nothing() {
-    let (mut driver, trace) = driver(Failing::Commit);
+async fn driver_stops_without_acknowledging_if_the_store_fails() {
+    let (mut driver, trace) = driver(StoreFault::Commit);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     let error = driver.run().await.expect_err("the store is broken");
@@ -106,8 +106,8 @@ async fn driver_of_a_failed_store_stops_and_promises_nothing() {
 /// the driver restores the machine from the durable records, tells it that nothing can be stored, and tells it when there
 /// is room again.
 #[tokio::test]
-async fn driver_of_a_full_store_freezes_and_goes_on() {
-    let (mut driver, trace) = driver(Failing::Full);
+async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
+    let (mut driver, trace) = driver(StoreFault::Full);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     let work = async {
@@ -128,8 +128,8 @@ async fn driver_of_a_full_store_freezes_and_goes_on() {
 /// the driver tells the machine that only the reserve is left. Then it makes empty commits, which free space, until there
 /// is enough room.
 #[tokio::test]
-async fn driver_of_a_store_with_its_reserve_frees_space() {
-    let (mut driver, trace) = driver(Failing::Short);
+async fn driver_frees_space_when_the_store_uses_its_reserve() {
+    let (mut driver, trace) = driver(StoreFault::Short);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     tokio::select! {
@@ -145,7 +145,7 @@ async fn driver_of_a_store_with_its_reserve_frees_space() {
 /// A new store is not used before enough peers accept it, and before it has recorded that.
 #[tokio::test]
 async fn driver_of_a_new_store_waits_until_it_is_accepted() {
-    let (mut driver, trace) = driver_among(4, false, Failing::Never, Duration::ZERO);
+    let (mut driver, trace) = driver_among(4, false, StoreFault::Never, Duration::ZERO);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     lane.tell(Arrival::LogAccepted(PEER));
@@ -175,7 +175,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
         position: Lsn(3),
     };
     let peers = [(PEER, known)].into();
-    let (mut driver, trace) = driver_knowing(peers, 4, false, Failing::Never, Duration::ZERO);
+    let (mut driver, trace) = driver_knowing(peers, 4, false, StoreFault::Never, Duration::ZERO);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     let told = async {
         for _ in 0..3000 {
@@ -197,7 +197,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
 /// it meets a peer that knows this length.
 #[tokio::test]
 async fn driver_a8_older_copy_stays_silent_and_does_not_grow() {
-    let (mut driver, trace) = driver_among(4, true, Failing::Never, Duration::ZERO);
+    let (mut driver, trace) = driver_among(4, true, StoreFault::Never, Duration::ZERO);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     driver.shared.tell(Arrival::LogAccepted(PEER));
@@ -231,7 +231,7 @@ const EXPENSIVE: ReplicaId = ReplicaId(2);
 type Trace = Arc<Mutex<Vec<String>>>;
 
 #[derive(Clone, Copy, PartialEq)]
-enum Failing {
+enum StoreFault {
     Never,
     Commit,
     /// The first commit finds no room.
@@ -285,7 +285,7 @@ impl StateMachine for Logger {
 
 struct TracedStore {
     trace: Trace,
-    failing: Failing,
+    failing: StoreFault,
     last: Option<Lsn>,
     takes: Duration,
     looked: bool,
@@ -299,11 +299,11 @@ impl Store for TracedStore {
     }
 
     fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError> {
-        match std::mem::replace(&mut self.failing, Failing::Never) {
-            Failing::Never => self.is_short = false,
-            Failing::Short => self.is_short = true,
-            Failing::Commit => return Err(StoreError::Other("broken".into())),
-            Failing::Full => {
+        match std::mem::replace(&mut self.failing, StoreFault::Never) {
+            StoreFault::Never => self.is_short = false,
+            StoreFault::Short => self.is_short = true,
+            StoreFault::Commit => return Err(StoreError::Other("broken".into())),
+            StoreFault::Full => {
                 let path = "store".into();
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(StoreError::Full { path, source });
@@ -350,26 +350,29 @@ impl Store for TracedStore {
     }
 }
 
-type Made = Box<dyn FnMut(Start<'_>) -> Result<Logger, Unreplayable>>;
+type LoggerFactory = Box<dyn FnMut(Start<'_>) -> Result<Logger, Unreplayable>>;
 
-fn driver(failing: Failing) -> (Driver<Logger, TracedStore, Made>, Trace) {
+fn driver(failing: StoreFault) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
     driver_of(failing, Duration::ZERO)
 }
 
-fn slow_driver() -> (Driver<Logger, TracedStore, Made>, Trace) {
-    driver_of(Failing::Never, Duration::from_millis(200))
+fn slow_driver() -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
+    driver_of(StoreFault::Never, Duration::from_millis(200))
 }
 
-fn driver_of(failing: Failing, takes: Duration) -> (Driver<Logger, TracedStore, Made>, Trace) {
+fn driver_of(
+    failing: StoreFault,
+    takes: Duration,
+) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
     driver_among(1, true, failing, takes)
 }
 
 fn driver_among(
     replicas: u32,
     is_accepted: bool,
-    failing: Failing,
+    failing: StoreFault,
     takes: Duration,
-) -> (Driver<Logger, TracedStore, Made>, Trace) {
+) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
     driver_knowing(Peers::new(), replicas, is_accepted, failing, takes)
 }
 
@@ -377,9 +380,9 @@ fn driver_knowing(
     peers: Peers,
     replicas: u32,
     is_accepted: bool,
-    failing: Failing,
+    failing: StoreFault,
     takes: Duration,
-) -> (Driver<Logger, TracedStore, Made>, Trace) {
+) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
     let trace = Trace::default();
     let store = TracedStore {
         trace: trace.clone(),
@@ -406,7 +409,7 @@ fn driver_knowing(
     let (told, mut starts) = (trace.clone(), 0);
     let clock = Arc::new(AtomicU64::new(0));
     let milliseconds = clock.clone();
-    let make: Made = Box::new(move |_| {
+    let make: LoggerFactory = Box::new(move |_| {
         starts += 1;
         if starts > 1 {
             say(&told, "made".into());

@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_idle_key_saves_up_nothing() {
+    fn schedule_idle_key_earns_no_credit() {
         let mut schedule = Schedule::new();
         schedule.add("busy");
         serve(&mut schedule, 1000, |_| MS);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn schedule_key_that_leaves_and_comes_back_has_used_as_much_as_before() {
+    fn schedule_key_keeps_its_usage_when_it_returns() {
         let mut schedule = Schedule::new();
         ["dear", "other"]
             .into_iter()

@@ -74,7 +74,7 @@ fn log_at(settings: &Settings, home: &Path) -> Vec<(Lsn, Record)> {
 }
 
 #[test]
-fn state_transfer_is_used_from_then_on() {
+fn state_transfer_replaces_the_store_and_the_configuration() {
     let home = tempfile::tempdir().expect("a directory");
     let settings = settings(home.path());
     // An earlier attempt was interrupted when it had created the directory.
@@ -114,7 +114,7 @@ fn state_transfer_that_is_repeated_keeps_the_store() {
 }
 
 #[test]
-fn state_transfer_that_does_not_follow_is_refused() {
+fn state_transfer_to_an_invalid_next_configuration_is_refused() {
     let home = tempfile::tempdir().expect("a directory");
     let settings = settings(home.path());
     let text = next(&settings).to_toml();

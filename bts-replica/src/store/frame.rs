@@ -284,7 +284,7 @@ mod tests {
     /// A frame is valid only in its store, in its file and at its position. If the file was reused, the frame is not valid any
     /// more.
     #[test]
-    fn frame_holds_in_its_place_alone() {
+    fn frame_is_valid_only_at_its_file_and_offset() {
         let file = |number, kind| FileId { kind, number };
         let own = Binding {
             salt: [1; 16],

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn living_of_numbers_with_gaps() {
+    fn live_records_allow_gaps_between_lsns() {
         let mut live = LiveRecords::default();
         assert_eq!(live.span(), None);
         let lsns: Vec<u64> = (10..100).chain(1000..1100).collect();

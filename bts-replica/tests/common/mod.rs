@@ -38,13 +38,13 @@ pub(crate) struct Rig {
 
 /// A running replica.
 pub(crate) struct Running {
-    pub(crate) seen: Arc<Seen>,
+    pub(crate) seen: Arc<RecordedInputs>,
     replica: cluster::Running,
 }
 
 /// The inputs of a core, as short texts.
 #[derive(Default)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedInputs {
     inputs: watch::Sender<Vec<String>>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) const FORGED: u64 = 666;
 /// A core that acknowledges everything, and answers `Cancel{n}` with n long reports.
 #[derive(Clone)]
 struct Echo {
-    seen: Arc<Seen>,
+    seen: Arc<RecordedInputs>,
 }
 
 impl StateMachine for Echo {
@@ -198,14 +198,14 @@ impl Rig {
 
 impl Running {
     pub(crate) fn start(settings: Settings) -> Self {
-        let seen = Arc::new(Seen::default());
+        let seen = Arc::new(RecordedInputs::default());
         let echo = Echo { seen: seen.clone() };
         Self::start_with(settings, seen, move |_options| echo.clone())
     }
 
     pub(crate) fn start_with<M: StateMachine>(
         settings: Settings,
-        seen: Arc<Seen>,
+        seen: Arc<RecordedInputs>,
         machine: impl Fn(Options) -> M + Send + 'static,
     ) -> Self {
         let make = move |start: Start<'_>| Ok(machine(start.options));
@@ -228,7 +228,7 @@ impl Drop for Running {
     }
 }
 
-impl Seen {
+impl RecordedInputs {
     fn add(&self, input: String) {
         self.inputs.send_modify(|inputs| inputs.push(input));
     }

@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn cluster_right_without_admission_is_refused() {
+    fn cluster_right_for_an_unlisted_client_is_refused() {
         let (one, two) = (hex(&key(8).0), hex(&key(9).0));
         let text = text().replace("= \"all\"", &format!("= [\"{one}\"]"));
         let rights = format!("\n[policy.spaces.jobs]\ninsert = [\n\"{one}\",\n\"{two}\"]\n");

@@ -135,7 +135,7 @@ async fn admission_client_certificate_cannot_serve() {
 }
 
 #[tokio::test]
-async fn admission_role_that_usages_do_not_back_is_refused_and_told() {
+async fn admission_role_without_matching_key_usage_is_refused_and_told() {
     let authority = authority();
     let (listener, address) = listen(&replica(&authority));
     let pair = forged_pair(&authority, |params| {

@@ -10,21 +10,21 @@ use bts_core::message::{Candidate, ClientBody, Disclosed, EntryStatus, PeerMessa
 use bts_core::replica::{Input, Outgoing};
 
 use super::forge;
-use super::hand::{Hand, answer};
+use super::liar_context::{LiarContext, answer};
 use crate::kit::parts::{HasParts, Part};
 
 /// Relays a forged entry to the peers when a client writes, and offers one to each client that reads.
-pub(super) fn spread_invented(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
+pub(super) fn spread_invented(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let Input::Client(client, request) = input else {
         return Vec::new();
     };
     match &request.body {
-        ClientBody::Out { .. } => match invent(hand) {
-            Some((_, entry)) => hand.to_peers(&PeerMessage::Relay { entry }),
+        ClientBody::Out { .. } => match invent(context) {
+            Some((_, entry)) => context.to_peers(&PeerMessage::Relay { entry }),
             None => Vec::new(),
         },
         ClientBody::Read(_) => {
-            let pushed = invented_candidate(hand).map(|candidate| {
+            let pushed = invented_candidate(context).map(|candidate| {
                 let body = ReplyBody::Push(Box::new(candidate));
                 answer(*client, request, body)
             });
@@ -35,11 +35,11 @@ pub(super) fn spread_invented(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
 }
 
 /// Adds a forged entry as the first candidate.
-pub(super) fn add_invented(hand: &mut Hand, reply: &mut ReplyBody) {
+pub(super) fn add_invented(context: &mut LiarContext, reply: &mut ReplyBody) {
     if let ReplyBody::Found {
         candidates, check, ..
     } = reply
-        && let Some(invented) = invented_candidate(hand)
+        && let Some(invented) = invented_candidate(context)
     {
         *check = None;
         candidates.insert(0, invented);
@@ -47,18 +47,18 @@ pub(super) fn add_invented(hand: &mut Hand, reply: &mut ReplyBody) {
 }
 
 /// Claims that every Take has won. As proof, it repeats its own vote `F` times.
-pub(super) fn decide_alone(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
+pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let Input::Client(client, request) = input else {
         return Vec::new();
     };
     let ClientBody::Take(take) = &request.body else {
         return Vec::new();
     };
-    let configuration = hand.adversaries.configuration();
+    let configuration = context.adversaries.configuration();
     let Some(said) = forge::first_statement(configuration, &take.take) else {
         return Vec::new();
     };
-    let own = hand.forge.vote(VoteKind::First, &said);
+    let own = context.forge.vote(VoteKind::First, &said);
     let count = configuration.size().fast_quorum();
     let decision = Decision {
         certificate: Certificate {
@@ -69,24 +69,25 @@ pub(super) fn decide_alone(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
         },
         take: take.take.clone(),
     };
-    let mut sent = hand.to_peers(&PeerMessage::Decide(decision));
+    let mut sent = context.to_peers(&PeerMessage::Decide(decision));
     sent.push(answer(*client, request, ReplyBody::Won));
     sent
 }
 
 /// Falsifies the certificates in a message, or their Takes.
-pub(super) fn miscertify(hand: &mut Hand, mut outgoing: Outgoing) -> Outgoing {
+pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
     let other = {
-        let knowledge = hand.adversaries.knowledge();
-        hand.rng
+        let knowledge = context.adversaries.knowledge();
+        context
+            .rng
             .pick(&knowledge.certificates)
             .map(|(certificate, _)| certificate.clone())
     };
-    let take = hand
+    let take = context
         .adversaries
-        .some_take(&mut hand.rng, None)
+        .some_take(&mut context.rng, None)
         .map(|(_, take)| take);
-    let how = hand.rng.below(4);
+    let how = context.rng.below(4);
     let mut falsify = |part: Part<'_>| match (part, &take) {
         (Part::Decision(decision), _) => spoil(&mut decision.certificate, how, other.as_ref()),
         (Part::Take(signed), Some(other)) if how == 0 => *signed = other.clone(),
@@ -113,29 +114,29 @@ fn spoil(certificate: &mut Certificate, how: u64, other: Option<&Certificate>) {
 }
 
 /// Forges an entry: a copy of a known one, with another counter of the same writer.
-fn invent(hand: &mut Hand) -> Option<(EntryId, SignedBytes)> {
+fn invent(context: &mut LiarContext) -> Option<(EntryId, SignedBytes)> {
     let model = {
-        let knowledge = hand.adversaries.knowledge();
+        let knowledge = context.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.values().flatten().collect();
-        hand.rng.pick(&ids).map(|(_, content)| content.clone())?
+        context.rng.pick(&ids).map(|(_, content)| content.clone())?
     };
     let Content::Signed(model) = model else {
         return None;
     };
     let model: EntryPayload = codec::decode_payload(&model.payload).ok()?;
-    let seq = Seq(hand.rng.between(1, 200));
+    let seq = Seq(context.rng.between(1, 200));
     let (space, session) = (model.id.space().clone(), model.id.session());
     let id = EntryId::written(space, *model.id.writer(), session, seq);
     let payload = EntryPayload {
         id: id.clone(),
         ..model.clone()
     };
-    Some((id, hand.forge.entry_of(*model.id.writer(), &payload)))
+    Some((id, context.forge.entry_of(*model.id.writer(), &payload)))
 }
 
-fn invented_candidate(hand: &mut Hand) -> Option<Candidate> {
-    let (id, entry) = invent(hand)?;
-    let hash = forge::content_hash(hand.adversaries.configuration(), &entry);
+fn invented_candidate(context: &mut LiarContext) -> Option<Candidate> {
+    let (id, entry) = invent(context)?;
+    let hash = forge::content_hash(context.adversaries.configuration(), &entry);
     Some(Candidate {
         id,
         hash,

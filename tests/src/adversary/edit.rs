@@ -8,85 +8,90 @@ use bts_core::message::{Candidate, Disclosed, EntryStatus, PeerMessage, Reply, R
 use bts_core::replica::Outgoing;
 
 use super::counterfeit::{add_invented, miscertify};
-use super::hand::Hand;
 use super::keys::falsify_page;
-use super::misbehaviour::{Misbehaviour, disfavours, withholds};
+use super::liar_context::LiarContext;
+use super::misbehavior::{Misbehavior, disfavours, withholds};
 use super::votes::{equivocate, only_first};
 use crate::kit::node::Message;
 
-/// Returns what a misbehaviour makes of a message, or `None` if it drops the message.
-pub fn edit(misbehaviour: &Misbehaviour, hand: &mut Hand, outgoing: Outgoing) -> Option<Outgoing> {
-    match (misbehaviour, outgoing) {
-        (Misbehaviour::Favour(salt), outgoing) => {
-            (!disfavours(*salt, &hand.peers(), &outgoing)).then_some(outgoing)
+/// Returns what a misbehavior makes of a message, or `None` if it drops the message.
+pub fn edit(
+    misbehavior: &Misbehavior,
+    context: &mut LiarContext,
+    outgoing: Outgoing,
+) -> Option<Outgoing> {
+    match (misbehavior, outgoing) {
+        (Misbehavior::Favour(salt), outgoing) => {
+            (!disfavours(*salt, &context.peers(), &outgoing)).then_some(outgoing)
         }
-        (Misbehaviour::Withhold(salt), outgoing) => {
+        (Misbehavior::Withhold(salt), outgoing) => {
             (!withholds(*salt, &outgoing)).then_some(outgoing)
         }
-        (Misbehaviour::Miscertify, outgoing) => Some(miscertify(hand, outgoing)),
-        (Misbehaviour::Perjure, Outgoing::Peer(_, PeerMessage::Promise { .. })) => None,
-        (Misbehaviour::Stall, Outgoing::Peer(_, PeerMessage::Propose(_))) => None,
-        (Misbehaviour::Stall, Outgoing::Peer(to, PeerMessage::Votes(batch))) => {
-            let votes = only_first(hand, &batch)?;
+        (Misbehavior::Miscertify, outgoing) => Some(miscertify(context, outgoing)),
+        (Misbehavior::Perjure, Outgoing::Peer(_, PeerMessage::Promise { .. })) => None,
+        (Misbehavior::Stall, Outgoing::Peer(_, PeerMessage::Propose(_))) => None,
+        (Misbehavior::Stall, Outgoing::Peer(to, PeerMessage::Votes(batch))) => {
+            let votes = only_first(context, &batch)?;
             Some(Outgoing::Peer(to, PeerMessage::Votes(votes)))
         }
-        (Misbehaviour::Equivocate, Outgoing::Peer(to, PeerMessage::Votes(batch))) => {
-            let votes = equivocate(hand, &batch)?;
+        (Misbehavior::Equivocate, Outgoing::Peer(to, PeerMessage::Votes(batch))) => {
+            let votes = equivocate(context, &batch)?;
             Some(Outgoing::Peer(to, PeerMessage::Votes(votes)))
         }
-        (Misbehaviour::Hoard, Outgoing::Peer(_, PeerMessage::Decide(_))) => None,
-        (Misbehaviour::Hoard, Outgoing::Peer(_, votes @ PeerMessage::Votes(_))) => {
-            hand.adversaries.learn_from(hand.me, &votes);
+        (Misbehavior::Hoard, Outgoing::Peer(_, PeerMessage::Decide(_))) => None,
+        (Misbehavior::Hoard, Outgoing::Peer(_, votes @ PeerMessage::Votes(_))) => {
+            context.adversaries.learn_from(context.me, &votes);
             None
         }
-        (misbehaviour, Outgoing::Client(to, reply)) => {
-            Some(Outgoing::Client(to, edit_reply(misbehaviour, hand, reply)))
-        }
-        (Misbehaviour::Garble, Outgoing::Peer(to, message)) => {
-            Some(Outgoing::Peer(to, garble_peer(hand, message)))
+        (misbehavior, Outgoing::Client(to, reply)) => Some(Outgoing::Client(
+            to,
+            edit_reply(misbehavior, context, reply),
+        )),
+        (Misbehavior::Garble, Outgoing::Peer(to, message)) => {
+            Some(Outgoing::Peer(to, garble_peer(context, message)))
         }
         (_, outgoing) => Some(outgoing),
     }
 }
 
-fn edit_reply(misbehaviour: &Misbehaviour, hand: &mut Hand, mut reply: Reply) -> Reply {
-    if *misbehaviour == Misbehaviour::Invent {
-        add_invented(hand, &mut reply.body);
+fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: Reply) -> Reply {
+    if *misbehavior == Misbehavior::Invent {
+        add_invented(context, &mut reply.body);
     }
-    match (misbehaviour, &mut reply.body) {
-        (Misbehaviour::FalseJournal, ReplyBody::Journal(page)) => falsify_page(hand, page),
+    match (misbehavior, &mut reply.body) {
+        (Misbehavior::FalseJournal, ReplyBody::Journal(page)) => falsify_page(context, page),
         // The version serves as a stale answer later.
-        (Misbehaviour::FalseVersion, ReplyBody::Current(_)) => {
-            hand.adversaries.learn(&Message::Reply(reply.clone()))
+        (Misbehavior::FalseVersion, ReplyBody::Current(_)) => {
+            context.adversaries.learn(&Message::Reply(reply.clone()))
         }
         _ => {}
     }
     if let ReplyBody::Found { candidates, check } = &mut reply.body {
-        match misbehaviour {
-            Misbehaviour::Empty => {
+        match misbehavior {
+            Misbehavior::Empty => {
                 candidates.clear();
-                *check = Some(AbsenceCheckId(hand.rng.number()));
+                *check = Some(AbsenceCheckId(context.rng.number()));
             }
-            Misbehaviour::Full => {
+            Misbehavior::Full => {
                 *check = None;
-                candidates.extend(invent(hand));
+                candidates.extend(invent(context));
             }
-            Misbehaviour::FalseStatus => {
+            Misbehavior::FalseStatus => {
                 candidates
                     .iter_mut()
-                    .for_each(|c| falsify(hand, &c.id, &mut c.status));
+                    .for_each(|c| falsify(context, &c.id, &mut c.status));
             }
-            Misbehaviour::Garble => candidates
+            Misbehavior::Garble => candidates
                 .iter_mut()
-                .for_each(|c| garble_candidate(hand, c)),
+                .for_each(|c| garble_candidate(context, c)),
             _ => {}
         }
     }
-    if *misbehaviour == Misbehaviour::FalseStatus {
+    if *misbehavior == Misbehavior::FalseStatus {
         match &mut reply.body {
             ReplyBody::Page { candidates, .. } => {
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
-                statuses.for_each(|(id, status)| falsify(hand, id, status));
+                statuses.for_each(|(id, status)| falsify(context, id, status));
             }
             // Claims that connected sessions are gone.
             ReplyBody::Sessions { present, gone } => gone.append(present),
@@ -98,15 +103,15 @@ fn edit_reply(misbehaviour: &Misbehaviour, hand: &mut Hand, mut reply: Reply) ->
 }
 
 /// Returns any known entry as a candidate, even if it was removed.
-pub(super) fn invent(hand: &mut Hand) -> Option<Candidate> {
-    let knowledge = hand.adversaries.knowledge();
+pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
+    let knowledge = context.adversaries.knowledge();
     let contents: Vec<_> = knowledge.contents.iter().collect();
-    let (id, held) = hand.rng.pick(&contents)?;
-    let (hash, content) = hand.rng.pick(held)?;
+    let (id, held) = context.rng.pick(&contents)?;
+    let (hash, content) = context.rng.pick(held)?;
     Some(Candidate {
         id: (*id).clone(),
         hash: *hash,
-        full: hand.rng.chance(700).then(|| Disclosed(content.clone())),
+        full: context.rng.chance(700).then(|| Disclosed(content.clone())),
         status: EntryStatus {
             contents: vec![*hash],
             ..EntryStatus::default()
@@ -114,11 +119,11 @@ pub(super) fn invent(hand: &mut Hand) -> Option<Candidate> {
     })
 }
 
-fn falsify(hand: &mut Hand, id: &EntryId, status: &mut EntryStatus) {
-    match hand.rng.below(4) {
+fn falsify(context: &mut LiarContext, id: &EntryId, status: &mut EntryStatus) {
+    match context.rng.below(4) {
         0 => status.is_reserved = !status.is_reserved,
         1 => {
-            let knowledge = hand.adversaries.knowledge();
+            let knowledge = context.adversaries.knowledge();
             let known = knowledge.contents.get(id).into_iter().flatten();
             status.contents = known.map(|(hash, _)| *hash).collect();
         }
@@ -126,34 +131,34 @@ fn falsify(hand: &mut Hand, id: &EntryId, status: &mut EntryStatus) {
     }
 }
 
-fn garble_peer(hand: &mut Hand, mut message: PeerMessage) -> PeerMessage {
+fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Votes(batch) => match batch.votes.first_mut() {
-            Some((_, payload)) if hand.rng.chance(500) => flip(hand, payload),
-            _ => flip(hand, &mut batch.signature),
+            Some((_, payload)) if context.rng.chance(500) => flip(context, payload),
+            _ => flip(context, &mut batch.signature),
         },
         PeerMessage::Decide(decision) => {
             if let Some((_, seal)) = decision.certificate.votes.first_mut() {
-                flip(hand, &mut seal.signature);
+                flip(context, &mut seal.signature);
             }
         }
         PeerMessage::Applied { items, .. } => {
             for (_, _, TakeHash(digest)) in items {
-                flip(hand, &mut digest.0);
+                flip(context, &mut digest.0);
             }
         }
-        PeerMessage::Relay { entry } => flip(hand, &mut entry.payload),
-        PeerMessage::EndSession(end) => flip(hand, &mut end.payload),
-        PeerMessage::Promise { promise, .. } => flip(hand, &mut promise.payload),
+        PeerMessage::Relay { entry } => flip(context, &mut entry.payload),
+        PeerMessage::EndSession(end) => flip(context, &mut end.payload),
+        PeerMessage::Promise { promise, .. } => flip(context, &mut promise.payload),
         PeerMessage::Propose(proposal) => {
             if let Some(promise) = proposal.promises.first_mut() {
-                flip(hand, &mut promise.payload);
+                flip(context, &mut promise.payload);
             }
         }
-        PeerMessage::RangeDigest(question) => flip(hand, &mut question.digest.0),
+        PeerMessage::RangeDigest(question) => flip(context, &mut question.digest.0),
         PeerMessage::RangeContents(answer) => {
             for (_, ContentHash(digest)) in answer.items.iter_mut().flatten() {
-                flip(hand, &mut digest.0);
+                flip(context, &mut digest.0);
             }
         }
         PeerMessage::Fetch(_)
@@ -167,23 +172,23 @@ fn garble_peer(hand: &mut Hand, mut message: PeerMessage) -> PeerMessage {
 }
 
 /// Changes the tuple under a signature, or the hash.
-fn garble_candidate(hand: &mut Hand, candidate: &mut Candidate) {
+fn garble_candidate(context: &mut LiarContext, candidate: &mut Candidate) {
     match &mut candidate.full {
         Some(Disclosed(Content::Signed(signed))) => {
             if let Ok(mut entry) = codec::decode_payload::<EntryPayload>(&signed.payload) {
                 if let Some(field) = entry.tuple.0.last_mut() {
-                    *field = hand.rng.below(1000).into();
+                    *field = context.rng.below(1000).into();
                 }
                 signed.payload = codec::encode(&entry);
             }
         }
-        _ => flip(hand, &mut candidate.hash.0.0),
+        _ => flip(context, &mut candidate.hash.0.0),
     }
 }
 
-fn flip(hand: &mut Hand, bytes: &mut [u8]) {
-    let at = hand.rng.index(bytes.len());
+fn flip(context: &mut LiarContext, bytes: &mut [u8]) {
+    let at = context.rng.index(bytes.len());
     if let Some(byte) = bytes.get_mut(at) {
-        *byte ^= 1 << hand.rng.below(8);
+        *byte ^= 1 << context.rng.below(8);
     }
 }

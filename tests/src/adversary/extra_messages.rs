@@ -14,9 +14,9 @@ use bts_core::replica::{Input, Outgoing};
 use super::counterfeit::{decide_alone, spread_invented};
 use super::edit::invent;
 use super::forge;
-use super::hand::{Hand, answer};
 use super::keys::{expire_early, false_version};
-use super::misbehaviour::Misbehaviour;
+use super::liar_context::{LiarContext, answer};
+use super::misbehavior::Misbehavior;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
 use crate::kit::node::Message;
@@ -24,35 +24,41 @@ use crate::kit::node::Message;
 /// How often a flood repeats a message.
 const FLOOD: usize = 30;
 
-/// Returns the messages that a misbehaviour adds in reaction to an input.
-pub fn volunteer(misbehaviour: &Misbehaviour, hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
-    match (misbehaviour, input) {
-        (Misbehaviour::Agree, Input::Client(to, request)) => agree_with_client(hand, *to, request),
-        (Misbehaviour::Agree, Input::Peer(_, message)) => agree_with_peer(hand, message),
-        (Misbehaviour::Boast, Input::Client(to, request)) => boast(*to, request),
-        (Misbehaviour::Boast, Input::Peer(to, _)) => boast_to_peer(hand, *to),
-        (Misbehaviour::Empty, Input::Client(to, request)) => find_nothing(hand, *to, request),
-        (Misbehaviour::FalseStatus, Input::Client(to, request)) => contradict(hand, *to, request),
-        (Misbehaviour::Full, Input::Client(to, request)) => find_something(hand, *to, request),
-        (Misbehaviour::Forge, Input::Peer(to, _)) => forge_to_peer(hand, *to),
-        (Misbehaviour::Forge, Input::Client(to, request)) => forge_to_client(hand, *to, request),
-        (Misbehaviour::ExpireEarly, Input::Client(..)) => expire_early(hand).unwrap_or_default(),
-        (Misbehaviour::FalseVersion, Input::Client(to, request)) => match &request.body {
+/// Returns the messages that a misbehavior adds in reaction to an input.
+pub fn volunteer(
+    misbehavior: &Misbehavior,
+    context: &mut LiarContext,
+    input: &Input,
+) -> Vec<Outgoing> {
+    match (misbehavior, input) {
+        (Misbehavior::Agree, Input::Client(to, request)) => {
+            agree_with_client(context, *to, request)
+        }
+        (Misbehavior::Agree, Input::Peer(_, message)) => agree_with_peer(context, message),
+        (Misbehavior::Boast, Input::Client(to, request)) => boast(*to, request),
+        (Misbehavior::Boast, Input::Peer(to, _)) => boast_to_peer(context, *to),
+        (Misbehavior::Empty, Input::Client(to, request)) => find_nothing(context, *to, request),
+        (Misbehavior::FalseStatus, Input::Client(to, request)) => contradict(context, *to, request),
+        (Misbehavior::Full, Input::Client(to, request)) => find_something(context, *to, request),
+        (Misbehavior::Forge, Input::Peer(to, _)) => forge_to_peer(context, *to),
+        (Misbehavior::Forge, Input::Client(to, request)) => forge_to_client(context, *to, request),
+        (Misbehavior::ExpireEarly, Input::Client(..)) => expire_early(context).unwrap_or_default(),
+        (Misbehavior::FalseVersion, Input::Client(to, request)) => match &request.body {
             ClientBody::Get { id } => vec![answer(
                 *to,
                 request,
-                ReplyBody::Current(false_version(hand, id)),
+                ReplyBody::Current(false_version(context, id)),
             )],
             _ => Vec::new(),
         },
-        (Misbehaviour::Random, _) => random_messages(hand, input),
-        (Misbehaviour::Flood, _) => flood(hand),
-        (Misbehaviour::Hoard, Input::Peer(..)) => show_late(hand).into_iter().collect(),
-        (Misbehaviour::Invent, _) => spread_invented(hand, input),
-        (Misbehaviour::Miscertify, _) => decide_alone(hand, input),
-        (Misbehaviour::Perjure, Input::Peer(_, PeerMessage::Promise { .. })) => perjure(hand),
-        (Misbehaviour::Propose, Input::Peer(_, PeerMessage::Promise { .. })) => propose(hand),
-        (Misbehaviour::Replay, _) => replay(hand, input),
+        (Misbehavior::Random, _) => random_messages(context, input),
+        (Misbehavior::Flood, _) => flood(context),
+        (Misbehavior::Hoard, Input::Peer(..)) => show_late(context).into_iter().collect(),
+        (Misbehavior::Invent, _) => spread_invented(context, input),
+        (Misbehavior::Miscertify, _) => decide_alone(context, input),
+        (Misbehavior::Perjure, Input::Peer(_, PeerMessage::Promise { .. })) => perjure(context),
+        (Misbehavior::Propose, Input::Peer(_, PeerMessage::Promise { .. })) => propose(context),
+        (Misbehavior::Replay, _) => replay(context, input),
         _ => Vec::new(),
     }
 }
@@ -70,10 +76,10 @@ fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
 }
 
 /// Claims that an entry is gone, or that a Take has votes or has won, whether that is true or not.
-fn contradict(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
-            let said = forge::first_statement(hand.adversaries.configuration(), &take.take);
+            let said = forge::first_statement(context.adversaries.configuration(), &take.take);
             said.map(|said| said.id)
         }
         ClientBody::WriteBack { id, .. } | ClientBody::Fetch { id, .. } => Some(id.clone()),
@@ -82,7 +88,7 @@ fn contradict(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Ou
     let Some(id) = id else {
         return Vec::new();
     };
-    let body = match hand.rng.below(4) {
+    let body = match context.rng.below(4) {
         0 => ReplyBody::Won,
         1 => ReplyBody::Voted,
         _ => ReplyBody::Removed { id },
@@ -91,20 +97,20 @@ fn contradict(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Ou
 }
 
 /// Claims to have applied a random known Take, perhaps to a later version.
-fn boast_to_peer(hand: &mut Hand, to: ReplicaId) -> Vec<Outgoing> {
-    if !hand.rng.chance(100) {
+fn boast_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
+    if !context.rng.chance(100) {
         return Vec::new();
     }
-    let after = hand.rng.below(20);
-    let number = after + 1 + hand.rng.below(2);
-    let knowledge = hand.adversaries.knowledge();
+    let after = context.rng.below(20);
+    let number = after + 1 + context.rng.below(2);
+    let knowledge = context.adversaries.knowledge();
     let items: Vec<_> = knowledge
         .takes
         .iter()
         .map(|(hash, (_, take))| (number, take.id.clone(), *hash))
         .collect();
-    let mut items: Vec<_> = hand.rng.pick(&items).cloned().into_iter().collect();
-    if hand.rng.chance(200) {
+    let mut items: Vec<_> = context.rng.pick(&items).cloned().into_iter().collect();
+    if context.rng.chance(200) {
         items.iter_mut().for_each(|(_, id, _)| *id = id.next());
     }
     let durable = Lsn(number);
@@ -117,11 +123,15 @@ fn boast_to_peer(hand: &mut Hand, to: ReplicaId) -> Vec<Outgoing> {
 }
 
 /// Answers a read at once, even if the correct core defers it.
-fn find_nothing(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn find_nothing(
+    context: &mut LiarContext,
+    to: ClientRef,
+    request: &ClientRequest,
+) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Read(_) => ReplyBody::Found {
             candidates: Vec::new(),
-            check: Some(AbsenceCheckId(hand.rng.number())),
+            check: Some(AbsenceCheckId(context.rng.number())),
         },
         body => match empty_since(body, Since::Nothing) {
             Some(body) => body,
@@ -132,9 +142,13 @@ fn find_nothing(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<
 }
 
 /// Names an entry that may be gone or contested, as if it were neither.
-fn find_something(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn find_something(
+    context: &mut LiarContext,
+    to: ClientRef,
+    request: &ClientRequest,
+) -> Vec<Outgoing> {
     let body = match &request.body {
-        ClientBody::Read(_) => invent(hand).map(|invented| ReplyBody::Found {
+        ClientBody::Read(_) => invent(context).map(|invented| ReplyBody::Found {
             candidates: vec![invented],
             check: None,
         }),
@@ -157,36 +171,40 @@ fn empty_since(asked: &ClientBody, since: Since) -> Option<ReplyBody> {
 }
 
 /// Sends a forged decision, or votes of another replica as its own.
-fn forge_to_peer(hand: &mut Hand, to: ReplicaId) -> Vec<Outgoing> {
-    if !hand.rng.chance(200) {
+fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
+    if !context.rng.chance(200) {
         return Vec::new();
     }
-    let forged = match hand.rng.chance(500) {
-        true => forged_decision(hand).map(PeerMessage::Decide),
-        false => hand.heard_from_peers(|message| matches!(message, PeerMessage::Votes(_))),
+    let forged = match context.rng.chance(500) {
+        true => forged_decision(context).map(PeerMessage::Decide),
+        false => context.heard_from_peers(|message| matches!(message, PeerMessage::Votes(_))),
     };
     let forged = forged.map(|message| Outgoing::Peer(to, message));
     forged.into_iter().collect()
 }
 
-fn forged_decision(hand: &mut Hand) -> Option<Decision> {
-    let (_, take) = hand.adversaries.some_take(&mut hand.rng, None)?;
-    let said = forge::first_statement(hand.adversaries.configuration(), &take)?;
-    let kind = if hand.rng.chance(500) {
+fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
+    let (_, take) = context.adversaries.some_take(&mut context.rng, None)?;
+    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let kind = if context.rng.chance(500) {
         VoteKind::First
     } else {
         VoteKind::Commit
     };
-    let fast = hand.adversaries.configuration().size().fast_quorum();
-    let certificate = hand.adversaries.forged_certificate(kind, &said, fast)?;
+    let fast = context.adversaries.configuration().size().fast_quorum();
+    let certificate = context.adversaries.forged_certificate(kind, &said, fast)?;
     Some(Decision { certificate, take })
 }
 
 /// Sends a reader a replacement with a forged decision.
-fn forge_to_client(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
-    let decision = forged_decision(hand);
+fn forge_to_client(
+    context: &mut LiarContext,
+    to: ClientRef,
+    request: &ClientRequest,
+) -> Vec<Outgoing> {
+    let decision = forged_decision(context);
     let forged = decision.and_then(|decision| {
-        let said = forge::first_statement(hand.adversaries.configuration(), &decision.take)?;
+        let said = forge::first_statement(context.adversaries.configuration(), &decision.take)?;
         let (id, hash) = (said.id.next(), ContentHash(said.hash.0));
         let content = Disclosed(Content::Replacement(Box::new(decision)));
         match &request.body {
@@ -214,26 +232,26 @@ fn forge_to_client(hand: &mut Hand, to: ClientRef, request: &ClientRequest) -> V
 }
 
 /// Sends each peer a different false promise for a random instance.
-fn perjure(hand: &mut Hand) -> Vec<Outgoing> {
-    let known: Vec<_> = hand
+fn perjure(context: &mut LiarContext) -> Vec<Outgoing> {
+    let known: Vec<_> = context
         .adversaries
         .knowledge()
         .promises
         .keys()
         .cloned()
         .collect();
-    let Some((id, ballot)) = hand.rng.pick(&known).cloned() else {
+    let Some((id, ballot)) = context.rng.pick(&known).cloned() else {
         return Vec::new();
     };
-    let ballot = if hand.rng.chance(100) {
-        Ballot(hand.rng.number() as u32)
+    let ballot = if context.rng.chance(100) {
+        Ballot(context.rng.number() as u32)
     } else {
         ballot
     };
-    let peers = hand.peers().into_iter();
+    let peers = context.peers().into_iter();
     peers
         .map(|to| {
-            let first = hand.adversaries.some_take(&mut hand.rng, Some(&id));
+            let first = context.adversaries.some_take(&mut context.rng, Some(&id));
             let takes = first.iter().map(|(_, take)| take.clone()).collect();
             let promise = PromisePayload {
                 id: id.clone(),
@@ -241,12 +259,12 @@ fn perjure(hand: &mut Hand) -> Vec<Outgoing> {
                 first: first
                     .as_ref()
                     .map(|(hash, _)| *hash)
-                    .filter(|_| hand.rng.chance(500)),
-                prepared: false_prepared_certificate(hand, &id),
+                    .filter(|_| context.rng.chance(500)),
+                prepared: false_prepared_certificate(context, &id),
                 takes: first.iter().map(|(hash, _)| *hash).collect(),
             };
             let promise = PeerMessage::Promise {
-                promise: hand.forge.promise(&promise),
+                promise: context.forge.promise(&promise),
                 takes,
             };
             Outgoing::Peer(to, promise)
@@ -255,36 +273,37 @@ fn perjure(hand: &mut Hand) -> Vec<Outgoing> {
 }
 
 /// Returns a real certificate for this entry, of any ballot, or none.
-fn false_prepared_certificate(hand: &mut Hand, id: &EntryId) -> Option<Certificate> {
-    if !hand.rng.chance(300) {
+fn false_prepared_certificate(context: &mut LiarContext, id: &EntryId) -> Option<Certificate> {
+    if !context.rng.chance(300) {
         return None;
     }
-    let knowledge = hand.adversaries.knowledge();
+    let knowledge = context.adversaries.knowledge();
     let of_entry = knowledge
         .certificates
         .iter()
         .filter(|(_, said)| said.id == *id);
     let of_entry: Vec<_> = of_entry.map(|(certificate, _)| certificate).collect();
-    hand.rng
+    context
+        .rng
         .pick(&of_entry)
         .map(|certificate| (*certificate).clone())
 }
 
 /// Sends each peer a proposal with a random Take and random promises, in a ballot that this replica owns.
-fn propose(hand: &mut Hand) -> Vec<Outgoing> {
-    let size = hand.adversaries.configuration().size();
-    let knowledge = hand.adversaries.knowledge();
+fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
+    let size = context.adversaries.configuration().size();
+    let knowledge = context.adversaries.knowledge();
     let owned = knowledge
         .promises
         .iter()
         .filter(|((id, ballot), promises)| {
             // Another liar may have promised for ballot 0, which no replica owns.
             let owned = (*ballot).max(Ballot(1));
-            let is_mine = ballot::owner(size, id, owned) == hand.me;
+            let is_mine = ballot::owner(size, id, owned) == context.me;
             is_mine && promises.len() + 1 >= size.promise_quorum()
         });
     let owned: Vec<_> = owned.collect();
-    let Some(((id, ballot), promises)) = hand.rng.pick(&owned) else {
+    let Some(((id, ballot), promises)) = context.rng.pick(&owned) else {
         return Vec::new();
     };
     let of_entry = knowledge.takes.values().filter(|(_, take)| take.id == *id);
@@ -296,11 +315,11 @@ fn propose(hand: &mut Hand) -> Vec<Outgoing> {
     let ops: Vec<_> = of_entry.map(|(hash, _)| *hash).collect();
     let mut all: Vec<_> = promises.values().cloned().collect();
     let mut sent = Vec::new();
-    for to in hand.peers() {
-        let Some(hash) = hand.rng.pick(&ops) else {
+    for to in context.peers() {
+        let Some(hash) = context.rng.pick(&ops) else {
             break;
         };
-        hand.rng.shuffle(&mut all);
+        context.rng.shuffle(&mut all);
         let proposal = Proposal {
             id: id.clone(),
             ballot: *ballot,
@@ -314,9 +333,9 @@ fn propose(hand: &mut Hand) -> Vec<Outgoing> {
 }
 
 /// Sends a random message to a peer, and a random reply to the client that asked.
-fn random_messages(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
-    let to = hand.some_peer();
-    let mut random = RandomMessages::new(&hand.adversaries, &mut hand.rng);
+fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
+    let to = context.some_peer();
+    let mut random = RandomMessages::new(&context.adversaries, &mut context.rng);
     let said = to.zip(random.peer_message());
     let said = said.map(|(to, message)| Outgoing::Peer(to, message));
     let answered = match input {
@@ -327,24 +346,24 @@ fn random_messages(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
 }
 
 /// Repeats an old message, or votes for entries that nobody wrote, [`FLOOD`] times.
-fn flood(hand: &mut Hand) -> Vec<Outgoing> {
-    let said = match hand.rng.chance(800) {
-        true => hand.heard_from_peers(|_| true),
-        false => vote_for_unknown(hand),
+fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
+    let said = match context.rng.chance(800) {
+        true => context.heard_from_peers(|_| true),
+        false => vote_for_unknown(context),
     };
-    let said = hand.some_peer().zip(said);
+    let said = context.some_peer().zip(said);
     let said = said.map(|(to, message)| Outgoing::Peer(to, message));
     std::iter::repeat_n(said, FLOOD).flatten().collect()
 }
 
 /// Sends an old message again, to a peer or to the client that asked.
-fn replay(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
-    let others = hand.peers();
-    let knowledge = hand.adversaries.knowledge();
-    let message = hand.rng.pick(&knowledge.messages).cloned();
+fn replay(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
+    let others = context.peers();
+    let knowledge = context.adversaries.knowledge();
+    let message = context.rng.pick(&knowledge.messages).cloned();
     match (message, input) {
         (Some(Message::Peer(message)), _) => {
-            let to = hand.rng.pick(&others).copied();
+            let to = context.rng.pick(&others).copied();
             to.map(|to| Outgoing::Peer(to, message))
                 .into_iter()
                 .collect()
@@ -353,8 +372,8 @@ fn replay(hand: &mut Hand, input: &Input) -> Vec<Outgoing> {
             vec![answer(*to, request, reply.body)]
         }
         _ => {
-            let decision = hand.rng.pick(&knowledge.decisions).cloned();
-            let to = hand.rng.pick(&others).copied();
+            let decision = context.rng.pick(&knowledge.decisions).cloned();
+            let to = context.rng.pick(&others).copied();
             let decide = to.zip(decision);
             let decide = decide.map(|(to, what)| Outgoing::Peer(to, PeerMessage::Decide(what)));
             decide.into_iter().collect()

@@ -4,7 +4,7 @@ use bts_core::replica::Options;
 
 use super::knowledge::Adversaries;
 use super::liar::Liar;
-use super::misbehaviour::Misbehaviour;
+use super::misbehavior::Misbehavior;
 use super::scripted_replica::ScriptedReplica;
 use super::two_faced::TwoFaced;
 use crate::kit::machine::ReplicaMachine;
@@ -18,7 +18,7 @@ pub enum FaultKind {
     /// It is [two replicas](super::two_faced). Both receive this many of 1000 messages.
     TwoFaced(u64),
     /// It misbehaves in these ways, in each of them on the given number of 1000 occasions.
-    Liar(Vec<(Misbehaviour, u64)>),
+    Liar(Vec<(Misbehavior, u64)>),
 }
 
 impl FaultKind {
@@ -28,11 +28,11 @@ impl FaultKind {
             1 | 2 => Self::TwoFaced(rng.below(300)),
             _ => {
                 let count = 1 + rng.index(4);
-                let misbehaviours = (0..count).map(|_| {
+                let misbehaviors = (0..count).map(|_| {
                     let often = *rng.pick(&[50, 300, 1000]).expect("a choice");
-                    (Misbehaviour::draw(rng), often)
+                    (Misbehavior::draw(rng), often)
                 });
-                Self::Liar(misbehaviours.collect())
+                Self::Liar(misbehaviors.collect())
             }
         }
     }
@@ -40,28 +40,20 @@ impl FaultKind {
     /// Draws a replica that confirms what a deceived client believes. It votes for everything, claims to have stored and applied
     /// everything, and names old entries or none.
     pub fn accomplice(rng: &mut Rng) -> Self {
-        let mut misbehaviours = vec![(Misbehaviour::Agree, 1000), (Misbehaviour::Boast, 1000)];
+        let mut misbehaviors = vec![(Misbehavior::Agree, 1000), (Misbehavior::Boast, 1000)];
         match rng.below(4) {
-            0 => misbehaviours.push((Misbehaviour::Full, 300)),
-            1 => misbehaviours.push((Misbehaviour::FalseStatus, 500)),
-            2 => misbehaviours.push((Misbehaviour::Empty, 500)),
-            _ => misbehaviours.push((Misbehaviour::Empty, 1000)),
+            0 => misbehaviors.push((Misbehavior::Full, 300)),
+            1 => misbehaviors.push((Misbehavior::FalseStatus, 500)),
+            2 => misbehaviors.push((Misbehavior::Empty, 500)),
+            _ => misbehaviors.push((Misbehavior::Empty, 1000)),
         }
-        Self::Liar(misbehaviours)
+        Self::Liar(misbehaviors)
     }
 
     /// Returns a replica that votes for everything, and claims that nothing matches.
     pub fn says_empty() -> Self {
-        let misbehaviours = [
-            Misbehaviour::Agree,
-            Misbehaviour::Boast,
-            Misbehaviour::Empty,
-        ];
-        Self::Liar(
-            misbehaviours
-                .map(|misbehaviour| (misbehaviour, 1000))
-                .into(),
-        )
+        let misbehaviors = [Misbehavior::Agree, Misbehavior::Boast, Misbehavior::Empty];
+        Self::Liar(misbehaviors.map(|misbehavior| (misbehavior, 1000)).into())
     }
 
     /// Creates a replica of this kind.
@@ -74,8 +66,8 @@ impl FaultKind {
         match self {
             Self::Mute => Box::new(ScriptedReplica::mute().0),
             Self::TwoFaced(both) => Box::new(TwoFaced::new(options, adversaries, *both, rng)),
-            Self::Liar(misbehaviours) => {
-                Box::new(Liar::new(options, adversaries, misbehaviours.clone(), rng))
+            Self::Liar(misbehaviors) => {
+                Box::new(Liar::new(options, adversaries, misbehaviors.clone(), rng))
             }
         }
     }

@@ -13,8 +13,8 @@ use bts_core::message::{
 use bts_core::replica::Outgoing;
 
 use super::forge::{self, ClientForge};
-use super::hand::Hand;
 use super::knowledge::Adversaries;
+use super::liar_context::LiarContext;
 use crate::kit::constants::{restricted, shared, trusted};
 use crate::kit::keys::{self, LOG, NAMES};
 use crate::kit::rng::Rng;
@@ -63,11 +63,14 @@ pub(super) fn requests(
 }
 
 /// Returns an answer to `Get` with no version, any earlier version, or a version whose decision is forged.
-pub(super) fn false_version(hand: &mut Hand, id: &EntryId) -> Option<(u64, Disclosed<Content>)> {
-    let (latest, _, take) = latest_write(&hand.adversaries, id)?;
-    if hand.rng.chance(600) {
-        let old = id.at(hand.rng.below(latest.version()));
-        let (_, content) = hand
+pub(super) fn false_version(
+    context: &mut LiarContext,
+    id: &EntryId,
+) -> Option<(u64, Disclosed<Content>)> {
+    let (latest, _, take) = latest_write(&context.adversaries, id)?;
+    if context.rng.chance(600) {
+        let old = id.at(context.rng.below(latest.version()));
+        let (_, content) = context
             .adversaries
             .knowledge()
             .contents
@@ -76,25 +79,25 @@ pub(super) fn false_version(hand: &mut Hand, id: &EntryId) -> Option<(u64, Discl
             .clone();
         return Some((old.version(), Disclosed(content)));
     }
-    let configuration = hand.adversaries.configuration();
+    let configuration = context.adversaries.configuration();
     let (said, count) = (
         forge::first_statement(configuration, &take)?,
         configuration.size().fast_quorum(),
     );
-    let certificate = hand
+    let certificate = context
         .adversaries
         .forged_certificate(VoteKind::First, &said, count)?;
     let content = Content::Replacement(Box::new(Decision { certificate, take }));
     Some((latest.version(), Disclosed(content)))
 }
 
-/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry Take. Other misbehaviours
+/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry Take. Other misbehaviors
 /// learn the Take, and may propose it.
-pub(super) fn expire_early(hand: &mut Hand) -> Option<Vec<Outgoing>> {
-    let expiry = some_expiry(&hand.adversaries, &mut hand.rng)?;
+pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
+    let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
     let take = unsigned(&expiry);
-    let said = forge::first_statement(hand.adversaries.configuration(), &take)?;
-    let promise = hand.forge.promise(&PromisePayload {
+    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let promise = context.forge.promise(&PromisePayload {
         id: said.id.clone(),
         ballot: Ballot(1),
         first: Some(said.hash),
@@ -105,22 +108,25 @@ pub(super) fn expire_early(hand: &mut Hand) -> Option<Vec<Outgoing>> {
         promise,
         takes: vec![take],
     };
-    hand.adversaries.learn_from(hand.me, &promise);
-    let vote = PeerMessage::Votes(hand.forge.votes(vec![(VoteKind::First, said)]));
+    context.adversaries.learn_from(context.me, &promise);
+    let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, said)]));
     let messages = [
         PeerMessage::Expired(expiry.id, expiry.content),
         vote,
         promise,
     ];
-    let mut sent: Vec<_> = messages.iter().flat_map(|it| hand.to_peers(it)).collect();
-    sent.retain(|_| hand.rng.chance(600));
+    let mut sent: Vec<_> = messages
+        .iter()
+        .flat_map(|it| context.to_peers(it))
+        .collect();
+    sent.retain(|_| context.rng.chance(600));
     Some(sent)
 }
 
 /// Withholds, reorders, invents or repeats changes, or claims a gap.
-pub(super) fn falsify_page(hand: &mut Hand, page: &mut JournalPage) {
+pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
     let changes = &mut page.changes;
-    match hand.rng.below(8) {
+    match context.rng.below(8) {
         0 => changes.clear(),
         1 => changes.retain(|it| it.is_taken),
         2 => changes.reverse(),

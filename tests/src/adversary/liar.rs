@@ -1,4 +1,4 @@
-//! A faulty replica with a correct core. Its [misbehaviours](super::misbehaviour) change and drop what the core receives and
+//! A faulty replica with a correct core. Its [misbehaviors](super::misbehavior) change and drop what the core receives and
 //! sends, and add other messages.
 
 use bts_core::ids::ReplicaId;
@@ -8,9 +8,9 @@ use bts_core::time::{Span, Time};
 use super::edit::edit;
 use super::extra_messages::volunteer;
 use super::forge::ReplicaForge;
-use super::hand::Hand;
 use super::knowledge::Adversaries;
-use super::misbehaviour::{self, Misbehaviour};
+use super::liar_context::LiarContext;
+use super::misbehavior::{self, Misbehavior};
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
@@ -49,9 +49,9 @@ impl Core {
 #[derive(Debug)]
 pub struct Liar {
     core: Core,
-    hand: Hand,
-    /// The misbehaviours, and on how many of 1000 occasions each of them acts.
-    misbehaviours: Vec<(Misbehaviour, u64)>,
+    context: LiarContext,
+    /// The misbehaviors, and on how many of 1000 occasions each of them acts.
+    misbehaviors: Vec<(Misbehavior, u64)>,
     rate_limit: RateLimit,
 }
 
@@ -82,24 +82,24 @@ const RATE_INTERVAL: Span = Span::from_millis(5);
 const LIES_PER_INTERVAL: usize = 40;
 
 impl Liar {
-    /// Creates a liar with these misbehaviours. Each of them acts on the given number of 1000 occasions.
+    /// Creates a liar with these misbehaviors. Each of them acts on the given number of 1000 occasions.
     pub fn new(
         options: Options,
         adversaries: Adversaries,
-        misbehaviours: Vec<(Misbehaviour, u64)>,
+        misbehaviors: Vec<(Misbehavior, u64)>,
         rng: Rng,
     ) -> Self {
         let forge = ReplicaForge::new(&options.configuration, options.id, options.key.clone());
         adversaries.knowledge().replicas.push(forge.clone());
         Self {
-            hand: Hand {
+            context: LiarContext {
                 me: options.id,
                 forge,
                 adversaries,
                 rng,
             },
             core: Core::new(options),
-            misbehaviours,
+            misbehaviors,
             rate_limit: RateLimit::default(),
         }
     }
@@ -107,14 +107,14 @@ impl Liar {
 
 impl ReplicaMachine for Liar {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.hand.adversaries.hear(&input);
+        self.context.adversaries.hear(&input);
         let heard = message_of(&input);
         let mut deaf = false;
-        for (misbehaviour, per_mille) in &self.misbehaviours {
-            if self.hand.rng.chance(*per_mille) {
-                deaf |= misbehaviour::is_deaf(misbehaviour, heard.as_ref());
+        for (misbehavior, per_mille) in &self.misbehaviors {
+            if self.context.rng.chance(*per_mille) {
+                deaf |= misbehavior::is_deaf(misbehavior, heard.as_ref());
                 if self.rate_limit.is_left(now) {
-                    let lies = volunteer(misbehaviour, &mut self.hand, &input);
+                    let lies = volunteer(misbehavior, &mut self.context, &input);
                     self.rate_limit.spent += lies.len();
                     out.send.extend(lies);
                 }
@@ -125,9 +125,9 @@ impl ReplicaMachine for Liar {
         }
         for outgoing in self.core.drive(now, input) {
             let mut edited = Some(outgoing);
-            for (misbehaviour, per_mille) in &self.misbehaviours {
-                if self.hand.rng.chance(*per_mille) {
-                    edited = edited.and_then(|edited| edit(misbehaviour, &mut self.hand, edited));
+            for (misbehavior, per_mille) in &self.misbehaviors {
+                if self.context.rng.chance(*per_mille) {
+                    edited = edited.and_then(|edited| edit(misbehavior, &mut self.context, edited));
                 }
             }
             out.send.extend(edited);

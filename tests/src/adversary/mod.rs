@@ -2,7 +2,7 @@
 //! ([`ReplicaMachine`](crate::kit::machine::ReplicaMachine)). So the simulator can run it, and a real process too.
 //!
 //! * [`fault_kind`] draws the kind of a faulty replica: mute, [two-faced](two_faced), or a [`liar`] that
-//!   [misbehaves](misbehaviour) in some ways.
+//!   [misbehaves](misbehavior) in some ways.
 //! * A [`scripted_replica`] is a replica that a test controls.
 //! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A [`stale_client`] uses the logs
 //!   of an earlier configuration.
@@ -17,11 +17,11 @@ pub mod extra_messages;
 pub mod false_snapshots;
 pub mod fault_kind;
 pub mod forge;
-pub mod hand;
 mod keys;
 pub mod knowledge;
 pub mod liar;
-pub mod misbehaviour;
+pub mod liar_context;
+pub mod misbehavior;
 pub(crate) mod random_messages;
 pub mod scripted_replica;
 pub mod stale_client;

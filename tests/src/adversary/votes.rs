@@ -10,7 +10,7 @@ use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use bts_core::replica::Outgoing;
 
 use super::forge;
-use super::hand::{Hand, answer};
+use super::liar_context::{LiarContext, answer};
 
 /// Votes for entries that nobody wrote, in one batch.
 const UNKNOWN: usize = 40;
@@ -19,22 +19,22 @@ type Votes = Vec<(VoteKind, Statement)>;
 
 /// Votes for every Take that a client sends.
 pub(super) fn agree_with_client(
-    hand: &mut Hand,
+    context: &mut LiarContext,
     to: ClientRef,
     request: &ClientRequest,
 ) -> Vec<Outgoing> {
     let ClientBody::Take(take) = &request.body else {
         return Vec::new();
     };
-    let said = forge::first_statement(hand.adversaries.configuration(), &take.take);
+    let said = forge::first_statement(context.adversaries.configuration(), &take.take);
     let votes = said.into_iter().map(|said| (VoteKind::First, said));
-    let mut sent = vote(hand, votes.collect());
+    let mut sent = vote(context, votes.collect());
     sent.push(answer(to, request, ReplyBody::Voted));
     sent
 }
 
 /// Votes for every proposal. Repeats each vote of a peer, and adds a commit vote for the same Take.
-pub(super) fn agree_with_peer(hand: &mut Hand, message: &PeerMessage) -> Vec<Outgoing> {
+pub(super) fn agree_with_peer(context: &mut LiarContext, message: &PeerMessage) -> Vec<Outgoing> {
     let votes = match message {
         PeerMessage::Propose(proposal) => {
             let said = Statement {
@@ -52,98 +52,98 @@ pub(super) fn agree_with_peer(hand: &mut Hand, message: &PeerMessage) -> Vec<Out
         }
         _ => Vec::new(),
     };
-    vote(hand, votes)
+    vote(context, votes)
 }
 
 /// Sends these votes to all peers, except those that the liar has given before. Otherwise two liars that agree with each other
 /// would never stop.
-fn vote(hand: &mut Hand, mut votes: Votes) -> Vec<Outgoing> {
+fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     votes.sort();
     votes.dedup();
     {
-        let knowledge = hand.adversaries.knowledge();
+        let knowledge = context.adversaries.knowledge();
         votes.retain(|(kind, said)| {
-            let given = knowledge.votes.get(said);
-            !given.is_some_and(|given| given.contains_key(&(hand.me, *kind)))
+            let cast = knowledge.votes.get(said);
+            !cast.is_some_and(|cast| cast.contains_key(&(context.me, *kind)))
         });
     }
     if votes.is_empty() {
         return Vec::new();
     }
-    let message = PeerMessage::Votes(hand.forge.votes(votes));
-    hand.adversaries.learn_from(hand.me, &message);
-    hand.to_peers(&message)
+    let message = PeerMessage::Votes(context.forge.votes(votes));
+    context.adversaries.learn_from(context.me, &message);
+    context.to_peers(&message)
 }
 
 /// Changes the Takes in about half of the votes. Each call changes others, so each replica receives different votes.
-pub(super) fn equivocate(hand: &mut Hand, batch: &VoteBatch) -> Option<VoteBatch> {
+pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
     for (_, said) in &mut votes {
-        if hand.rng.chance(500) {
-            said.hash = any_take(hand, &said.id);
+        if context.rng.chance(500) {
+            said.hash = any_take(context, &said.id);
         }
     }
-    (!votes.is_empty()).then(|| hand.forge.votes(votes))
+    (!votes.is_empty()).then(|| context.forge.votes(votes))
 }
 
 /// Returns a known Take of the entry, or one that does not exist.
-fn any_take(hand: &mut Hand, id: &EntryId) -> TakeHash {
-    let known = hand.adversaries.some_take(&mut hand.rng, Some(id));
-    let known = known.filter(|_| hand.rng.chance(700));
-    known.map_or_else(|| TakeHash(Digest(hand.rng.bytes())), |(hash, _)| hash)
+fn any_take(context: &mut LiarContext, id: &EntryId) -> TakeHash {
+    let known = context.adversaries.some_take(&mut context.rng, Some(id));
+    let known = known.filter(|_| context.rng.chance(700));
+    known.map_or_else(|| TakeHash(Digest(context.rng.bytes())), |(hash, _)| hash)
 }
 
 /// Returns only the first votes of a batch.
-pub(super) fn only_first(hand: &Hand, batch: &VoteBatch) -> Option<VoteBatch> {
+pub(super) fn only_first(context: &LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
     votes.retain(|(kind, _)| *kind == VoteKind::First);
-    (!votes.is_empty()).then(|| hand.forge.votes(votes))
+    (!votes.is_empty()).then(|| context.forge.votes(votes))
 }
 
 /// Votes in the instances of many entries that nobody wrote.
-pub(super) fn vote_for_unknown(hand: &mut Hand) -> Option<PeerMessage> {
+pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage> {
     let like = {
-        let knowledge = hand.adversaries.knowledge();
+        let knowledge = context.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.keys().collect();
-        (*hand.rng.pick(&ids)?).clone()
+        (*context.rng.pick(&ids)?).clone()
     };
     let votes = (0..UNKNOWN).map(|_| {
-        let seq = Seq(hand.rng.number());
+        let seq = Seq(context.rng.number());
         let said = Statement {
             id: EntryId::written(like.space().clone(), *like.writer(), like.session(), seq),
             ballot: Ballot::ZERO,
-            hash: TakeHash(Digest(hand.rng.bytes())),
+            hash: TakeHash(Digest(context.rng.bytes())),
         };
         (VoteKind::First, said)
     });
     let votes = votes.collect();
-    Some(PeerMessage::Votes(hand.forge.votes(votes)))
+    Some(PeerMessage::Votes(context.forge.votes(votes)))
 }
 
 /// Sends one replica what the liar has withheld. That is a decision, if the known votes and those of the faulty replicas suffice,
 /// and otherwise a vote.
-pub(super) fn show_late(hand: &mut Hand) -> Option<Outgoing> {
-    let to = hand.some_peer().filter(|_| hand.rng.chance(200))?;
-    let knowledge = hand.adversaries.knowledge();
+pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
+    let to = context.some_peer().filter(|_| context.rng.chance(200))?;
+    let knowledge = context.adversaries.knowledge();
     let statements: Vec<_> = knowledge.votes.iter().collect();
-    let (said, votes) = hand.rng.pick(&statements)?;
+    let (said, votes) = context.rng.pick(&statements)?;
     let kinds = [VoteKind::First, VoteKind::Prepare, VoteKind::Commit];
     let kinds = kinds.map(|kind| said.well_formed(kind).is_ok().then_some(kind));
-    let kind = (*hand.rng.pick(&kinds)?)?;
+    let kind = (*context.rng.pick(&kinds)?)?;
     let genuine = votes.values().filter(|vote| vote.kind == kind).cloned();
     let own = knowledge.replicas.iter().map(|own| own.vote(kind, said));
     let mut all: Vec<_> = genuine.chain(own).collect();
     all.sort_by_key(|vote| vote.replica);
     all.dedup_by_key(|vote| vote.replica);
     let certificate = forge::certificate(&all)?;
-    let message = match certificate.meaning(hand.adversaries.configuration().size()) {
+    let message = match certificate.meaning(context.adversaries.configuration().size()) {
         CertificateKind::Decision => {
             let (take, _) = knowledge.takes.get(&said.hash)?.clone();
             PeerMessage::Decide(Decision { certificate, take })
         }
         CertificateKind::Prepared => {
             let vote = (kind, (*said).clone());
-            PeerMessage::Votes(hand.forge.votes(vec![vote]))
+            PeerMessage::Votes(context.forge.votes(vec![vote]))
         }
     };
     Some(Outgoing::Peer(to, message))

@@ -31,14 +31,14 @@ pub(super) async fn shapes(attacker: &Attacker) {
         }));
         Template(patterns)
     };
-    let mut hand = begin_checks(attacker, SPACE, template).await;
+    let mut scripted = begin_checks(attacker, SPACE, template).await;
     let all = attacker.replicas();
     loop {
         let mut fields: Vec<Field> = vec![vec![7; LONG_BYTES].into()];
         fields.extend((0..OPEN_FIELDS).map(|_| Field::from(1_i64)));
-        let entry = hand.new_entry(&space_name(SPACE), Tuple(fields));
-        let out = hand.send_waiting(&all, ClientBody::Out { entry }).await;
-        answered(&mut hand, out, all.len()).await;
+        let entry = scripted.new_entry(&space_name(SPACE), Tuple(fields));
+        let out = scripted.send_waiting(&all, ClientBody::Out { entry }).await;
+        answered(&mut scripted, out, all.len()).await;
     }
 }
 
@@ -71,15 +71,15 @@ async fn begin_checks(
     template: impl Fn(u64) -> Template,
 ) -> ScriptedClient {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
+    let mut scripted = attacker.session(&all).await;
     let mut last = None;
     for number in 0..CHECKS {
         let probe = read(space, template(number), ReadMode::Rdp, all[0]);
-        last = Some(hand.send_waiting(&all, probe).await);
+        last = Some(scripted.send_waiting(&all, probe).await);
     }
     if let Some(last) = last {
-        answered(&mut hand, last, all.len()).await;
+        answered(&mut scripted, last, all.len()).await;
     }
     attacker.ready();
-    hand
+    scripted
 }

@@ -72,13 +72,13 @@ impl Attacker {
 
     /// Opens a new session at these replicas, or at those of them that accept it.
     pub(super) async fn session(&self, replicas: &[ReplicaId]) -> ScriptedClient {
-        let mut hand = ScriptedClient::of(self.identity.clone(), self.cluster.clone());
+        let mut scripted = ScriptedClient::of(self.identity.clone(), self.cluster.clone());
         for replica in replicas {
-            if hand.connect(*replica).await.is_err() {
+            if scripted.connect(*replica).await.is_err() {
                 sleep(PAUSE).await;
             }
         }
-        hand
+        scripted
     }
 
     /// Runs `attack` against all replicas at once, each in a session of its own. When it returns, it starts
@@ -94,8 +94,8 @@ impl Attacker {
             let (attacker, attack) = (self.clone(), attack.clone());
             attacks.spawn(async move {
                 loop {
-                    let hand = attacker.session(&[replica]).await;
-                    attack(hand, replica).await;
+                    let scripted = attacker.session(&[replica]).await;
+                    attack(scripted, replica).await;
                     sleep(PAUSE).await;
                 }
             });
@@ -105,9 +105,9 @@ impl Attacker {
 }
 
 /// Waits until `count` replicas have answered the request, or until the time limit.
-pub(super) async fn answered(hand: &mut ScriptedClient, request: RequestId, count: usize) {
+pub(super) async fn answered(scripted: &mut ScriptedClient, request: RequestId, count: usize) {
     // The attack continues without an answer.
-    let _ = timeout(ANSWER_TIMEOUT, hand.answers(request, count, Some)).await;
+    let _ = timeout(ANSWER_TIMEOUT, scripted.answers(request, count, Some)).await;
 }
 
 /// Returns a read request. The replica `full` answers it with the whole tuple.

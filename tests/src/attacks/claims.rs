@@ -15,7 +15,7 @@ const INTERVAL: Duration = Duration::from_millis(2);
 /// and the replicas must exchange commit votes.
 pub(super) async fn claims(attacker: &Attacker) {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
+    let mut scripted = attacker.session(&all).await;
     attacker.ready();
     for replica in all.iter().cycle() {
         let look = read(
@@ -24,18 +24,20 @@ pub(super) async fn claims(attacker: &Attacker) {
             ReadMode::Rdp,
             *replica,
         );
-        let look = hand.send_waiting(&[*replica], look).await;
-        let found = hand.answers(look, 1, |answer| match answer {
+        let look = scripted.send_waiting(&[*replica], look).await;
+        let found = scripted.answers(look, 1, |answer| match answer {
             ReplyBody::Found { candidates, .. } => Some(candidates),
             _ => Some(Vec::new()),
         });
         let found = timeout(Duration::from_secs(1), found).await;
         for candidate in found.into_iter().flatten().flat_map(|(_, found)| found) {
             let take = TakeRequest {
-                take: hand.take(&candidate.id, candidate.hash, None),
+                take: scripted.take(&candidate.id, candidate.hash, None),
                 content: None,
             };
-            hand.send_waiting(&[*replica], ClientBody::Take(take)).await;
+            scripted
+                .send_waiting(&[*replica], ClientBody::Take(take))
+                .await;
         }
         sleep(INTERVAL).await;
     }

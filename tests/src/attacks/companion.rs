@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::Attack;
 use super::attacker::{Attacker, READY};
 use crate::live::busy;
-use crate::process::{Guise, end_with_stdin};
+use crate::process::{ProcessRole, end_with_stdin};
 
 /// Time limit for the preparation. An attack that needs longer is measured as far as it has come.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,7 +24,7 @@ const SLICE: Duration = Duration::from_millis(1);
 pub enum Role {
     /// A replica.
     #[command(flatten)]
-    Replica(Guise),
+    Replica(ProcessRole),
     /// The attacker.
     #[command(hide = true)]
     Attacker {
@@ -45,12 +45,12 @@ impl Role {
     /// Plays the role if there is one. Otherwise does `work`, which gets the path of this program.
     pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
         match role {
-            None => Guise::play_or(None, work),
-            Some(Self::Replica(guise)) => Guise::play_or(Some(guise), work),
+            None => ProcessRole::play_or(None, work),
+            Some(Self::Replica(role)) => ProcessRole::play_or(Some(role), work),
             Some(Self::Attacker { attack, folder }) => {
                 thread::spawn(end_with_stdin);
                 let attacker = Attacker::load(folder);
-                Guise::play_or(None, async |_| {
+                ProcessRole::play_or(None, async |_| {
                     attack.run(&attacker).await;
                     ExitCode::SUCCESS
                 })

@@ -15,14 +15,14 @@ const CONTENTS: u64 = 1000;
 /// write-back would take longer than the one before.
 pub(super) async fn contents(attacker: &Attacker) {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
+    let mut scripted = attacker.session(&all).await;
     let attributes = Some(Attributes {
         read: None,
         take: Some(vec![attacker.key()]),
         expiry: None,
     });
     loop {
-        let id = hand.new_id(&space_name(correct_client::SPACE));
+        let id = scripted.new_id(&space_name(correct_client::SPACE));
         let payload = |number| {
             codec::encode(&EntryPayload {
                 id: id.clone(),
@@ -35,16 +35,16 @@ pub(super) async fn contents(attacker: &Attacker) {
             .iter()
             .map(|payload| (Kind::Entry, &payload[..]))
             .collect();
-        let seals = hand.signer().seal(&messages);
-        let signer = hand.signer().public();
+        let seals = scripted.signer().seal(&messages);
+        let signer = scripted.signer().public();
         for (payload, seal) in payloads.into_iter().zip(seals) {
             let entry = SignedBytes {
                 payload,
                 signer,
                 seal,
             };
-            let sent = hand.send_waiting(&all, write_back(entry)).await;
-            answered(&mut hand, sent, all.len()).await;
+            let sent = scripted.send_waiting(&all, write_back(entry)).await;
+            answered(&mut scripted, sent, all.len()).await;
             attacker.ready();
         }
     }

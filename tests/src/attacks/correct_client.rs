@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::Scene;
+use super::Conditions;
 use crate::process::Deployment;
 
 /// The space of the correct clients.
@@ -56,7 +56,7 @@ pub(super) const FOREIGN: u64 = 1 << 60;
 
 /// The results of the correct client.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct ClientResults {
     /// How long each operation took.
     pub(super) took: Vec<Duration>,
     /// Operations that ended with an error or not in time.
@@ -69,7 +69,7 @@ pub(super) struct Seen {
     pub(super) taken: BTreeSet<u64>,
 }
 
-impl Seen {
+impl ClientResults {
     fn on_failure(&mut self, why: String) {
         self.failed += 1;
         self.first_fault.get_or_insert(why);
@@ -95,13 +95,16 @@ pub(super) struct CorrectClient {
     waiting: Space,
     /// The configuration for new connections.
     config: Config,
-    scene: Scene,
-    seen: Arc<Mutex<Seen>>,
+    scene: Conditions,
+    seen: Arc<Mutex<ClientResults>>,
 }
 
 impl CorrectClient {
     /// Connects both clients.
-    pub(super) async fn connect(deployment: &Deployment, scene: Scene) -> Result<Self, String> {
+    pub(super) async fn connect(
+        deployment: &Deployment,
+        scene: Conditions,
+    ) -> Result<Self, String> {
         let config = |number| {
             let config = Config::new(deployment.cluster().clone(), deployment.client(number));
             config.map_err(|error| error.to_string())
@@ -141,7 +144,7 @@ impl CorrectClient {
     }
 
     /// Works for this time. Returns the results, and how long the work really took.
-    pub(super) async fn work(self, duration: Duration) -> (Seen, Duration) {
+    pub(super) async fn work(self, duration: Duration) -> (ClientResults, Duration) {
         let connects = self.scene.connects;
         let began = Instant::now();
         let end = began + duration;
@@ -267,7 +270,7 @@ impl CorrectClient {
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn seen(&self) -> MutexGuard<'_, ClientResults> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

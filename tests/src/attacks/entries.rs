@@ -39,15 +39,15 @@ pub(super) async fn listing(attacker: &Attacker) {
     // No client has this key.
     write(attacker, SPACE, PublicKey([1; 32]), LISTED, LONG_BYTES).await;
     attacker.ready();
-    let flood = |mut hand: ScriptedClient, replica| async move {
+    let flood = |mut scripted: ScriptedClient, replica| async move {
         let list = ClientBody::List {
             space: space_name(SPACE),
             template: Template(vec![Pattern::Any; 4]),
             after: None,
         };
-        let frame = hand.frame(list);
-        hand.ignore_answers();
-        hand.flood(replica, frame).await;
+        let frame = scripted.frame(list);
+        scripted.ignore_answers();
+        scripted.flood(replica, frame).await;
     };
     attacker.at_each(flood).await;
 }

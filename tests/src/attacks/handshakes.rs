@@ -19,7 +19,7 @@ const HANDSHAKES: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(4);
 
 /// Starts handshakes and never finishes them. They must not occupy all places, or no other client could connect.
-pub(super) async fn door(attacker: &Attacker) {
+pub(super) async fn flood(attacker: &Attacker) {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
     let subject = Subject::client("stranger").expect("a legal name");
     let stranger = authority

@@ -13,7 +13,7 @@ const SHAPES: u32 = 3_u32.pow(FIELDS);
 /// Reads with templates of 81 shapes in turn. Each index costs memory, and time for each tuple that is written.
 pub(super) async fn indices(attacker: &Attacker) {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
+    let mut scripted = attacker.session(&all).await;
     // The second field of these tuples has the same type as the third.
     let typed = correct_client::jobs().0.swap_remove(1);
     for shape in (0..SHAPES).cycle() {
@@ -27,7 +27,7 @@ pub(super) async fn indices(attacker: &Attacker) {
         };
         let template = Template((0..FIELDS).map(pattern).collect());
         let probe = read(correct_client::SPACE, template, ReadMode::Rdp, all[0]);
-        let request = hand.send_waiting(&all, probe).await;
-        answered(&mut hand, request, all.len()).await;
+        let request = scripted.send_waiting(&all, probe).await;
+        answered(&mut scripted, request, all.len()).await;
     }
 }

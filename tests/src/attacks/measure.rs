@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// The process beside the correct client.
 #[derive(Clone, Copy, Debug)]
-enum Beside {
+enum Load {
     Attack,
     /// A busy loop that uses this share of one core.
     Busy(f64),
@@ -31,10 +31,10 @@ enum Beside {
 /// Measures the effect of an attack with `program`, which plays the roles of [`super::Role`]. Each run takes `duration` and has a
 /// new cluster, so that runs do not influence each other.
 pub async fn measure(program: &Path, attack: Attack, duration: Duration) -> Result<Row, String> {
-    let trial = run(program, attack, Beside::Attack, TRIAL).await?;
-    let before = run(program, attack, Beside::Busy(trial.cpu), duration).await?;
-    let attacked = run(program, attack, Beside::Attack, duration).await?;
-    let after = run(program, attack, Beside::Busy(attacked.cpu), duration).await?;
+    let trial = run(program, attack, Load::Attack, TRIAL).await?;
+    let before = run(program, attack, Load::Busy(trial.cpu), duration).await?;
+    let attacked = run(program, attack, Load::Attack, duration).await?;
+    let after = run(program, attack, Load::Busy(attacked.cpu), duration).await?;
     Ok(Row {
         attack,
         alone: [before, after],
@@ -45,7 +45,7 @@ pub async fn measure(program: &Path, attack: Attack, duration: Duration) -> Resu
 async fn run(
     program: &Path,
     attack: Attack,
-    beside: Beside,
+    beside: Load,
     duration: Duration,
 ) -> Result<Run, String> {
     let scene = attack.scene();
@@ -63,8 +63,8 @@ async fn run(
     let correct = CorrectClient::connect(cluster.deployment(), scene).await?;
     correct.write_stock(scene.stock).await?;
     let companion = match beside {
-        Beside::Attack => Companion::attack(program, attack, cluster.deployment().path()).await?,
-        Beside::Busy(share) => Companion::busy(program, share).await?,
+        Load::Attack => Companion::attack(program, attack, cluster.deployment().path()).await?,
+        Load::Busy(share) => Companion::busy(program, share).await?,
     };
     let used_before = companion.cpu_time();
     let mut disk = 0;

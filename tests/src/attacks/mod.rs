@@ -54,7 +54,7 @@ pub enum Attack {
     /// Reserves the tuples of correct workers in one session after the other, and takes none.
     Queue,
     /// Starts handshakes from 4 addresses and never finishes them, while correct clients connect.
-    Door,
+    HandshakeFlood,
     /// Sends a Take for each tuple of correct clients to one replica only, and never finishes it.
     Claims,
     /// Begins 4096 absence checks for tuples that correct clients write.
@@ -81,11 +81,11 @@ impl Attack {
     }
 
     /// Returns the conditions that the attack needs.
-    fn scene(self) -> Scene {
-        Scene {
+    fn scene(self) -> Conditions {
+        Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
             disk_mib: (self == Self::Fill).then_some(64),
-            connects: matches!(self, Self::Door | Self::Sessions),
+            connects: matches!(self, Self::HandshakeFlood | Self::Sessions),
             competes: self == Self::Claims,
         }
     }
@@ -103,7 +103,7 @@ impl Attack {
             Self::Watchmem => absence_checks::watchmem(attacker).await,
             Self::Fill => storage::fill(attacker).await,
             Self::Queue => reservations::queue(attacker).await,
-            Self::Door => handshakes::door(attacker).await,
+            Self::HandshakeFlood => handshakes::flood(attacker).await,
             Self::Claims => claims::claims(attacker).await,
             Self::Absences => absence_checks::absences(attacker).await,
             Self::Sessions => visitors::sessions(attacker).await,
@@ -118,7 +118,7 @@ impl Attack {
 
 /// The circumstances of a run. They are the same with and without the attack.
 #[derive(Clone, Copy, Debug)]
-struct Scene {
+struct Conditions {
     /// Number of tuples that correct clients have written before.
     stock: u64,
     /// Size of each replica's disk, if it is small.

@@ -12,19 +12,19 @@ use crate::process::Target;
 pub(super) async fn recoveries(attacker: &Attacker) {
     let all = attacker.replicas();
     let halves = all.split_at(all.len() / 2);
-    let mut hand = attacker.session(&all).await;
-    hand.ignore_answers();
+    let mut scripted = attacker.session(&all).await;
+    scripted.ignore_answers();
     attacker.ready();
     for number in 0_u64.. {
-        let id = hand.new_id(&space_name(SPACE));
-        let entry = hand.entry(id.clone(), Tuple(vec![number.into()]));
+        let id = scripted.new_id(&space_name(SPACE));
+        let entry = scripted.entry(id.clone(), Tuple(vec![number.into()]));
         let target = Target { id, entry };
         for half in [halves.0, halves.1] {
             let take = TakeRequest {
-                take: hand.take_of(&target, None),
+                take: scripted.take_of(&target, None),
                 content: Some(Content::Signed(target.entry.clone())),
             };
-            hand.send_waiting(half, ClientBody::Take(take)).await;
+            scripted.send_waiting(half, ClientBody::Take(take)).await;
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Attack;
-use super::correct_client::Seen;
+use super::correct_client::ClientResults;
 use crate::soak::per_mille;
 
 /// The head of the table, in Markdown.
@@ -38,7 +38,7 @@ pub(super) struct Run {
 
 impl Run {
     /// Creates the results of a run in which the client saw this within `time`.
-    pub(super) fn new(mut seen: Seen, time: Duration) -> Self {
+    pub(super) fn new(mut seen: ClientResults, time: Duration) -> Self {
         seen.took.sort_unstable();
         let succeeded = seen.took.len() as f64 - seen.failed as f64;
         Self {
@@ -198,9 +198,9 @@ mod tests {
     /// Returns a run of 100 operations that took this many milliseconds each.
     fn run(ms: u64) -> Run {
         let took = vec![Duration::from_millis(ms); 100];
-        let seen = Seen {
+        let seen = ClientResults {
             took,
-            ..Seen::default()
+            ..ClientResults::default()
         };
         Run::new(seen, Duration::from_millis(100 * ms))
     }

@@ -18,16 +18,16 @@ pub(super) async fn queue(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut sessions = Vec::new();
     for _ in 0..SESSIONS {
-        let mut hand = attacker.session(&all).await;
-        hand.ignore_answers();
-        sessions.push(hand);
+        let mut scripted = attacker.session(&all).await;
+        scripted.ignore_answers();
+        sessions.push(scripted);
     }
     attacker.ready();
     loop {
-        for hand in &mut sessions {
+        for scripted in &mut sessions {
             for template in [correct_client::jobs(), correct_client::handed()] {
                 let enter = read(correct_client::SPACE, template, ReadMode::Inp, all[0]);
-                hand.send_waiting(&all, enter).await;
+                scripted.send_waiting(&all, enter).await;
             }
             sleep(INTERVAL).await;
         }

@@ -40,12 +40,12 @@ async fn write_until_refused(space: Space, number: u64) {
 /// Writes back new entries. A replica relays them to the others, for which they are messages of a replica, not of the client.
 pub(super) async fn relays(attacker: &Attacker) {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
-    hand.ignore_answers();
+    let mut scripted = attacker.session(&all).await;
+    scripted.ignore_answers();
     attacker.ready();
     for replica in all.iter().cycle() {
         let tuple = Tuple(vec![vec![7; SHORT_BYTES].into()]);
-        let entry = hand.new_entry(&space_name(SPACE), tuple);
-        hand.send_waiting(&[*replica], write_back(entry)).await;
+        let entry = scripted.new_entry(&space_name(SPACE), tuple);
+        scripted.send_waiting(&[*replica], write_back(entry)).await;
     }
 }

@@ -38,15 +38,15 @@ pub(super) async fn sessions(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut sessions = Vec::new();
     for _ in 0..SESSIONS {
-        let mut hand = attacker.session(&all).await;
+        let mut scripted = attacker.session(&all).await;
         let blocked = read(
             correct_client::SPACE,
             correct_client::jobs(),
             ReadMode::In,
             all[0],
         );
-        hand.send_waiting(&all, blocked).await;
-        sessions.push(hand);
+        scripted.send_waiting(&all, blocked).await;
+        sessions.push(scripted);
     }
     attacker.ready();
     std::future::pending().await

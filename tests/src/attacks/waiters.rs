@@ -56,19 +56,19 @@ async fn wait(
     mode: ReadMode,
 ) -> ScriptedClient {
     let all = attacker.replicas();
-    let mut hand = attacker.session(&all).await;
+    let mut scripted = attacker.session(&all).await;
     let mut last = None;
     for _ in 0..WAITERS {
         for replica in &all {
             let blocked = read(space, template.clone(), mode, *replica);
-            last = Some(hand.send_waiting(&[*replica], blocked).await);
+            last = Some(scripted.send_waiting(&[*replica], blocked).await);
         }
     }
     if let Some(last) = last {
-        answered(&mut hand, last, 1).await;
+        answered(&mut scripted, last, 1).await;
     }
-    hand.ignore_answers();
-    hand
+    scripted.ignore_answers();
+    scripted
 }
 
 /// Writes tuples for which correct workers wait, and takes them back before the workers can take them.

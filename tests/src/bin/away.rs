@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bts_tests::away::{self, Plan};
-use bts_tests::process::{Guise, print_result};
+use bts_tests::process::{ProcessRole, print_result};
 use clap::Parser;
 
 /// Measures how long a replica needs to catch up after it was stopped.
@@ -19,12 +19,12 @@ struct Arguments {
     #[arg(long, default_value_t = 64)]
     at_once: u64,
     #[command(subcommand)]
-    guise: Option<Guise>,
+    role: Option<ProcessRole>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Guise::play_or(arguments.guise.as_ref(), async |program| {
+    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
         let plan = Plan {
             operations: arguments.operations,
             at_once: arguments.at_once.max(1),

@@ -4,7 +4,7 @@
 
 use std::process::ExitCode;
 
-use bts_tests::process::Guise;
+use bts_tests::process::ProcessRole;
 use clap::Parser;
 
 /// Runs one replica, correct or faulty, or one worker, for tests.
@@ -12,9 +12,9 @@ use clap::Parser;
 #[command(name = "bts-node", version)]
 struct Arguments {
     #[command(subcommand)]
-    guise: Guise,
+    role: ProcessRole,
 }
 
 fn main() -> ExitCode {
-    Arguments::parse().guise.play()
+    Arguments::parse().role.play()
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use bts_tests::crash::{self, Plan, Tally};
-use bts_tests::process::Guise;
+use bts_tests::process::ProcessRole;
 use clap::Parser;
 
 /// Kills replicas again and again while clients work, and counts lost and duplicated tuples.
@@ -27,12 +27,12 @@ struct Arguments {
     #[arg(long, default_value_t = 3)]
     clients: usize,
     #[command(subcommand)]
-    guise: Option<Guise>,
+    role: Option<ProcessRole>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Guise::play_or(arguments.guise.as_ref(), async |program| {
+    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
         let plan = Plan {
             cycles: arguments.cycles,
             round: arguments.round.max(1),

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 
 use bts_tests::live;
-use bts_tests::process::{Guise, print_result};
+use bts_tests::process::{ProcessRole, print_result};
 use clap::Parser;
 
 /// Measures how long a replica with many entries takes to start, and how much memory it needs.
@@ -15,12 +15,12 @@ struct Arguments {
     #[arg(long, default_value_t = 50_000)]
     entries: u64,
     #[command(subcommand)]
-    guise: Option<Guise>,
+    role: Option<ProcessRole>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Guise::play_or(arguments.guise.as_ref(), async |program| {
+    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
         print_result(live::run(program, arguments.entries).await)
     })
 }

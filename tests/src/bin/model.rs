@@ -8,7 +8,7 @@ use std::time::Instant;
 use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::search::Verdict;
-use bts_tests::model::swap::rules::{self, BrokenSwapRule, RuleBounds, Sought};
+use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
 use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
 use clap::{Parser, ValueEnum};
@@ -131,7 +131,7 @@ fn broken_swaps(arguments: &Arguments) -> bool {
     let mut is_as_wanted = true;
     let broken_rules = BrokenSwapRule::value_variants().iter().copied();
     for broken in [None].into_iter().chain(broken_rules.map(Some)) {
-        let is_wrong = Sought::PAIRS.into_iter().any(|reads| {
+        let is_wrong = ReadTemplate::PAIRS.into_iter().any(|reads| {
             let bounds = RuleBounds {
                 replicas: arguments.replicas,
                 faults: arguments.faults,

@@ -5,7 +5,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bts_tests::mutants::{self, Effort, Failure, Mutated, table};
+use bts_tests::mutants::{self, Failure, Mutated, SearchBudget, table};
 use clap::Parser;
 
 /// Breaks each rule of the protocol on purpose, and shows which checks notice it.
@@ -121,8 +121,8 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     Ok(caught == all.len())
 }
 
-fn effort(arguments: &Arguments) -> Effort {
-    Effort {
+fn effort(arguments: &Arguments) -> SearchBudget {
+    SearchBudget {
         from: arguments.from,
         least_seeds: arguments.least_seeds,
         most_seeds: arguments.most_seeds,

@@ -41,14 +41,14 @@ struct Arguments {
 }
 
 /// Writes histories in the order of their seeds, although the runs may end in another order.
-struct Scribe {
+struct HistoryWriter {
     file: File,
     next: u64,
     early: BTreeMap<u64, String>,
     written: io::Result<()>,
 }
 
-impl Scribe {
+impl HistoryWriter {
     fn new(file: File, next: u64) -> Self {
         Self {
             file,
@@ -75,21 +75,21 @@ fn main() -> io::Result<ExitCode> {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let jobs = arguments.jobs.unwrap_or(cores);
     let file = arguments.history.as_ref().map(File::create).transpose()?;
-    let scribe = file.map(|file| Mutex::new(Scribe::new(file, arguments.from)));
+    let writer = file.map(|file| Mutex::new(HistoryWriter::new(file, arguments.from)));
     let seeds = arguments.from..arguments.from + arguments.seeds;
     for seed in seeds.clone().filter(|_| arguments.trace) {
         println!("{}", batch::explain(seed, true));
     }
     let batch = batch::run(seeds, jobs, arguments.first, |ended| {
-        if let Some(scribe) = &scribe {
-            scribe.lock().expect("nobody panics there").note(ended);
+        if let Some(writer) = &writer {
+            writer.lock().expect("nobody panics there").note(ended);
         }
         if ended.failed() {
             println!("{}", batch::explain(ended.seed, false));
         }
     });
-    if let Some(scribe) = scribe {
-        scribe.into_inner().expect("nobody panics there").written?;
+    if let Some(writer) = writer {
+        writer.into_inner().expect("nobody panics there").written?;
     }
     if arguments.coverage {
         print!("{}", batch.coverage);

@@ -4,7 +4,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bts_tests::process::{Guise, print_result};
+use bts_tests::process::{ProcessRole, print_result};
 use bts_tests::soak::{self, Plan, Sample};
 use clap::Parser;
 
@@ -25,12 +25,12 @@ struct Arguments {
     #[arg(long, default_value_t = 32)]
     at_once: usize,
     #[command(subcommand)]
-    guise: Option<Guise>,
+    role: Option<ProcessRole>,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Guise::play_or(arguments.guise.as_ref(), async |program| {
+    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
         let plan = Plan {
             duration: Duration::from_secs(arguments.seconds),
             interval: Duration::from_secs(arguments.interval.max(1)),

@@ -25,8 +25,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::ids::EntryId;
 use bts_core::message::FoundEntry;
 
-use super::history::{Answer, Moment, Operation, Shown};
-use evidence::{Content, Evidence, NEVER, Taking, is_blind};
+use super::history::{Answer, DisplayEntry, Moment, Operation};
+use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
 
 /// Returns the violations of a history, with the operations that they concern.
 pub fn violations(history: &[Operation]) -> Vec<String> {
@@ -56,7 +56,7 @@ fn nonsense(operation: &Operation) -> Option<String> {
 /// Reports an entry if no operation can have written it with this tuple.
 fn never_written(seen: &Operation, content: &Content<'_>) -> Option<String> {
     let nobody = content.writers.is_empty();
-    nobody.then(|| format!("never written: {} in {seen}", Shown(&content.found)))
+    nobody.then(|| format!("never written: {} in {seen}", DisplayEntry(&content.found)))
 }
 
 /// Reports an entry that was seen before it can have been written. An entry is written after the start of its operation, and a
@@ -69,7 +69,7 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
 /// Reports an entry that was seen after it was gone. It cannot come back, because ids are written once. It is gone after an
 /// operation took it, after its replacement was seen, or after a reader found nothing although it had been written.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
-    let Taking {
+    let TakeEvidence {
         gone_by, gone_for, ..
     } = evidence.takings[&content.found.id];
     let late = gone_by < seen.started;
@@ -107,20 +107,25 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
     let gone = evidence.takings.values().filter(|t| t.gone_by != NEVER);
-    let gone = gone.map(|taking| &taking.ways);
+    let gone = gone.map(|taking| &taking.changes);
     let mut left: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
     let mut found = Vec::new();
-    for ways in written.chain(gone) {
-        let operations: BTreeSet<usize> =
-            ways.iter().map(|way| evidence.ways[*way].number).collect();
+    for changes in written.chain(gone) {
+        let operations: BTreeSet<usize> = changes
+            .iter()
+            .map(|change| evidence.changes[*change].number)
+            .collect();
         let (1, Some(operation)) = (operations.len(), operations.first()) else {
             continue;
         };
-        let left = left.entry(*operation).or_insert_with(|| ways.clone());
+        let left = left.entry(*operation).or_insert_with(|| changes.clone());
         let was_possible = !left.is_empty();
-        left.retain(|way| ways.contains(way));
-        if let (true, true, Some(way)) = (was_possible, left.is_empty(), ways.first()) {
-            found.push(format!("two effects: {}", evidence.ways[*way].operation));
+        left.retain(|change| changes.contains(change));
+        if let (true, true, Some(change)) = (was_possible, left.is_empty(), changes.first()) {
+            found.push(format!(
+                "two effects: {}",
+                evidence.changes[*change].operation
+            ));
         }
     }
     found
@@ -146,24 +151,24 @@ fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> 
     };
     let names: Vec<_> = covering
         .iter()
-        .map(|one| Shown(&one.found).to_string())
+        .map(|one| DisplayEntry(&one.found).to_string())
         .collect();
     Some(format!("overlooked {}: {operation}", names.join(" ")))
 }
 
 /// A content, with the moment after which it is present, and the moment until which it is.
-type There<'c, 'a> = (Moment, Moment, &'c Content<'a>);
+type Presence<'c, 'a> = (Moment, Moment, &'c Content<'a>);
 
 /// Returns contents of which one is present at each moment from start to end. `there` is sorted by the first moment.
 fn covering<'c, 'a>(
-    there: &[There<'c, 'a>],
+    there: &[Presence<'c, 'a>],
     started: Moment,
     ended: Moment,
 ) -> Option<Vec<&'c Content<'a>>> {
     let mut used = Vec::new();
     let mut at = started;
     while at <= ended {
-        let covers = |(from, until, _): &&There<'_, '_>| *from < at && at < *until;
+        let covers = |(from, until, _): &&Presence<'_, '_>| *from < at && at < *until;
         let farthest = there
             .iter()
             .filter(covers)

@@ -178,17 +178,18 @@ impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Written(id) => write!(f, "written {id}"),
-            Self::Found(found) => write!(f, "{}", Shown(found)),
+            Self::Found(found) => write!(f, "{}", DisplayEntry(found)),
             Self::Swapped(taken, puts) => {
-                write!(f, "{} became", Shown(taken))?;
+                write!(f, "{} became", DisplayEntry(taken))?;
                 puts.iter()
-                    .try_for_each(|replacement| write!(f, " {}", Shown(replacement)))
+                    .try_for_each(|replacement| write!(f, " {}", DisplayEntry(replacement)))
             }
-            Self::Declined(found) => write!(f, "declined {}", Shown(found)),
+            Self::Declined(found) => write!(f, "declined {}", DisplayEntry(found)),
             Self::None => f.write_str("none"),
             Self::Listed(all) => {
                 write!(f, "{} listed", all.len())?;
-                all.iter().try_for_each(|one| write!(f, " {}", Shown(one)))
+                all.iter()
+                    .try_for_each(|one| write!(f, " {}", DisplayEntry(one)))
             }
             Self::Open(effects) => {
                 f.write_str("?")?;
@@ -202,20 +203,20 @@ impl fmt::Display for Answer {
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Write(found) => write!(f, "+{}", Shown(found)),
+            Self::Write(found) => write!(f, "+{}", DisplayEntry(found)),
             Self::Replace(taken, puts) => {
-                write!(f, "-{}", Shown(taken))?;
+                write!(f, "-{}", DisplayEntry(taken))?;
                 puts.iter()
-                    .try_for_each(|replacement| write!(f, "+{}", Shown(replacement)))
+                    .try_for_each(|replacement| write!(f, "+{}", DisplayEntry(replacement)))
             }
         }
     }
 }
 
 #[derive(Debug)]
-pub struct Shown<'a>(pub &'a FoundEntry);
+pub struct DisplayEntry<'a>(pub &'a FoundEntry);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for DisplayEntry<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.0.id, short(&self.0.tuple))
     }

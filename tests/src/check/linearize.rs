@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
 use super::bits::Bits;
-use super::history::{Operation, Shown};
-use super::spec::{Contents, Duty, Step};
+use super::history::{DisplayEntry, Operation};
+use super::spec::{AllowedSteps, Contents, Step};
 
 /// The search gives up when the states that it has visited in one part of a history take this many bytes. So a program with eight
 /// searches at once stays below a gigabyte.
@@ -98,15 +98,15 @@ impl Candidate<'_> {
 /// Returns the operations on each set of linked entries, in the order of their start.
 fn parts<'a>(history: &'a [Operation], contents: &Contents) -> Vec<Vec<Candidate<'a>>> {
     let candidates = history.iter().flat_map(|operation| {
-        let duties = contents.duties(operation).into_iter();
-        duties.map(move |Duty { steps, required }| Candidate {
+        let allowed_steps = contents.allowed_steps(operation).into_iter();
+        allowed_steps.map(move |AllowedSteps { steps, required }| Candidate {
             operation,
             steps,
             required,
         })
     });
     let candidates: Vec<_> = candidates.filter(|c| !c.steps.is_empty()).collect();
-    let mut groups = Groups::new(contents.len());
+    let mut groups = DisjointSets::new(contents.len());
     for candidate in &candidates {
         groups.join_all(candidate.steps.iter().flat_map(Step::touched));
     }
@@ -126,9 +126,9 @@ fn parts<'a>(history: &'a [Operation], contents: &Contents) -> Vec<Vec<Candidate
 
 /// Disjoint sets of numbers.
 #[derive(Debug)]
-struct Groups(Vec<usize>);
+struct DisjointSets(Vec<usize>);
 
-impl Groups {
+impl DisjointSets {
     fn new(count: usize) -> Self {
         Self((0..count).collect())
     }
@@ -290,7 +290,7 @@ impl<'a> Search<'a> {
             order: self.longest.iter().map(show).collect(),
             state: present
                 .filter_map(|number| self.contents.content(number))
-                .map(|content| Shown(content).to_string())
+                .map(|content| DisplayEntry(content).to_string())
                 .collect(),
             blocked: required.map(show).collect(),
         }

@@ -12,7 +12,7 @@ use bts_core::message::FoundEntry;
 use super::history::{self, Answer, Call, Operation};
 
 /// A history with its name.
-pub type Named = (String, Vec<Operation>);
+pub type NamedHistory = (String, Vec<Operation>);
 
 /// Why a text is not a file of histories.
 #[derive(Debug)]
@@ -39,8 +39,8 @@ pub fn write(name: &str, history: &[Operation]) -> String {
 }
 
 /// Parses the histories in a text.
-pub fn read(text: &str) -> Result<Vec<Named>, BadLine> {
-    let mut histories: Vec<Named> = Vec::new();
+pub fn read(text: &str) -> Result<Vec<NamedHistory>, BadLine> {
+    let mut histories: Vec<NamedHistory> = Vec::new();
     for (number, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.is_empty()) {
         let bad = |why: String| BadLine { number, why };
         match HistoryLine::parse(text).map_err(|error: InvalidLine| bad(error.to_string()))? {

@@ -48,7 +48,7 @@ impl Step {
 
 /// The possible steps of an operation. It took one of them if this is `required`; otherwise it took one or none.
 #[derive(Clone, Debug)]
-pub(super) struct Duty {
+pub(super) struct AllowedSteps {
     pub(super) steps: Vec<Step>,
     pub(super) required: bool,
 }
@@ -97,8 +97,8 @@ impl Contents {
     /// Returns what the operation did, according to its answer. Most operations are one step. A listing is many, because it is
     /// not atomic: each entry that it lists was present at some moment, and each other match was absent at some moment. An entry
     /// is listed with one of its contents.
-    pub(super) fn duties(&self, operation: &Operation) -> Vec<Duty> {
-        let must = |step: Step| Duty {
+    pub(super) fn allowed_steps(&self, operation: &Operation) -> Vec<AllowedSteps> {
+        let must = |step: Step| AllowedSteps {
             steps: vec![step],
             required: true,
         };
@@ -110,7 +110,7 @@ impl Contents {
             Answer::Swapped(taken, puts) => vec![must(self.replace(taken, puts))],
             Answer::Found(found) | Answer::Declined(found) => vec![must(self.read(found))],
             Answer::None => vec![must(self.absent(self.findable(operation)))],
-            Answer::Open(effects) => vec![Duty {
+            Answer::Open(effects) => vec![AllowedSteps {
                 steps: effects.iter().map(|e| self.effect(e)).collect(),
                 required: false,
             }],
@@ -138,7 +138,7 @@ impl Contents {
     /// Adds a number to `taken_marks` for each id that several operations may write. A replacement needs none, because the entry
     /// before it cannot be taken again.
     fn add_taken_marks(&mut self, operations: &[Operation]) {
-        let mut ways = BTreeMap::<&EntryId, usize>::new();
+        let mut writers = BTreeMap::<&EntryId, usize>::new();
         let mut contents = BTreeMap::<&EntryId, usize>::new();
         for content in &self.all {
             *contents.entry(&content.id).or_default() += 1;
@@ -156,12 +156,12 @@ impl Contents {
                 _ => None,
             };
             for id in possible.chain(written) {
-                *ways.entry(id).or_default() += 1;
+                *writers.entry(id).or_default() += 1;
             }
         }
         let several = contents
             .into_iter()
-            .chain(ways)
+            .chain(writers)
             .filter(|(_, count)| *count > 1);
         let ids: BTreeSet<_> = several.map(|(id, _)| id.clone()).collect();
         self.taken_marks = ids.into_iter().zip(self.all.len()..).collect();

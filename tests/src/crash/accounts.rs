@@ -78,18 +78,18 @@ mod tests {
     }
 
     #[test]
-    fn accounts_of_what_is_taken_or_there_are_right() {
+    fn accounts_balance_if_each_tuple_is_taken_or_present() {
         let accounts = Accounts::of(&[1, 2, 3], &[2], &[3, 1]);
         assert!(accounts.are_right(), "{accounts:?}");
     }
 
     #[test]
-    fn accounts_name_what_is_lost() {
+    fn accounts_name_lost_tuples() {
         assert_eq!(Accounts::of(&[1, 2, 3], &[2], &[3]), wrong(&[1], &[]));
     }
 
     #[test]
-    fn accounts_with_open_operations_allow_what_these_explain() {
+    fn accounts_allow_differences_that_open_operations_explain() {
         let accounts = Accounts::with_open(&[1, 2], &[2, 3], &[4], 1);
         assert!(accounts.are_right(), "{accounts:?}");
         let accounts = Accounts::with_open(&[1, 2], &[], &[], 1);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn accounts_name_what_came_back_or_came_twice() {
+    fn accounts_name_reappeared_and_duplicated_tuples() {
         assert_eq!(Accounts::of(&[1], &[1], &[1]), wrong(&[], &[1]));
         assert_eq!(Accounts::of(&[1], &[1, 1], &[]), wrong(&[], &[1]));
         assert_eq!(Accounts::of(&[1], &[], &[1, 1]), wrong(&[], &[1]));

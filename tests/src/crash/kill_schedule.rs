@@ -14,7 +14,7 @@ const MOMENT_MAX_US: u64 = 8_000;
 const DOWN_MAX_MS: u64 = 30;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum When {
+pub(super) enum Trigger {
     /// After this many further operations.
     Operations(u64),
     /// This long after the last cycle.
@@ -24,7 +24,7 @@ pub(super) enum When {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KillSchedule {
     /// When the additional delay begins.
-    pub(super) when: When,
+    pub(super) when: Trigger,
     /// The additional delay.
     pub(super) moment: Duration,
     /// The replicas that are killed at once.
@@ -39,8 +39,8 @@ impl KillSchedule {
     /// Draws the next cycle of a cluster with this many replicas.
     pub(super) fn draw(rng: &mut Rng, replicas: u16) -> Self {
         let when = match rng.chance(750) {
-            true => When::Operations(rng.between(1, OPERATIONS_MAX)),
-            false => When::Time(Duration::from_millis(rng.below(WAIT_MAX_MS))),
+            true => Trigger::Operations(rng.between(1, OPERATIONS_MAX)),
+            false => Trigger::Time(Duration::from_millis(rng.below(WAIT_MAX_MS))),
         };
         let mut order: Vec<u16> = (0..replicas).collect();
         rng.shuffle(&mut order);
@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ruin_of_a_seed_is_the_same_each_time_and_all_kinds_are_drawn() {
+    fn kill_schedule_is_deterministic_and_includes_all_kinds() {
         let draw = || {
             let mut rng = Rng::new(5);
             (0..200).map(move |_| KillSchedule::draw(&mut rng, 4))
@@ -79,6 +79,6 @@ mod tests {
         for killed in [1, 2, 4] {
             assert!(draw().any(|kills| kills.killed.len() == killed), "{killed}");
         }
-        assert!(draw().any(|kills| matches!(kills.when, When::Time(_))));
+        assert!(draw().any(|kills| matches!(kills.when, Trigger::Time(_))));
     }
 }

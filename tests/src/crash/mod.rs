@@ -8,7 +8,7 @@
 //! checked. The remaining tuples are checked again when the run ends.
 
 mod accounts;
-mod crowd;
+mod client_pool;
 mod kill_schedule;
 mod run;
 

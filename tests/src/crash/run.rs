@@ -13,8 +13,8 @@ use bts_core::tuple::Tuple;
 use tokio::time::sleep;
 
 use super::accounts::Accounts;
-use super::crowd::{Book, Crowd, counter_in, list};
-use super::kill_schedule::{KillSchedule, When};
+use super::client_pool::{ClientPool, RoundState, counter_in, list};
+use super::kill_schedule::{KillSchedule, Trigger};
 use crate::kit::rng::Rng;
 use crate::process::{CheckedBy, Cluster, Deployment, number_of};
 
@@ -88,7 +88,7 @@ pub async fn run(program: &Path, plan: &Plan, mut told: impl FnMut(&Tally)) -> T
     let mut run = Run {
         cluster: Cluster::start(program, deployment, &[]).await,
         tally: Tally::default(),
-        shelf: BTreeMap::new(),
+        leftovers: BTreeMap::new(),
     };
     match run.through(plan, &mut told).await {
         Ok(()) => {
@@ -105,7 +105,7 @@ struct Run {
     cluster: Cluster,
     tally: Tally,
     /// The tuples that earlier rounds left.
-    shelf: BTreeMap<SpaceName, Vec<u64>>,
+    leftovers: BTreeMap<SpaceName, Vec<u64>>,
 }
 
 impl Run {
@@ -123,23 +123,23 @@ impl Run {
 
     async fn round(&mut self, seed: u64, cycles: u64, clients: usize) -> Result<(), String> {
         let mut rng = Rng::new(seed);
-        let space = SpaceName::new(&format!("round-{}", self.shelf.len()));
-        let book = Arc::new(Book::new(space.map_err(|error| error.to_string())?));
+        let space = SpaceName::new(&format!("round-{}", self.leftovers.len()));
+        let round = Arc::new(RoundState::new(space.map_err(|error| error.to_string())?));
         let mut draws = rng.fork();
         let deployment = self.cluster.deployment();
-        let mut crowd = Crowd::start(deployment, &book, clients, &mut rng).await?;
-        let worked = self.work(cycles, &mut draws, &book, &mut crowd).await;
+        let mut pool = ClientPool::start(deployment, &round, clients, &mut rng).await?;
+        let worked = self.work(cycles, &mut draws, &round, &mut pool).await;
         // Clients that could not finish must not change tuples during the count.
-        drop(crowd);
-        self.tally.acknowledged += book.recorder.ended() as u64;
+        drop(pool);
+        self.tally.acknowledged += round.recorder.ended() as u64;
         if let Err(why) = worked {
-            let counted = self.count_after_failure(&book, clients).await;
+            let counted = self.count_after_failure(&round, clients).await;
             return Err(counted
                 .err()
                 .map_or(why.clone(), |more| format!("{why}\n{more}")));
         }
-        self.count(&book).await?;
-        match book.recorder.try_check()? {
+        self.count(&round).await?;
+        match round.recorder.try_check()? {
             CheckedBy::Exact => self.tally.checked.0 += 1,
             CheckedBy::Fast => self.tally.checked.1 += 1,
         }
@@ -150,26 +150,26 @@ impl Run {
         &mut self,
         cycles: u64,
         draws: &mut Rng,
-        book: &Book,
-        crowd: &mut Crowd,
+        round: &RoundState,
+        pool: &mut ClientPool,
     ) -> Result<(), String> {
         for cycle in 0..cycles {
             let kills = KillSchedule::draw(draws, REPLICAS);
-            let done = self.cycle(&kills, book, crowd).await;
+            let done = self.cycle(&kills, round, pool).await;
             done.map_err(|why| format!("cycle {cycle}, {kills:?}: {why}"))?;
         }
-        crowd.finish().await
+        pool.finish().await
     }
 
     async fn cycle(
         &mut self,
         kills: &KillSchedule,
-        book: &Book,
-        crowd: &mut Crowd,
+        round: &RoundState,
+        pool: &mut ClientPool,
     ) -> Result<(), String> {
         match kills.when {
-            When::Operations(count) => wait_for(count, book, crowd).await?,
-            When::Time(time) => sleep(time).await,
+            Trigger::Operations(count) => wait_for(count, round, pool).await?,
+            Trigger::Time(time) => sleep(time).await,
         }
         sleep(kills.moment).await;
         self.check_alive()?;
@@ -185,33 +185,33 @@ impl Run {
     }
 
     /// Compares the tuples that are present with the acknowledged operations.
-    async fn count(&mut self, book: &Book) -> Result<(), String> {
-        let listed = list(self.cluster.deployment(), &book.space).await?;
+    async fn count(&mut self, round: &RoundState) -> Result<(), String> {
+        let listed = list(self.cluster.deployment(), &round.space).await?;
         let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-        let (written, taken) = book.recorder.told();
+        let (written, taken) = round.recorder.told();
         let accounts = Accounts::of(&written, &taken, &numbers);
-        self.tally.charge(&accounts, &book.space)?;
-        let (counted, value) = (book.counted.load(Ordering::Relaxed), counter_in(&listed));
+        self.tally.charge(&accounts, &round.space)?;
+        let (counted, value) = (round.counted.load(Ordering::Relaxed), counter_in(&listed));
         if value != Some(counted) {
             return Err(format!("{counted} steps counted, the counter is {value:?}"));
         }
         self.tally.left += numbers.len() as u64;
-        self.shelf.insert(book.space.clone(), numbers);
+        self.leftovers.insert(round.space.clone(), numbers);
         Ok(())
     }
 
     /// Compares the tuples with the acknowledged operations of a round in which some clients could not finish.
-    async fn count_after_failure(&mut self, book: &Book, open: usize) -> Result<(), String> {
-        let listed = list(self.cluster.deployment(), &book.space).await?;
+    async fn count_after_failure(&mut self, round: &RoundState, open: usize) -> Result<(), String> {
+        let listed = list(self.cluster.deployment(), &round.space).await?;
         let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-        let (written, taken) = book.recorder.told();
+        let (written, taken) = round.recorder.told();
         let accounts = Accounts::with_open(&written, &taken, &numbers, open);
-        self.tally.charge(&accounts, &book.space)
+        self.tally.charge(&accounts, &round.space)
     }
 
     /// Checks that the tuples which earlier rounds left are still present.
     async fn look_back(&mut self) -> Result<(), String> {
-        for (space, left) in &self.shelf {
+        for (space, left) in &self.leftovers {
             let listed: Vec<Tuple> = list(self.cluster.deployment(), space).await?;
             let listed: Vec<u64> = listed.iter().map(number_of).collect();
             let accounts = Accounts::of(left, &[], &listed);
@@ -246,11 +246,11 @@ impl Run {
     }
 }
 
-async fn wait_for(count: u64, book: &Book, crowd: &mut Crowd) -> Result<(), String> {
+async fn wait_for(count: u64, round: &RoundState, pool: &mut ClientPool) -> Result<(), String> {
     let began = Instant::now();
-    let wanted = book.recorder.ended() as u64 + count;
-    while (book.recorder.ended() as u64) < wanted {
-        crowd.check()?;
+    let wanted = round.recorder.ended() as u64 + count;
+    while (round.recorder.ended() as u64) < wanted {
+        pool.check()?;
         if began.elapsed() > PROGRESS {
             return Err(format!("not {count} operations within {PROGRESS:?}"));
         }

@@ -29,7 +29,10 @@ pub(super) const ALL: &[Schedule] = &[
     Schedule::new("a6_forgotten_by_one", a6_forgotten_by_one),
     Schedule::new("hole_nobody_tells_of", hole_nobody_tells_of),
     Schedule::new("removal_nobody_tells_of", removal_nobody_tells_of),
-    Schedule::new("given_unverified", given_unverified),
+    Schedule::new(
+        "fetch_reply_with_a_forged_entry",
+        fetch_reply_with_a_forged_entry,
+    ),
     Schedule::new("skipped_version_is_forgotten", skipped_version_is_forgotten),
     Schedule::new("rd_beside_swaps", rd_beside_swaps),
     Schedule::new(
@@ -322,7 +325,7 @@ fn removal_nobody_tells_of() {
 }
 
 /// The faulty replica answers comparisons with an entry that its writer never signed.
-fn given_unverified() {
+fn fetch_reply_with_a_forged_entry() {
     let mut c = Cluster::new(4, 1, &[3]);
     let reader = c.client();
     let stranger = c.client_forge(0);
@@ -342,10 +345,10 @@ fn given_unverified() {
                 upto: asked.to,
                 items: Some(items),
             };
-            let given = FetchReply::Content(id.clone(), Content::Signed(entry.clone()));
+            let fetched = FetchReply::Content(id.clone(), Content::Signed(entry.clone()));
             let says = [
                 PeerMessage::RangeContents(answer),
-                PeerMessage::FetchReply(given),
+                PeerMessage::FetchReply(fetched),
             ];
             for message in says {
                 c.world.send(Flight {

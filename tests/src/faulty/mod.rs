@@ -1,24 +1,24 @@
 //! Faulty replicas as real processes. Most consist of the server of `bts-replica` and a state machine of
 //! [`adversary`](crate::adversary). Some send only bytes that are no messages.
 
-mod behaviour;
+mod behavior;
 mod noise;
 mod replica;
 
 use bts_replica::{RunError, Settings, Start};
 
-pub use behaviour::{Behaviour, UnknownBehaviour};
+pub use behavior::{Behavior, UnknownBehavior};
 
 use noise::Noise;
 use replica::FaultyReplica;
 
 /// Runs a faulty replica until the process receives SIGTERM or SIGINT.
-pub fn serve(settings: Settings, behaviour: Behaviour) -> Result<(), RunError> {
-    tracing::warn!("this replica is faulty: {behaviour}");
-    match Noise::of(behaviour) {
+pub fn serve(settings: Settings, behavior: Behavior) -> Result<(), RunError> {
+    tracing::warn!("this replica is faulty: {behavior}");
+    match Noise::of(behavior) {
         Some(noise) => noise::serve(settings, noise),
         None => bts_replica::serve(settings, |start: Start<'_>| {
-            Ok(FaultyReplica::new(start.options, behaviour))
+            Ok(FaultyReplica::new(start.options, behavior))
         }),
     }
 }

@@ -17,7 +17,7 @@ use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 
-use super::behaviour::Behaviour;
+use super::behavior::Behavior;
 
 /// The first bytes on a link, in both directions.
 const GREETING: [u8; 4] = *b"BTS\x01";
@@ -38,21 +38,21 @@ pub(super) enum Noise {
 }
 
 impl Noise {
-    /// Returns the noise of a behaviour, or `None` if it sends messages.
-    pub(super) fn of(behaviour: Behaviour) -> Option<Self> {
-        match behaviour {
-            Behaviour::Endless => Some(Self::Endless),
-            Behaviour::Garbage => Some(Self::Garbage),
-            Behaviour::Altered
-            | Behaviour::Forger
-            | Behaviour::Inventor
-            | Behaviour::Liar
-            | Behaviour::Silent
-            | Behaviour::Slow
-            | Behaviour::Stale
-            | Behaviour::TwoFaced
-            | Behaviour::TwoVotes
-            | Behaviour::WrongCertificates => None,
+    /// Returns the noise of a behavior, or `None` if it sends messages.
+    pub(super) fn of(behavior: Behavior) -> Option<Self> {
+        match behavior {
+            Behavior::Endless => Some(Self::Endless),
+            Behavior::Garbage => Some(Self::Garbage),
+            Behavior::Altered
+            | Behavior::Forger
+            | Behavior::Inventor
+            | Behavior::Liar
+            | Behavior::Silent
+            | Behavior::Slow
+            | Behavior::Stale
+            | Behavior::TwoFaced
+            | Behavior::TwoVotes
+            | Behavior::WrongCertificates => None,
         }
     }
 }

@@ -9,7 +9,7 @@ use bts_core::replica::{Input, Options, Outgoing, Outputs};
 use bts_core::time::{Span, Time};
 use bts_replica::StateMachine;
 
-use super::behaviour::Behaviour;
+use super::behavior::Behavior;
 use crate::adversary::Adversaries;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::rng::Rng;
@@ -39,16 +39,16 @@ enum Delivery {
 }
 
 impl FaultyReplica {
-    /// Creates a replica with this behaviour. Its number is the seed of its random choices.
-    pub(super) fn new(options: Options, behaviour: Behaviour) -> Self {
+    /// Creates a replica with this behavior. Its number is the seed of its random choices.
+    pub(super) fn new(options: Options, behavior: Behavior) -> Self {
         let mut rng = Rng::new(u64::from(options.id.0));
         let adversaries = Adversaries::new(options.configuration.clone());
-        let kind = behaviour.kind();
+        let kind = behavior.kind();
         Self {
             machine: kind.machine(options, adversaries, rng.fork()),
-            delivery: match behaviour {
-                Behaviour::Silent => Delivery::Selective,
-                Behaviour::Slow => Delivery::Delayed,
+            delivery: match behavior {
+                Behavior::Silent => Delivery::Selective,
+                Behavior::Slow => Delivery::Delayed,
                 _ => Delivery::Normal,
             },
             rng,

@@ -61,8 +61,8 @@ impl Stage {
         let faulty = Faulty::new(&cluster.world.setup, &[FAULTY]);
         let correct = vec![cluster.client(), cluster.client()];
         let malicious = |name: &ClientRef| {
-            let ear = Box::new(Ear(faulty.adversaries.clone()));
-            let number = cluster.world.add_client_machine(ear, *name, false);
+            let passive = Box::new(PassiveClient(faulty.adversaries.clone()));
+            let number = cluster.world.add_client_machine(passive, *name, false);
             cluster.world.connect_client(number, 1);
             number
         };
@@ -237,9 +237,9 @@ impl Stage {
 
 /// A malicious client that only receives. The bytes determine what it sends.
 #[derive(Debug)]
-struct Ear(Adversaries);
+struct PassiveClient(Adversaries);
 
-impl ClientMachine for Ear {
+impl ClientMachine for PassiveClient {
     fn handle(&mut self, _now: Time, input: Input, _out: &mut Outputs) {
         if let Input::Reply(_, reply) = input {
             self.0.learn(&Message::Reply(reply));

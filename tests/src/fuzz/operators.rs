@@ -43,9 +43,9 @@ pub fn admin(bytes: &[u8]) {
 }
 
 thread_local! {
-    static SCENES: LazyCell<[Scene; 2]> = LazyCell::new(|| {
-        let life = Life::lived();
-        [Scene::new(&life, &[FAULTY.0]), Scene::new(&life, &[0, 1, 2, 3])]
+    static FIXTURES: LazyCell<[Fixture; 2]> = LazyCell::new(|| {
+        let run = RecordedRun::record();
+        [Fixture::new(&run, &[FAULTY.0]), Fixture::new(&run, &[0, 1, 2, 3])]
     });
 }
 
@@ -55,13 +55,13 @@ thread_local! {
 pub fn snapshot(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let all_are_faulty = rng.once_in(4);
-    SCENES.with(|scenes| match all_are_faulty {
-        false => scenes[0].one_lies(&mut rng),
-        true => scenes[1].all_lie(&mut rng),
+    FIXTURES.with(|fixtures| match all_are_faulty {
+        false => fixtures[0].one_lies(&mut rng),
+        true => fixtures[1].all_lie(&mut rng),
     });
 }
 
-struct Scene {
+struct Fixture {
     setup: Setup,
     configuration: Arc<Configuration>,
     verifier: Verifier,
@@ -73,13 +73,13 @@ struct Scene {
     contested: BTreeSet<EntryId>,
 }
 
-impl Scene {
+impl Fixture {
     /// Creates a cluster in which these replicas and two clients are faulty.
-    fn new(life: &Life, liars: &[u16]) -> Self {
+    fn new(run: &RecordedRun, liars: &[u16]) -> Self {
         let setup = Setup::calm(REPLICAS, 1);
         let configuration = setup.configuration();
         let faulty = Faulty::new(&setup, liars);
-        for (from, message) in &life.messages {
+        for (from, message) in &run.messages {
             match (from, message) {
                 (Node::Replica(from), Message::Peer(message)) => {
                     faulty.adversaries.learn_from(*from, message);
@@ -87,17 +87,17 @@ impl Scene {
                 _ => faulty.adversaries.learn(message),
             }
         }
-        let mut scene = Self {
+        let mut fixture = Self {
             verifier: Verifier::sharing(Arc::clone(&configuration), setup.roots.clone()),
             faulty,
-            logs: life.logs.clone(),
+            logs: run.logs.clone(),
             truth: MergedState::default(),
-            contested: life.logs.iter().flatten().filter_map(bound_in).collect(),
+            contested: run.logs.iter().flatten().filter_map(bound_in).collect(),
             configuration,
             setup,
         };
-        scene.truth = scene.merged(None).expect("nobody lies");
-        scene
+        fixture.truth = fixture.merged(None).expect("nobody lies");
+        fixture
     }
 
     /// Returns the signed header of a snapshot with these records.
@@ -293,25 +293,25 @@ fn present(merged: &MergedState) -> impl Iterator<Item = &EntryId> {
 }
 
 /// The logs of a cluster, and all messages in it, until it stopped.
-struct Life {
+struct RecordedRun {
     messages: Vec<(Node, Message)>,
     logs: Vec<Vec<Record>>,
 }
 
-impl Life {
+impl RecordedRun {
     /// Runs a cluster. Some entries are present, some were swapped, some were taken and forgotten, and two are about to be taken.
-    fn lived() -> Self {
+    fn record() -> Self {
         let setup = Setup::calm(REPLICAS, 1);
         let configuration = setup.configuration();
         let logs: Vec<Arc<Mutex<Vec<Record>>>> = (0..REPLICAS).map(|_| Arc::default()).collect();
-        let scribe = |(number, log): (u16, &Arc<_>)| {
+        let recording = |(number, log): (u16, &Arc<_>)| {
             let replica = Replica::new(setup.replica_options(&configuration, number));
             let log = Arc::clone(log);
-            let scribe: Box<dyn ReplicaMachine> = Box::new(Scribe { replica, log });
-            (number, scribe)
+            let recording: Box<dyn ReplicaMachine> = Box::new(RecordingReplica { replica, log });
+            (number, recording)
         };
-        let scribes = (0..).zip(&logs).map(scribe).collect();
-        let mut cluster = Cluster::with(setup.clone(), scribes);
+        let replicas = (0..).zip(&logs).map(recording).collect();
+        let mut cluster = Cluster::with(setup.clone(), replicas);
         let heard: Arc<Mutex<Vec<(Node, Message)>>> = Arc::default();
         let recorded = Arc::clone(&heard);
         let lonely: Arc<AtomicBool> = Arc::default();
@@ -358,12 +358,12 @@ impl Life {
 
 /// A replica that copies its log.
 #[derive(Debug)]
-struct Scribe {
+struct RecordingReplica {
     replica: Replica,
     log: Arc<Mutex<Vec<Record>>>,
 }
 
-impl ReplicaMachine for Scribe {
+impl ReplicaMachine for RecordingReplica {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.replica.handle(now, input, out);
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);

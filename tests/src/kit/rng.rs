@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rng_seeds_mean_the_same_for_ever() {
+    fn rng_sequence_of_a_seed_is_stable() {
         let mut rng = Rng::new(7);
         assert_eq!(rng.number(), 7_191_089_600_892_374_487);
         assert_eq!(rng.below(10), 0);

@@ -21,7 +21,7 @@ pub(super) trait Machine {
 pub(super) struct Automaton<M: Machine, E> {
     make: Box<dyn Fn() -> M>,
     inputs: Vec<M::Input>,
-    ways: Vec<Vec<u16>>,
+    paths: Vec<Vec<u16>>,
     numbers: HashMap<u128, u32>,
     /// For each state the next state after each input, or [`UNTRIED`].
     arrows: Vec<Vec<u32>>,
@@ -38,7 +38,7 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
         Self {
             make: Box::new(make),
             inputs: Vec::new(),
-            ways: vec![Vec::new()],
+            paths: vec![Vec::new()],
             numbers: HashMap::from_iter([(first, 0)]),
             arrows: vec![Vec::new()],
             effects: HashMap::default(),
@@ -46,12 +46,12 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ways.len()
+        self.paths.len()
     }
 
     /// Returns a machine in this state.
     pub(super) fn machine(&self, state: u32) -> M {
-        self.drive(&self.ways[state as usize]).0
+        self.drive(&self.paths[state as usize]).0
     }
 
     /// Returns the number of an input.
@@ -85,12 +85,12 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
     }
 
     fn explore(&mut self, state: u32, input: u16, effects: impl FnMut(M::Output) -> Vec<E>) -> u32 {
-        let way = [self.ways[state as usize].as_slice(), &[input]].concat();
-        let (machine, outputs) = self.drive(&way);
-        let new = self.ways.len() as u32;
+        let path = [self.paths[state as usize].as_slice(), &[input]].concat();
+        let (machine, outputs) = self.drive(&path);
+        let new = self.paths.len() as u32;
         let next = *self.numbers.entry(digest(&machine.print())).or_insert(new);
         if next == new {
-            self.ways.push(way);
+            self.paths.push(path);
             self.arrows.push(Vec::new());
         }
         let arrows = &mut self.arrows[state as usize];
@@ -106,10 +106,10 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
     }
 
     /// Creates a machine and repeats these inputs. Returns the machine, and its outputs for the last input.
-    fn drive(&self, way: &[u16]) -> (M, Vec<M::Output>) {
+    fn drive(&self, path: &[u16]) -> (M, Vec<M::Output>) {
         let mut machine = (self.make)();
         let mut outputs = Vec::new();
-        for input in way {
+        for input in path {
             outputs = machine.take(&self.inputs[usize::from(*input)]);
         }
         (machine, outputs)

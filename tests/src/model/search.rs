@@ -102,7 +102,7 @@ impl fmt::Display for Verdict {
 pub(super) fn search(model: impl Model, states_max: usize) -> Verdict {
     let mut search = Search {
         model,
-        seen: Seen::new(),
+        seen: VisitedStates::new(),
         waiting: VecDeque::new(),
     };
     for start in search.model.starts() {
@@ -130,7 +130,7 @@ pub(super) fn search(model: impl Model, states_max: usize) -> Verdict {
 
 struct Search<M: Model> {
     model: M,
-    seen: Seen,
+    seen: VisitedStates,
     /// The states to be visited, if the model cannot unpack them.
     waiting: VecDeque<M::State>,
 }
@@ -189,7 +189,7 @@ impl<M: Model> Search<M> {
 }
 
 /// The keys of all states found so far, in order, each with its predecessor. A hash table finds them again.
-struct Seen {
+struct VisitedStates {
     keys: Vec<u128>,
     /// For each state the index of its predecessor. For a first state, its own index.
     parents: Vec<u32>,
@@ -197,7 +197,7 @@ struct Seen {
     table: Vec<u32>,
 }
 
-impl Seen {
+impl VisitedStates {
     fn new() -> Self {
         Self {
             keys: Vec::new(),

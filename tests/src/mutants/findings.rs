@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mutants_findings_survive_the_pipe() {
+    fn mutants_findings_round_trip() {
         let findings = Findings {
             schedules: vec![("a1".to_owned(), "None\nwas wrong".to_owned())],
             seeds: Some((7, "two Takes won".to_owned())),

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Findings, Mutant};
 use crate::directed;
-use crate::model::forget::{self, ForgetBounds, InPlace};
+use crate::model::forget::{self, ForgetBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::search::Verdict;
 use crate::sim::batch::quietly;
@@ -12,7 +12,7 @@ use crate::sim::run::Run;
 use crate::sim::swarm::Swarm;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Effort {
+pub struct SearchBudget {
     pub from: u64,
     /// Number of seeds to try in any case.
     pub least_seeds: u64,
@@ -24,7 +24,7 @@ pub struct Effort {
 }
 
 /// Runs the checks against this mutant, or without a mutant.
-pub fn hunt(mutant: Option<&Mutant>, effort: Effort) -> Findings {
+pub fn hunt(mutant: Option<&Mutant>, effort: SearchBudget) -> Findings {
     let began = Instant::now();
     let mut findings = Findings {
         schedules: schedules(),
@@ -60,7 +60,7 @@ fn states(most: usize) -> Option<(u64, String)> {
         ..ForgetBounds::default()
     };
     let with_replacement = ForgetBounds {
-        in_place: InPlace::Replacement,
+        in_place: Replacement::Replacement,
         ahead: true,
         states_max: most.min(20_000),
         ..without_replacement
@@ -96,7 +96,7 @@ fn draw(seed: u64, mutant: Option<&Mutant>) -> Swarm {
     swarm
 }
 
-fn seeds(findings: &mut Findings, effort: Effort, began: Instant, mutant: Option<&Mutant>) {
+fn seeds(findings: &mut Findings, effort: SearchBudget, began: Instant, mutant: Option<&Mutant>) {
     let count = match findings.is_caught() {
         true => effort.least_seeds,
         false => effort.most_seeds,

@@ -10,6 +10,6 @@ mod source;
 
 pub use driver::{Failure, Mutated, table};
 pub use findings::Findings;
-pub use hunt::{Effort, hunt};
+pub use hunt::{SearchBudget, hunt};
 pub use list::{Mutant, all};
 pub use source::mutated_core;

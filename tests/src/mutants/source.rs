@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn mutants_stand_beside_the_rule() {
+    fn mutants_switch_between_original_and_mutated_code() {
         let expression = switched(3, "a > b", "false");
         let statement = switched(4, "a();", "");
         assert_eq!(

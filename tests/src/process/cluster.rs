@@ -13,7 +13,7 @@ use super::lab::Lab;
 use super::node::{Node, Role};
 use super::scripted::ScriptedClient;
 use super::until;
-use crate::faulty::Behaviour;
+use crate::faulty::Behavior;
 
 /// The cluster. Its processes end when it is dropped. If the test has failed, it prints the ends of their logs.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct Cluster {
     program: PathBuf,
     /// The network namespaces of the replicas, if they do not use the network of this machine.
     lab: Option<Arc<Lab>>,
-    faulty: BTreeMap<ReplicaId, Behaviour>,
+    faulty: BTreeMap<ReplicaId, Behavior>,
 }
 
 impl Cluster {
@@ -32,7 +32,7 @@ impl Cluster {
     pub async fn start(
         program: impl AsRef<Path>,
         deployment: Deployment,
-        faulty: &[(u16, Behaviour)],
+        faulty: &[(u16, Behavior)],
     ) -> Self {
         Self::start_at(program, None, deployment, faulty).await
     }
@@ -50,7 +50,7 @@ impl Cluster {
         program: impl AsRef<Path>,
         lab: Option<Arc<Lab>>,
         deployment: Deployment,
-        faulty: &[(u16, Behaviour)],
+        faulty: &[(u16, Behavior)],
     ) -> Self {
         let mut cluster = Self {
             lab,
@@ -59,7 +59,7 @@ impl Cluster {
             program: program.as_ref().to_owned(),
             faulty: faulty
                 .iter()
-                .map(|(id, behaviour)| (ReplicaId(*id), *behaviour))
+                .map(|(id, behavior)| (ReplicaId(*id), *behavior))
                 .collect(),
         };
         for replica in cluster.replicas() {
@@ -125,8 +125,8 @@ impl Cluster {
         let what = format!("replica {replica} welcomes clients");
         until(&what, async || {
             assert!(self.node(replica).is_alive(), "replica {replica} ended");
-            let mut hand = ScriptedClient::new(&self.deployment, 0);
-            hand.connect(ReplicaId(replica)).await.ok()
+            let mut scripted = ScriptedClient::new(&self.deployment, 0);
+            scripted.connect(ReplicaId(replica)).await.ok()
         })
         .await;
     }

@@ -55,7 +55,7 @@ impl Lab {
     }
 
     /// Runs `work` in the namespace of a member, in a thread with its own runtime.
-    pub fn within<T, F>(self: &Arc<Self>, member: usize, work: F) -> Within<T>
+    pub fn within<T, F>(self: &Arc<Self>, member: usize, work: F) -> NamespaceThread<T>
     where
         T: Send + 'static,
         F: AsyncFnOnce() -> T + Send + 'static,
@@ -72,7 +72,7 @@ impl Lab {
             // Nobody waits any more if the test has failed.
             let _ = done.send(result);
         });
-        Within { thread, result }
+        NamespaceThread { thread, result }
     }
 
     /// Takes the link of a member down.
@@ -174,12 +174,12 @@ impl Drop for Lab {
 
 /// Work that runs in a namespace.
 #[derive(Debug)]
-pub struct Within<T> {
+pub struct NamespaceThread<T> {
     thread: thread::JoinHandle<()>,
     result: mpsc::Receiver<T>,
 }
 
-impl<T> Within<T> {
+impl<T> NamespaceThread<T> {
     /// Returns whether the work has ended or failed.
     pub fn is_over(&self) -> bool {
         self.thread.is_finished()

@@ -26,13 +26,13 @@ pub use cluster::Cluster;
 pub use deployment::Deployment;
 pub(crate) use deployment::load;
 pub use disk::SmallDisk;
-pub use lab::{Lab, Within};
+pub use lab::{Lab, NamespaceThread};
 pub use moves::{Target, Votes};
 pub use node::{Node, Role};
-pub use program::{Guise, end_with_stdin, print_result};
+pub use program::{ProcessRole, end_with_stdin, print_result};
 pub use proxy::{NetworkConditions, Proxy};
 pub(crate) use recorder::number_of;
-pub use recorder::{CheckedBy, HistoryRecorder, Told};
+pub use recorder::{CheckedBy, ClientResult, HistoryRecorder};
 pub use scripted::{Heard, ScriptedClient};
 pub use workers::{KEYS, SPACE, Workers, of_key, space_name};
 

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::TIMEOUT;
-use crate::faulty::Behaviour;
+use crate::faulty::Behavior;
 
 /// Number of lines that are shown of the log if a test fails.
 const LOG_LINES_SHOWN: usize = 40;
@@ -16,7 +16,7 @@ pub enum Role {
     /// A correct replica.
     Replica,
     /// A replica that misbehaves in this way.
-    Faulty(Behaviour),
+    Faulty(Behavior),
     Worker,
 }
 
@@ -30,7 +30,7 @@ impl Node {
         match role {
             Role::Replica => command.arg("replica"),
             Role::Worker => command.arg("worker"),
-            Role::Faulty(behaviour) => command.args(["faulty", "--behaviour", behaviour.name()]),
+            Role::Faulty(behavior) => command.args(["faulty", "--behavior", behavior.name()]),
         };
         let node = bts_bench::Node::start(&mut command, settings);
         Self(node.expect("bts-node was built with the tests"))

@@ -10,11 +10,11 @@ use clap::Subcommand;
 use tracing_subscriber::filter::LevelFilter;
 
 use super::farm_worker;
-use crate::faulty::{self, Behaviour};
+use crate::faulty::{self, Behavior};
 
 /// The role of a process that tests start.
 #[derive(Debug, Subcommand)]
-pub enum Guise {
+pub enum ProcessRole {
     /// Runs a replica, like `bts-replica`.
     #[command(hide = true)]
     Replica {
@@ -30,7 +30,7 @@ pub enum Guise {
         config: PathBuf,
         /// How it misbehaves.
         #[arg(long)]
-        behaviour: Behaviour,
+        behavior: Behavior,
     },
     /// Runs a worker of the task farm.
     #[command(hide = true)]
@@ -41,12 +41,12 @@ pub enum Guise {
     },
 }
 
-impl Guise {
+impl ProcessRole {
     /// Plays the role until the process is told to stop.
     pub fn play(&self) -> ExitCode {
         match self {
             Self::Replica { config } => be_replica(config, None),
-            Self::Faulty { config, behaviour } => be_replica(config, Some(*behaviour)),
+            Self::Faulty { config, behavior } => be_replica(config, Some(*behavior)),
             Self::Worker { config } => {
                 std::thread::spawn(end_with_stdin);
                 farm_worker::run(config)
@@ -55,9 +55,9 @@ impl Guise {
     }
 
     /// Plays the role if there is one. Otherwise does `work`, which gets the path of this program to start it in other roles.
-    pub fn play_or(guise: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
-        if let Some(guise) = guise {
-            return guise.play();
+    pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
+        if let Some(role) = role {
+            return role.play();
         }
         let program = std::env::current_exe().expect("a program that runs has a file");
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -83,7 +83,7 @@ pub fn print_result(result: Result<impl Display, String>) -> ExitCode {
 }
 
 /// Runs a correct or faulty replica until it is told to stop, or until its standard input is closed.
-fn be_replica(config: &Path, behaviour: Option<Behaviour>) -> ExitCode {
+fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
     log_to_stderr();
     std::thread::spawn(end_with_stdin);
     let settings = match Settings::load(config) {
@@ -93,9 +93,9 @@ fn be_replica(config: &Path, behaviour: Option<Behaviour>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    let ended = match behaviour {
+    let ended = match behavior {
         None => bts_replica::serve(settings, bts_replica::replica),
-        Some(behaviour) => faulty::serve(settings, behaviour),
+        Some(behavior) => faulty::serve(settings, behavior),
     };
     match ended {
         Ok(()) => ExitCode::SUCCESS,

@@ -31,11 +31,11 @@ struct Lines {
 }
 
 /// An operation: client, request, start, end, and answer.
-type Line = (String, Call, Moment, Option<Moment>, Told);
+type Line = (String, Call, Moment, Option<Moment>, ClientResult);
 
 /// The answer that a client received.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum ClientResult {
     /// The tuple was written.
     Written,
     /// This tuple was read or taken.
@@ -90,13 +90,13 @@ impl HistoryRecorder {
     }
 
     /// Notes an operation that ends now.
-    pub fn note(&self, who: &str, call: Call, began: Moment, told: Told) {
+    pub fn note(&self, who: &str, call: Call, began: Moment, told: ClientResult) {
         let ended = Some(self.moment());
         self.write(who, call, began, ended, told);
     }
 
     /// Notes what a malicious or crashed client may have done since this time.
-    pub fn suspect(&self, who: &str, began: Moment, told: Told) {
+    pub fn suspect(&self, who: &str, began: Moment, told: ClientResult) {
         self.write(who, Call::Ghost, began, None, told);
     }
 
@@ -118,9 +118,9 @@ impl HistoryRecorder {
         let (mut written, mut taken) = (Vec::new(), Vec::new());
         for (_, call, _, _, told) in &self.lines().told {
             match (call, told) {
-                (Call::Out(tuple), Told::Written) => written.push(number_of(tuple)),
-                (Call::Take(_), Told::Found(tuple)) => taken.push(number_of(tuple)),
-                (_, Told::Swapped(tuple, replacement)) => {
+                (Call::Out(tuple), ClientResult::Written) => written.push(number_of(tuple)),
+                (Call::Take(_), ClientResult::Found(tuple)) => taken.push(number_of(tuple)),
+                (_, ClientResult::Swapped(tuple, replacement)) => {
                     taken.push(number_of(tuple));
                     written.push(number_of(replacement));
                 }
@@ -130,10 +130,17 @@ impl HistoryRecorder {
         (written, taken)
     }
 
-    fn write(&self, who: &str, call: Call, began: Moment, ended: Option<Moment>, told: Told) {
+    fn write(
+        &self,
+        who: &str,
+        call: Call,
+        began: Moment,
+        ended: Option<Moment>,
+        told: ClientResult,
+    ) {
         let mut lines = self.lines();
-        if let Told::Swapped(taken, replacement) | Told::MaybeTaken(taken, Some(replacement)) =
-            &told
+        if let ClientResult::Swapped(taken, replacement)
+        | ClientResult::MaybeTaken(taken, Some(replacement)) = &told
         {
             lines
                 .replaced
@@ -150,8 +157,8 @@ impl HistoryRecorder {
             tuple: tuple.clone(),
         };
         // If a client surely took a tuple, no other can have taken it. So the checker need not try this.
-        let is_possible = |told: &Told| match told {
-            Told::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),
+        let is_possible = |told: &ClientResult| match told {
+            ClientResult::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),
             _ => true,
         };
         let possible = lines
@@ -160,15 +167,17 @@ impl HistoryRecorder {
             .filter(|(_, _, _, _, told)| is_possible(told));
         let operations = possible.map(|(who, call, started, ended, told)| {
             let answer = match (told, call) {
-                (Told::Written, Call::Out(tuple)) => Answer::Written(found(tuple).id),
-                (Told::Written, _) => Answer::Nothing,
-                (Told::Found(tuple), _) => Answer::Found(found(tuple)),
-                (Told::Swapped(taken, replacement), _) => {
+                (ClientResult::Written, Call::Out(tuple)) => Answer::Written(found(tuple).id),
+                (ClientResult::Written, _) => Answer::Nothing,
+                (ClientResult::Found(tuple), _) => Answer::Found(found(tuple)),
+                (ClientResult::Swapped(taken, replacement), _) => {
                     Answer::Swapped(found(taken), vec![found(replacement)])
                 }
-                (Told::None, _) => Answer::None,
-                (Told::MaybeWritten(tuple), _) => Answer::Open(vec![Effect::Write(found(tuple))]),
-                (Told::MaybeTaken(taken, replacement), _) => {
+                (ClientResult::None, _) => Answer::None,
+                (ClientResult::MaybeWritten(tuple), _) => {
+                    Answer::Open(vec![Effect::Write(found(tuple))])
+                }
+                (ClientResult::MaybeTaken(taken, replacement), _) => {
                     let puts = replacement.iter().map(found).collect();
                     Answer::Open(vec![Effect::Replace(found(taken), puts)])
                 }
@@ -205,7 +214,7 @@ impl Lines {
     /// Returns the numbers of the tuples that clients have surely taken.
     fn surely_taken(&self) -> BTreeSet<u64> {
         let taken = |(_, call, _, _, told): &Line| match (call, told) {
-            (Call::Take(_), Told::Found(tuple)) | (_, Told::Swapped(tuple, _)) => {
+            (Call::Take(_), ClientResult::Found(tuple)) | (_, ClientResult::Swapped(tuple, _)) => {
                 Some(number_of(tuple))
             }
             _ => None,
@@ -266,9 +275,9 @@ mod tests {
     fn recorder_good_history_passes() {
         let recorder = recorder();
         out(&recorder, 1);
-        take(&recorder, Told::Swapped(tuple(1), tuple(2)));
-        take(&recorder, Told::Found(tuple(2)));
-        take(&recorder, Told::None);
+        take(&recorder, ClientResult::Swapped(tuple(1), tuple(2)));
+        take(&recorder, ClientResult::Found(tuple(2)));
+        take(&recorder, ClientResult::None);
         assert_eq!(recorder.check(), CheckedBy::Exact);
     }
 
@@ -277,8 +286,8 @@ mod tests {
     fn recorder_tuple_taken_twice_is_seen() {
         let recorder = recorder();
         out(&recorder, 1);
-        take(&recorder, Told::Found(tuple(1)));
-        take(&recorder, Told::Found(tuple(1)));
+        take(&recorder, ClientResult::Found(tuple(1)));
+        take(&recorder, ClientResult::Found(tuple(1)));
         recorder.check();
     }
 
@@ -287,8 +296,8 @@ mod tests {
     fn recorder_lost_replacement_is_seen() {
         let recorder = recorder();
         out(&recorder, 1);
-        take(&recorder, Told::Swapped(tuple(1), tuple(2)));
-        take(&recorder, Told::None);
+        take(&recorder, ClientResult::Swapped(tuple(1), tuple(2)));
+        take(&recorder, ClientResult::None);
         recorder.check();
     }
 
@@ -296,25 +305,25 @@ mod tests {
     #[should_panic(expected = "never written")]
     fn recorder_invented_tuple_is_seen() {
         let recorder = recorder();
-        take(&recorder, Told::Found(tuple(7)));
+        take(&recorder, ClientResult::Found(tuple(7)));
         recorder.check();
     }
 
     #[test]
     #[should_panic(expected = "never written")]
-    fn recorder_suspect_who_cannot_have_taken_cannot_have_replaced() {
+    fn recorder_rejects_a_replacement_without_its_take() {
         let recorder = recorder();
         out(&recorder, 1);
-        let taken = Told::MaybeTaken(tuple(1), Some(tuple(2)));
-        recorder.suspect("villain", recorder.moment(), taken);
-        take(&recorder, Told::Found(tuple(2)));
-        take(&recorder, Told::Found(tuple(1)));
+        let taken = ClientResult::MaybeTaken(tuple(1), Some(tuple(2)));
+        recorder.suspect("attacker", recorder.moment(), taken);
+        take(&recorder, ClientResult::Found(tuple(2)));
+        take(&recorder, ClientResult::Found(tuple(1)));
         recorder.check();
     }
 
     /// If clients do too much at once, the exact checker gives up. This is no failure of the test.
     #[test]
-    fn recorder_too_much_at_once_is_checked_fast() {
+    fn recorder_uses_the_fast_checker_under_high_concurrency() {
         let recorder = recorder();
         out(&recorder, 1);
         let gave_up = CheckResult {
@@ -328,7 +337,7 @@ mod tests {
     fn recorder_of_a_failure_can_be_checked_again() {
         let recorder = recorder();
         out(&recorder, 1);
-        take(&recorder, Told::None);
+        take(&recorder, ClientResult::None);
         let failed = panic::catch_unwind(AssertUnwindSafe(|| recorder.check()));
         let why = failed.expect_err("an entry was overlooked");
         let why = why.downcast_ref::<String>().expect("a text");
@@ -343,12 +352,12 @@ mod tests {
     }
 
     #[test]
-    fn recorder_suspect_may_have_done_it_or_not() {
-        for told in [Told::Found(tuple(1)), Told::None] {
+    fn recorder_suspected_operation_may_or_may_not_take_effect() {
+        for told in [ClientResult::Found(tuple(1)), ClientResult::None] {
             let recorder = recorder();
             out(&recorder, 1);
-            let taken = Told::MaybeTaken(tuple(1), None);
-            recorder.suspect("villain", recorder.moment(), taken);
+            let taken = ClientResult::MaybeTaken(tuple(1), None);
+            recorder.suspect("attacker", recorder.moment(), taken);
             take(&recorder, told);
             recorder.check();
         }
@@ -367,11 +376,11 @@ mod tests {
             "c1",
             Call::Out(tuple(number)),
             recorder.moment(),
-            Told::Written,
+            ClientResult::Written,
         );
     }
 
-    fn take(recorder: &HistoryRecorder, told: Told) {
+    fn take(recorder: &HistoryRecorder, told: ClientResult) {
         let all = Template(vec![Pattern::Any, Pattern::Any]);
         recorder.note("c2", Call::Take(all), recorder.moment(), told);
     }

@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::deployment::Deployment;
-use super::recorder::{HistoryRecorder, Told};
+use super::recorder::{ClientResult, HistoryRecorder};
 use super::until;
 use crate::check::history::Call;
 use crate::kit::rng::Rng;
@@ -231,7 +231,7 @@ impl Worker {
         let done = self.space.out(tuple.clone()).await;
         self.good("out", done);
         self.recorder
-            .note(&self.who, Call::Out(tuple), began, Told::Written);
+            .note(&self.who, Call::Out(tuple), began, ClientResult::Written);
     }
 
     async fn read(&mut self, key: &str) {
@@ -252,7 +252,7 @@ impl Worker {
         let began = self.recorder.moment();
         let done = self.space.inp(template.clone()).await;
         let told = told(self.good("inp", done));
-        let found = told != Told::None;
+        let found = told != ClientResult::None;
         self.recorder
             .note(&self.who, Call::Take(template), began, told);
         found
@@ -262,7 +262,7 @@ impl Worker {
         let template = of_key(HANDED);
         let began = self.recorder.moment();
         let done = self.space.take(template.clone()).await;
-        let told = Told::Found(self.good("take", done));
+        let told = ClientResult::Found(self.good("take", done));
         self.recorder
             .note(&self.who, Call::Take(template), began, told);
     }
@@ -286,8 +286,8 @@ impl Worker {
         };
         let done = self.space.swapp(template.clone(), with).await;
         let told = match self.good("swapp", done) {
-            Some(taken) => Told::Swapped(taken, replacement),
-            None => Told::None,
+            Some(taken) => ClientResult::Swapped(taken, replacement),
+            None => ClientResult::None,
         };
         self.recorder
             .note(&self.who, Call::Swap(template), began, told);
@@ -319,6 +319,6 @@ pub fn of_key(key: &str) -> Template {
     ])
 }
 
-fn told(found: Option<Tuple>) -> Told {
-    found.map_or(Told::None, Told::Found)
+fn told(found: Option<Tuple>) -> ClientResult {
+    found.map_or(ClientResult::None, ClientResult::Found)
 }

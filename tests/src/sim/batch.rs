@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batch_fails_without_each_single_mark() {
+    fn batch_fails_if_any_coverage_mark_is_missing() {
         for unmet in DEMANDED {
             let mut batch = Batch {
                 runs: DEMANDING_RUNS,

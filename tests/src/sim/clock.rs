@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clock_alarm_rings_at_the_first_moment_that_shows_it() {
+    fn clock_finds_the_earliest_moment_of_a_local_time() {
         for rate in [900, 999, 1000, 1001, 1100] {
             let clock = Clock::new(77, rate);
             for local in (0..20_000).step_by(7) {

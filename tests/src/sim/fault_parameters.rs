@@ -8,7 +8,7 @@ use crate::kit::rng::Rng;
 
 /// The fault of a replica that may be faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum ReplicaFault {
     /// It crashes at this time, in microseconds.
     Crash(u64),
     /// It is correct, but stays cut off after the other faults have ended.
@@ -42,13 +42,16 @@ impl Loss {
     }
 }
 
-/// Returns those of the first `replicas` replicas that are correct until the end of a run with these fates.
-pub fn lasting(replicas: u16, fates: &[(u16, Fate)]) -> Vec<ReplicaId> {
+/// Returns those of the first `replicas` replicas that are correct until the end of a run with these faults.
+pub fn lasting(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
-        let fate = fates.iter().find(|(of, _)| of == number);
+        let fault = replica_faults.iter().find(|(of, _)| of == number);
         matches!(
-            fate,
-            Some((_, Fate::Crash(_) | Fate::Faulty(_) | Fate::Forgets(_)))
+            fault,
+            Some((
+                _,
+                ReplicaFault::Crash(_) | ReplicaFault::Faulty(_) | ReplicaFault::Forgets(_)
+            ))
         )
     };
     let numbers = (0..replicas).filter(|number| !ends(number));

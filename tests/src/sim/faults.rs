@@ -4,7 +4,7 @@ use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Room};
 
 use super::disk::Disk;
-use super::fault_parameters::Fate;
+use super::fault_parameters::ReplicaFault;
 use super::swarm::Swarm;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
@@ -13,9 +13,9 @@ use crate::kit::rng::Rng;
 
 /// Plans when replicas lose their disks, or restart with older copies.
 pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {
-    for (number, fate) in &swarm.fates {
+    for (number, fault) in &swarm.replica_faults {
         let (id, number_before) = (ReplicaId(*number), world.configuration.number());
-        let Fate::Forgets(loss) = *fate else {
+        let ReplicaFault::Forgets(loss) = *fault else {
             continue;
         };
         let lose = move |world: &mut World, copy: Option<Disk>| {
@@ -38,8 +38,8 @@ pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {
 
 /// Plans the other faults, for runs without phases.
 pub(super) fn plan_faults(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
-    for (number, fate) in swarm.fates.clone() {
-        if let Fate::Crash(at_us) = fate {
+    for (number, fault) in swarm.replica_faults.clone() {
+        if let ReplicaFault::Crash(at_us) = fault {
             world.after(at_us, move |world| world.crash_replica(ReplicaId(number)));
         }
     }

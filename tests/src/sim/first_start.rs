@@ -5,7 +5,7 @@ use bts_core::ids::ReplicaId;
 use bts_core::replica::Replica;
 
 use super::disk::Disk;
-use super::fault_parameters::{Fate, Loss, lasting};
+use super::fault_parameters::{Loss, ReplicaFault, lasting};
 use super::log_check::LogCheck;
 use super::setup::incarnation;
 use super::world::World;
@@ -30,8 +30,13 @@ pub struct FirstStart {
 
 impl FirstStart {
     /// Draws how `replicas` new replicas start within the first `trouble_us` microseconds. Some of those that may be faulty lose
-    /// their disks instead of their previous fate.
-    pub fn draw(replicas: u16, trouble_us: u64, fates: &mut [(u16, Fate)], rng: &mut Rng) -> Self {
+    /// their disks instead of their previous fault.
+    pub fn draw(
+        replicas: u16,
+        trouble_us: u64,
+        replica_faults: &mut [(u16, ReplicaFault)],
+        rng: &mut Rng,
+    ) -> Self {
         let spread_us = rng.between(1_000, BIRTHS_US.min(trouble_us));
         let starts = (0..replicas).map(|_| rng.below(spread_us));
         let starts: Vec<_> = starts.collect();
@@ -39,7 +44,7 @@ impl FirstStart {
             let born_us = starts.get(usize::from(number)).copied();
             born_us.unwrap_or_default() + rng.below(MOMENTS_US)
         };
-        for (number, fate) in fates.iter_mut() {
+        for (number, fault) in replica_faults.iter_mut() {
             if rng.chance(500) {
                 let at_us = match rng.chance(500) {
                     true => starts
@@ -47,7 +52,7 @@ impl FirstStart {
                         .map_or(0, |born| born + rng.below(AT_ONCE_US)),
                     false => soon(*number, rng),
                 };
-                *fate = Fate::Forgets(Loss {
+                *fault = ReplicaFault::Forgets(Loss {
                     at_us,
                     copied_before_us: rng.chance(200).then(|| rng.below(MOMENTS_US)),
                     away_us: rng.below(100_000),
@@ -55,7 +60,7 @@ impl FirstStart {
             }
         }
         let mut crashes = Vec::new();
-        for id in lasting(replicas, fates) {
+        for id in lasting(replicas, replica_faults) {
             if rng.chance(400) {
                 let away_us = RESTART_US + rng.below(100_000);
                 crashes.push((id.0, soon(id.0, rng), away_us));

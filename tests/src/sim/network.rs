@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn network_end_of_connection_loses_what_travels() {
+    fn network_loses_messages_in_flight_when_a_connection_ends() {
         let mut network = network(NetworkConditions::calm(5));
         let sent = network.send(0, flight()).pop().expect("it will arrive");
         assert!(network.arrives(&sent));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn network_loses_and_doubles_as_told() {
+    fn network_loses_and_duplicates_as_configured() {
         let mut conditions = NetworkConditions::calm(1);
         conditions.lose_per_mille = 1000;
         assert!(network(conditions).send(0, flight()).is_empty());

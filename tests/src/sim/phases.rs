@@ -4,7 +4,7 @@
 
 use bts_core::ids::ReplicaId;
 
-use super::fault_parameters::{Fate, Phases};
+use super::fault_parameters::{Phases, ReplicaFault};
 use super::intercepts::Interception;
 use super::network::link_of;
 use super::run::Run;
@@ -71,8 +71,8 @@ impl Run {
     }
 
     fn faulty(&self) -> Vec<ReplicaId> {
-        let fates = self.swarm.fates.iter();
-        let faulty = fates.filter(|(_, fate)| matches!(fate, Fate::Faulty(_)));
+        let replica_faults = self.swarm.replica_faults.iter();
+        let faulty = replica_faults.filter(|(_, fault)| matches!(fault, ReplicaFault::Faulty(_)));
         faulty.map(|(number, _)| ReplicaId(*number)).collect()
     }
 

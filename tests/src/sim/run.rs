@@ -14,7 +14,7 @@ use bts_core::client::{Handle, Op, Outcome};
 use bts_core::ids::{Session, SpaceName};
 
 use super::coverage::Coverage;
-use super::fault_parameters::Fate;
+use super::fault_parameters::ReplicaFault;
 use super::faults::{plan_faults, plan_losses};
 use super::network::NetworkConditions;
 use super::setup::client_ref;
@@ -209,9 +209,9 @@ impl Run {
     pub(super) fn away(&self) -> Vec<Node> {
         let away = self
             .swarm
-            .fates
+            .replica_faults
             .iter()
-            .filter(|(_, fate)| *fate == Fate::Away);
+            .filter(|(_, fault)| *fault == ReplicaFault::Away);
         away.map(|(number, _)| replica(*number)).collect()
     }
 
@@ -406,9 +406,12 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
     let configuration = Arc::clone(&world.configuration);
     let adversaries = Adversaries::new(configuration).of_fields(swarm.workload.fields);
     for number in 0..swarm.setup.replicas {
-        let fate = swarm.fates.iter().find(|(faulty, _)| *faulty == number);
-        match fate {
-            Some((_, Fate::Faulty(kind))) => {
+        let fault = swarm
+            .replica_faults
+            .iter()
+            .find(|(faulty, _)| *faulty == number);
+        match fault {
+            Some((_, ReplicaFault::Faulty(kind))) => {
                 let options = world.setup.replica_options(&world.configuration, number);
                 let machine = kind.machine(options, adversaries.clone(), rng.fork());
                 world.add_replica_machine(number, machine, false);

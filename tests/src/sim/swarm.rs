@@ -7,14 +7,14 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::ReplicaId;
 use bts_core::time::Span;
 
-use super::fault_parameters::{self, Fate, Loss, Phases, Rates};
+use super::fault_parameters::{self, Loss, Phases, Rates, ReplicaFault};
 use super::first_start::FirstStart;
 use super::network::NetworkConditions;
 use super::rights::draw_rights;
 use super::setup::{Setup, public};
 use super::workload::{Weights, Workload};
 use crate::adversary::FaultKind;
-use crate::adversary::misbehaviour::Misbehaviour;
+use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::constants::{FINAL_CLIENTS, restricted, trusted};
 use crate::kit::rng::Rng;
 
@@ -38,7 +38,7 @@ const SIZES: &[(u16, usize)] = &[
 pub struct Swarm {
     pub setup: Setup,
     /// The replicas that may be faulty, and what happens to them.
-    pub fates: Vec<(u16, Fate)>,
+    pub replica_faults: Vec<(u16, ReplicaFault)>,
     /// Number of correct clients.
     pub clients: usize,
     /// Number of malicious clients.
@@ -127,7 +127,7 @@ impl Swarm {
         setup.policy = policy(&setup, clients);
         let trouble_us = rng.between(50_000, 1_500_000);
         let mut swarm = Self {
-            fates: draw_fates(replicas, faults, trouble_us, &mut rng),
+            replica_faults: draw_replica_faults(replicas, faults, trouble_us, &mut rng),
             workload: Workload::draw(&mut rng),
             rates: draw_rates(clients, &mut rng),
             phases: rng.chance(350).then(|| Phases::draw(&mut rng)),
@@ -204,14 +204,14 @@ impl Swarm {
         if rng.chance(400) {
             self.setup.limits.journal_removals = rng.index(4);
         }
-        for (_, fate) in &mut self.fates {
-            if let Fate::Faulty(FaultKind::Liar(misbehaviours)) = fate {
+        for (_, fault) in &mut self.replica_faults {
+            if let ReplicaFault::Faulty(FaultKind::Liar(misbehaviors)) = fault {
                 let more = [
-                    (Misbehaviour::ExpireEarly, 200),
-                    (Misbehaviour::FalseJournal, 700),
-                    (Misbehaviour::FalseVersion, 1000),
+                    (Misbehavior::ExpireEarly, 200),
+                    (Misbehavior::FalseJournal, 700),
+                    (Misbehavior::FalseVersion, 1000),
                 ];
-                misbehaviours.extend(more.into_iter().filter(|_| rng.chance(700)));
+                misbehaviors.extend(more.into_iter().filter(|_| rng.chance(700)));
             }
         }
     }
@@ -251,7 +251,8 @@ impl Swarm {
         let is_new = rng.chance(NEWBORN_PER_MILLE);
         let replicas = self.setup.replicas;
         if is_new && self.phases.is_none() && replicas > 1 {
-            let first_start = FirstStart::draw(replicas, self.trouble_us, &mut self.fates, rng);
+            let first_start =
+                FirstStart::draw(replicas, self.trouble_us, &mut self.replica_faults, rng);
             self.first_start = Some(first_start);
         }
     }
@@ -268,7 +269,7 @@ impl Swarm {
 
     /// Returns the replicas that are correct until the end of the run.
     pub fn lasting(&self) -> Vec<ReplicaId> {
-        fault_parameters::lasting(self.setup.replicas, &self.fates)
+        fault_parameters::lasting(self.setup.replicas, &self.replica_faults)
     }
 
     /// Makes most faulty replicas lose their disks instead. In some runs the configuration then changes, and they are replaced.
@@ -277,9 +278,9 @@ impl Swarm {
             Some(_) => 100_000,
             None => self.trouble_us,
         };
-        for (_, fate) in &mut self.fates {
+        for (_, fault) in &mut self.replica_faults {
             if rng.chance(800) {
-                *fate = Fate::Forgets(Loss::draw(trouble_us, rng));
+                *fault = ReplicaFault::Forgets(Loss::draw(trouble_us, rng));
             }
         }
         self.reconfigures |= rng.chance(250);
@@ -298,8 +299,8 @@ impl Swarm {
             length_us: 40_000,
             ..Phases::draw(rng)
         });
-        for (_, fate) in &mut self.fates {
-            *fate = Fate::Faulty(FaultKind::says_empty());
+        for (_, fault) in &mut self.replica_faults {
+            *fault = ReplicaFault::Faulty(FaultKind::says_empty());
         }
     }
 
@@ -318,9 +319,9 @@ impl Swarm {
             list: 0,
             waiting_per_mille: rng.below(200),
         };
-        for (_, fate) in &mut self.fates {
+        for (_, fault) in &mut self.replica_faults {
             if rng.chance(600) {
-                *fate = Fate::Faulty(FaultKind::accomplice(rng));
+                *fault = ReplicaFault::Faulty(FaultKind::accomplice(rng));
             }
         }
         if rng.chance(300) {
@@ -340,8 +341,8 @@ impl fmt::Display for Swarm {
         } = &self.setup;
         writeln!(
             f,
-            "seed {seed}: n = {replicas}, f = {faults}, fates {:?}",
-            self.fates
+            "seed {seed}: n = {replicas}, f = {faults}, faults {:?}",
+            self.replica_faults
         )?;
         writeln!(
             f,
@@ -432,20 +433,25 @@ fn draw_rates(clients: usize, rng: &mut Rng) -> Rates {
     }
 }
 
-fn draw_fates(replicas: u16, faults: usize, trouble_us: u64, rng: &mut Rng) -> Vec<(u16, Fate)> {
+fn draw_replica_faults(
+    replicas: u16,
+    faults: usize,
+    trouble_us: u64,
+    rng: &mut Rng,
+) -> Vec<(u16, ReplicaFault)> {
     let mut numbers: Vec<u16> = (0..replicas).collect();
     rng.shuffle(&mut numbers);
     numbers.truncate(faults);
-    let fate = |number| {
-        let fate = match rng.below(8) {
-            0 => Fate::Fine,
-            1 => Fate::Away,
-            2 => Fate::Crash(rng.below(trouble_us)),
-            _ => Fate::Faulty(FaultKind::draw(rng)),
+    let fault = |number| {
+        let fault = match rng.below(8) {
+            0 => ReplicaFault::Fine,
+            1 => ReplicaFault::Away,
+            2 => ReplicaFault::Crash(rng.below(trouble_us)),
+            _ => ReplicaFault::Faulty(FaultKind::draw(rng)),
         };
-        (number, fate)
+        (number, fault)
     };
-    numbers.into_iter().map(fate).collect()
+    numbers.into_iter().map(fault).collect()
 }
 
 /// Returns a policy that lets only correct clients write and take in `trusted`.

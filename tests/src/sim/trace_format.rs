@@ -98,7 +98,7 @@ fn peer(message: &PeerMessage) -> String {
         PeerMessage::Relay { entry } => format!("relay {}", entry_of(entry)),
         PeerMessage::EndSession(end) => end_of(end),
         PeerMessage::Fetch(key) => format!("fetch {key:?}"),
-        PeerMessage::FetchReply(what) => given(what),
+        PeerMessage::FetchReply(what) => fetch_reply(what),
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),
         PeerMessage::Forgotten { id, until } => format!("forgotten {id} until {until}"),
         PeerMessage::Expired(id, hash) => format!("expired {id} {hash}"),
@@ -198,7 +198,7 @@ fn decision(of: &Decision) -> String {
     certificate(&of.certificate)
 }
 
-fn given(what: &FetchReply) -> String {
+fn fetch_reply(what: &FetchReply) -> String {
     match what {
         FetchReply::Content(id, _) => format!("given content of {id}"),
         FetchReply::Take(take) => format!("given take {}", take_of(take)),

@@ -5,7 +5,7 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::{Ballot, ReplicaId, TakeNumber};
 use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, TakeRequest};
 use bts_tests::adversary::forge;
-use bts_tests::adversary::misbehaviour::Misbehaviour;
+use bts_tests::adversary::misbehavior::Misbehavior;
 use bts_tests::adversary::scripted_replica::Heard;
 use bts_tests::kit::node::{Flight, Message, Node, replica};
 use bts_tests::kit::tuples::anything;
@@ -57,11 +57,11 @@ fn b1_one_replica_cannot_raise_ballots() {
     for ahead in [u32::MAX, 60, 2] {
         let mut c = Cluster::new(4, 1, &[3]);
         let taker = c.client();
-        let mut villain = MaliciousClient::join(&mut c);
-        let entry = villain.entry(&c, 1, tuple("x 1"));
-        villain.write(&mut c, &entry, &[0, 1, 2]);
-        let request = villain.take(&entry, 1, None);
-        villain.tell(&mut c, 0, ClientBody::Take(request.clone()));
+        let mut attacker = MaliciousClient::join(&mut c);
+        let entry = attacker.entry(&c, 1, tuple("x 1"));
+        attacker.write(&mut c, &entry, &[0, 1, 2]);
+        let request = attacker.take(&entry, 1, None);
+        attacker.tell(&mut c, 0, ClientBody::Take(request.clone()));
         let handle = c.start(taker, take(template("x *"), false));
         for round in 0..20 {
             let ballot = ahead.saturating_add(round);
@@ -79,17 +79,17 @@ fn b1_one_replica_cannot_raise_ballots() {
 #[test]
 fn b2_take_of_a_crashed_client_does_not_block_others() {
     let mut c = beside(
-        &[Misbehaviour::FalseStatus, Misbehaviour::Agree],
+        &[Misbehavior::FalseStatus, Misbehavior::Agree],
         Policy::default(),
     );
     let (reader, taker) = (c.client(), c.client());
-    let mut villain = MaliciousClient::join(&mut c);
-    let entry = villain.entry(&c, 1, tuple("x 1"));
-    villain.write(&mut c, &entry, &[0, 1, 2]);
-    let request = villain.take(&entry, 1, None);
-    villain.tell(&mut c, 0, ClientBody::Take(request));
+    let mut attacker = MaliciousClient::join(&mut c);
+    let entry = attacker.entry(&c, 1, tuple("x 1"));
+    attacker.write(&mut c, &entry, &[0, 1, 2]);
+    let request = attacker.take(&entry, 1, None);
+    attacker.tell(&mut c, 0, ClientBody::Take(request));
     c.run_ms(30);
-    c.world.crash_client(villain.node);
+    c.world.crash_client(attacker.node);
     let read = c.start(
         reader,
         bts_tests::sim::cluster::read(template("x *"), false),
@@ -104,7 +104,7 @@ fn b2_take_of_a_crashed_client_does_not_block_others() {
 /// B3 (i): s3 always reports an entry that was taken long ago. The client still returns None.
 #[test]
 fn b3_i_none_although_one_replica_reports_an_old_entry() {
-    let mut c = beside(&[Misbehaviour::Full], Policy::default());
+    let mut c = beside(&[Misbehavior::Full], Policy::default());
     let client = c.client();
     for number in 0..5 {
         c.out(client, tuple(&format!("x {number}")));
@@ -210,7 +210,7 @@ fn b3_iv_none_after_lost_connections() {
 fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     let mut c = Cluster::new(4, 1, &[]);
     let (writer, worker) = (c.client(), c.client());
-    let mut villain = MaliciousClient::join(&mut c);
+    let mut attacker = MaliciousClient::join(&mut c);
     for start in 0..50 {
         for to in 0..4 {
             let read = ReadRequest {
@@ -221,7 +221,7 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
                 candidates: 4,
                 full: ReplicaId(0),
             };
-            villain.tell(&mut c, to, ClientBody::Read(read));
+            attacker.tell(&mut c, to, ClientBody::Read(read));
         }
     }
     for number in 0..6 {
@@ -261,15 +261,15 @@ fn d1_take_is_decided_soon_after_a_long_partition() {
 fn e3_replica_that_enters_by_a_proposal_also_promises() {
     let mut c = Cluster::new(4, 1, &[3]);
     let reader = c.client();
-    let mut villain = MaliciousClient::join(&mut c);
-    let seq = number_owned_by(&c, &villain.forge, 3);
-    let entry = villain.entry(&c, seq, tuple("x 1"));
-    villain.write(&mut c, &entry, &[0, 1, 2]);
+    let mut attacker = MaliciousClient::join(&mut c);
+    let seq = number_owned_by(&c, &attacker.forge, 3);
+    let entry = attacker.entry(&c, seq, tuple("x 1"));
+    attacker.write(&mut c, &entry, &[0, 1, 2]);
     c.run_ms(10);
     let slow = c.world.hold(|f| f.is("promise") && f.to == replica(2));
-    let request = villain.take(&entry, 1, None);
+    let request = attacker.take(&entry, 1, None);
     for to in [0, 1] {
-        villain.tell(&mut c, to, ClientBody::Take(request.clone()));
+        attacker.tell(&mut c, to, ClientBody::Take(request.clone()));
     }
     c.run_until("s0 and s1 promise", |world| {
         world.observer.coverage.count("promise") >= 6
@@ -277,7 +277,7 @@ fn e3_replica_that_enters_by_a_proposal_also_promises() {
     c.run_ms(10);
     let proposal = proposal_of_s3(&mut c, &entry, &request);
     say(&mut c, 3, 2, PeerMessage::Propose(proposal));
-    c.world.crash_client(villain.node);
+    c.world.crash_client(attacker.node);
     c.run_ms(20);
     c.world.release(slow);
     c.run_ms(SOON_MS);
@@ -368,10 +368,7 @@ fn e5_missed_decision_is_found_through_readers() {
 /// Creates a cluster in which a client has taken `x` and crashed. s2 does not know it, and receives only the messages of one
 /// reader.
 fn missed_by_s2() -> (Cluster, usize, Interception) {
-    let mut c = beside(
-        &[Misbehaviour::Agree, Misbehaviour::Boast],
-        Policy::default(),
-    );
+    let mut c = beside(&[Misbehavior::Agree, Misbehavior::Boast], Policy::default());
     let (writer, taker, reader) = (c.client(), c.client(), c.client());
     c.out(writer, tuple("x 1"));
     c.run_ms(20);

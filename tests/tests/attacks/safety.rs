@@ -77,10 +77,10 @@ fn a2_only_one_take_of_two_contents_wins() {
     for swaps in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);
         let (one, other) = (c.client(), c.client());
-        let mut villain = MaliciousClient::join(&mut c);
+        let mut attacker = MaliciousClient::join(&mut c);
         for content in ["left 1", "right 1"] {
-            let entry = villain.entry(&c, 1, tuple(content));
-            villain.write(&mut c, &entry, &[0, 1, 2, 3]);
+            let entry = attacker.entry(&c, 1, tuple(content));
+            attacker.write(&mut c, &entry, &[0, 1, 2, 3]);
         }
         c.run_ms(20);
         let take = |words| match swaps {
@@ -128,11 +128,11 @@ fn a3_two_takes_with_one_number_lead_to_one_replacement() {
         }
         _ => None,
     });
-    let mut villain = MaliciousClient::join(&mut c);
+    let mut attacker = MaliciousClient::join(&mut c);
     let takes = ["y 1", "y 1", "y 2", "y 2"];
-    let takes = takes.map(|replacement| villain.take(&entry, 1, Some(tuple(replacement))));
+    let takes = takes.map(|replacement| attacker.take(&entry, 1, Some(tuple(replacement))));
     for (to, take) in (0..).zip(&takes) {
-        villain.tell(&mut c, to, ClientBody::Take(take.clone()));
+        attacker.tell(&mut c, to, ClientBody::Take(take.clone()));
     }
     c.run_ms(10);
     let votes: BTreeMap<_, _> = votes.lock().expect("one thread").iter().cloned().collect();
@@ -148,7 +148,7 @@ fn a3_two_takes_with_one_number_lead_to_one_replacement() {
             id: entry.id.next(),
             content: Content::Replacement(Box::new(decision)),
         };
-        villain.tell(&mut c, to, replacement);
+        attacker.tell(&mut c, to, replacement);
     }
     c.run_ms(3_000);
     let first = c.rdp(reader, template("y *"));
@@ -174,16 +174,16 @@ fn a4_recovery_obeys_the_policy() {
     setup.policy.spaces.insert(space(), rights);
     let mut c = Cluster::of(setup, &[3]);
     let entitled = c.client();
-    let mut villain = MaliciousClient::join(&mut c);
-    let seq = number_owned_by(&c, &villain.forge, 3);
-    let entry = villain.entry(&c, seq, tuple("x 1"));
-    villain.write(&mut c, &entry, &[0, 1, 2]);
+    let mut attacker = MaliciousClient::join(&mut c);
+    let seq = number_owned_by(&c, &attacker.forge, 3);
+    let entry = attacker.entry(&c, seq, tuple("x 1"));
+    attacker.write(&mut c, &entry, &[0, 1, 2]);
     let signs = overhear(&mut c, |f| {
         let binding = ["promise", "votes", "voted"];
         let correct = f.from != replica(3);
         (correct && binding.iter().any(|kind| f.is(kind))).then(|| f.message.kind())
     });
-    claim(&mut c, &mut villain, &entry);
+    claim(&mut c, &mut attacker, &entry);
     assert_eq!(*signs.lock().expect("one thread"), Vec::<&str>::new());
     assert!(c.inp(entitled, template("x *")).is_some());
     c.check_history();
@@ -203,12 +203,12 @@ fn a4_take_before_the_entry_is_written_is_refused() {
                 break client;
             }
         };
-        let mut villain = MaliciousClient::join(&mut c);
+        let mut attacker = MaliciousClient::join(&mut c);
         let entry = Entry {
             id: next_id(&c, writer),
-            ..villain.entry(&c, 1, tuple("bogus 1"))
+            ..attacker.entry(&c, 1, tuple("bogus 1"))
         };
-        claim(&mut c, &mut villain, &entry);
+        claim(&mut c, &mut attacker, &entry);
         let id = c.out(writer, tuple("x 1"));
         assert_eq!(id, entry.id, "the id was guessed");
         assert!(c.inp(writer, template("x *")).is_some());
@@ -222,10 +222,10 @@ fn next_id(c: &Cluster, client: usize) -> EntryId {
 }
 
 /// Sends a Take to all correct replicas, and a promise of s3 that names it.
-fn claim(c: &mut Cluster, villain: &mut MaliciousClient, entry: &Entry) {
-    let request = villain.take(entry, 1, None);
+fn claim(c: &mut Cluster, attacker: &mut MaliciousClient, entry: &Entry) {
+    let request = attacker.take(entry, 1, None);
     for to in 0..3 {
-        villain.tell(c, to, ClientBody::Take(request.clone()));
+        attacker.tell(c, to, ClientBody::Take(request.clone()));
     }
     let promise = promise_of_s3(c, entry, 1, &request, true);
     promise_to_all(c, &promise, &request);

@@ -13,7 +13,7 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::client;
 use bts_tests::adversary::forge::{self, ClientForge};
-use bts_tests::adversary::misbehaviour::Misbehaviour;
+use bts_tests::adversary::misbehavior::Misbehavior;
 use bts_tests::adversary::{Adversaries, FaultKind};
 use bts_tests::kit::node::{Flight, Message, Node, replica};
 use bts_tests::kit::rng::Rng;
@@ -123,7 +123,7 @@ pub(crate) fn number_owned_by(c: &Cluster, forge: &ClientForge, owned_by: u16) -
 }
 
 /// Creates four replicas. s3 always misbehaves in these ways.
-pub(crate) fn beside(misbehaviours: &[Misbehaviour], policy: Policy) -> Cluster {
+pub(crate) fn beside(misbehaviors: &[Misbehavior], policy: Policy) -> Cluster {
     let setup = Setup {
         policy,
         // Longer than replicas wait for missing votes, as it is by default.
@@ -132,23 +132,19 @@ pub(crate) fn beside(misbehaviours: &[Misbehaviour], policy: Policy) -> Cluster 
     };
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, 3);
-    let misbehaviours = misbehaviours
+    let misbehaviors = misbehaviors
         .iter()
-        .map(|misbehaviour| (misbehaviour.clone(), 1000))
+        .map(|misbehavior| (misbehavior.clone(), 1000))
         .collect();
     let adversaries = Adversaries::new(configuration);
-    let machine = FaultKind::Liar(misbehaviours).machine(options, adversaries, Rng::new(7));
+    let machine = FaultKind::Liar(misbehaviors).machine(options, adversaries, Rng::new(7));
     Cluster::with(setup, vec![(3, machine)])
 }
 
 /// Creates four replicas. s3 votes for everything, claims everything, and finds nothing.
 pub(crate) fn beside_an_accomplice() -> Cluster {
     beside(
-        &[
-            Misbehaviour::Agree,
-            Misbehaviour::Boast,
-            Misbehaviour::Empty,
-        ],
+        &[Misbehavior::Agree, Misbehavior::Boast, Misbehavior::Empty],
         Policy::default(),
     )
 }

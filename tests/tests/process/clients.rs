@@ -8,8 +8,8 @@ use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_tests::check::history::Call;
 use bts_tests::process::{
-    Cluster, Deployment, HistoryRecorder, KEYS, ScriptedClient, Target, Told, Workers, of_key,
-    space_name,
+    ClientResult, Cluster, Deployment, HistoryRecorder, KEYS, ScriptedClient, Target, Workers,
+    of_key, space_name,
 };
 
 use crate::NODE;
@@ -52,26 +52,36 @@ async fn die_after(
     cluster: &Cluster,
     recorder: &Arc<HistoryRecorder>,
 ) -> bool {
-    let mut hand = cluster.scripted_client().await;
+    let mut scripted = cluster.scripted_client().await;
     let tuple = || Tuple(vec![key.into(), recorder.number().into()]);
     let (taken, replacement) = (tuple(), swaps.then(tuple));
     let began = recorder.moment();
-    let target = hand.write(taken.clone()).await;
-    recorder.note("dying", Call::Out(taken.clone()), began, Told::Written);
-    hand.begin_inp(of_key(key)).await;
+    let target = scripted.write(taken.clone()).await;
+    recorder.note(
+        "dying",
+        Call::Out(taken.clone()),
+        began,
+        ClientResult::Written,
+    );
+    scripted.begin_inp(of_key(key)).await;
     let began = recorder.moment();
-    match engage(votes, &mut hand, &target, replacement.clone()).await {
-        Reached::Nothing => {}
-        Reached::Begun => recorder.suspect("dying", began, Told::MaybeTaken(taken, replacement)),
-        Reached::Lost => {
-            recorder.suspect("dying", began, Told::MaybeTaken(taken, replacement));
+    match engage(votes, &mut scripted, &target, replacement.clone()).await {
+        CrashPoint::Nothing => {}
+        CrashPoint::Begun => {
+            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement))
+        }
+        CrashPoint::Lost => {
+            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement));
             return false;
         }
         // From here on a program may know that it won, so nobody else may get the tuple.
-        Reached::Won => {
+        CrashPoint::Won => {
             let (call, told) = match replacement {
-                None => (Call::Take(of_key(key)), Told::Found(taken)),
-                Some(replacement) => (Call::Swap(of_key(key)), Told::Swapped(taken, replacement)),
+                None => (Call::Take(of_key(key)), ClientResult::Found(taken)),
+                Some(replacement) => (
+                    Call::Swap(of_key(key)),
+                    ClientResult::Swapped(taken, replacement),
+                ),
             };
             recorder.note("dying", call, began, told);
         }
@@ -80,7 +90,7 @@ async fn die_after(
 }
 
 /// The last step of a client that crashed.
-enum Reached {
+enum CrashPoint {
     Nothing,
     Begun,
     Won,
@@ -90,25 +100,27 @@ enum Reached {
 /// Sends a Take to this many replicas, and waits for their replies.
 async fn engage(
     votes: usize,
-    hand: &mut ScriptedClient,
+    scripted: &mut ScriptedClient,
     target: &Target,
     replacement: Option<Tuple>,
-) -> Reached {
+) -> CrashPoint {
     if votes == 0 {
-        return Reached::Nothing;
+        return CrashPoint::Nothing;
     }
-    let replicas = hand.replicas();
-    let size = hand.configuration().size();
-    let take = hand.take_of(target, replacement);
-    let replies = hand.ask_for_votes(&replicas[..votes], target, &take).await;
+    let replicas = scripted.replicas();
+    let size = scripted.configuration().size();
+    let take = scripted.take_of(target, replacement);
+    let replies = scripted
+        .ask_for_votes(&replicas[..votes], target, &take)
+        .await;
     let is_won = |(_, body): &(_, ReplyBody)| *body == ReplyBody::Won;
     let is_decided = replies.others.len() >= size.weak_quorum();
     if !replies.others.iter().all(is_won) {
-        Reached::Lost
+        CrashPoint::Lost
     } else if is_decided || replies.voted.len() >= size.fast_quorum() {
-        Reached::Won
+        CrashPoint::Won
     } else {
-        Reached::Begun
+        CrashPoint::Begun
     }
 }
 
@@ -121,17 +133,17 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
     workers.start(5);
     for replica in cluster.correct() {
         let key = format!("half-written at {replica}");
-        let mut hand = ScriptedClient::new(cluster.deployment(), 0)
+        let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
             .connect_to(&[replica])
             .await;
         let tuple = Tuple(vec![
             key.as_str().into(),
             workers.recorder().number().into(),
         ]);
-        let entry = hand.new_entry(&space_name(), tuple);
-        let request = hand.send(&[replica], ClientBody::Out { entry });
-        hand.answers(request, 1, Some).await;
-        drop(hand);
+        let entry = scripted.new_entry(&space_name(), tuple);
+        let request = scripted.send(&[replica], ClientBody::Out { entry });
+        scripted.answers(request, 1, Some).await;
+        drop(scripted);
         let first = workers.space().rd(of_key(&key)).await;
         first.expect("one replica has it, so it can be read");
         cluster.node(replica.0).pause();
@@ -167,10 +179,10 @@ async fn clients_r612_end_their_session_when_they_close() {
             assert_eq!(number, 1);
         }
         client.close().await;
-        let mut hand = cluster.scripted_client().await;
+        let mut scripted = cluster.scripted_client().await;
         let mut knowing = 0;
         for replica in cluster.correct() {
-            let report = hand.report(replica).await;
+            let report = scripted.report(replica).await;
             let is_it =
                 |(what, count): &&(String, u64)| what == counters::SESSION_ENDED && *count > 0;
             knowing += report.counters.iter().filter(is_it).count();

@@ -32,8 +32,8 @@ async fn crash_with_loss_of_the_log_excludes_the_replica() {
     let refused = async || cluster.node(3).log().contains("lost records").then_some(());
     until("its peers tell it why they refuse it", refused).await;
     workers.finish().await;
-    let mut hand = ScriptedClient::new(cluster.deployment(), 0);
-    let welcome = hand.connect(ReplicaId(3)).await;
+    let mut scripted = ScriptedClient::new(cluster.deployment(), 0);
+    let welcome = scripted.connect(ReplicaId(3)).await;
     assert!(
         welcome.is_err(),
         "it serves clients though it has forgotten its promises"

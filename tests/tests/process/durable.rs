@@ -32,8 +32,8 @@ async fn logged(cluster: &mut Cluster, replica: u16, what: &str) {
 }
 
 async fn serves_nobody(cluster: &Cluster, replica: u16) -> String {
-    let mut hand = ScriptedClient::new(cluster.deployment(), 0);
-    match hand.connect(ReplicaId(replica)).await {
+    let mut scripted = ScriptedClient::new(cluster.deployment(), 0);
+    match scripted.connect(ReplicaId(replica)).await {
         Ok(_) => panic!("replica {replica} serves clients"),
         Err(why) => why,
     }
@@ -149,16 +149,16 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
 #[tokio::test]
 async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     let mut cluster = cluster().await;
-    let mut hand = cluster.scripted_client().await;
-    hand.write(Tuple(vec!["before the copy".into()])).await;
+    let mut scripted = cluster.scripted_client().await;
+    scripted.write(Tuple(vec!["before the copy".into()])).await;
     let data = cluster.deployment().data_of(ReplicaId(3));
     let copy = data.with_extension("copy");
     assert!(cluster.node(3).stop(), "it ends well");
     copy_dir(&data, &copy);
     cluster.restart(3);
     cluster.wait_ready(3).await;
-    let mut hand = cluster.scripted_client().await;
-    hand.write(Tuple(vec!["after the copy".into()])).await;
+    let mut scripted = cluster.scripted_client().await;
+    scripted.write(Tuple(vec!["after the copy".into()])).await;
     // The replica announces the length of its log after half a second, and the peers store it within a second.
     sleep(Duration::from_secs(4)).await;
     cluster.kill(&[0, 1, 2, 3]);
@@ -252,10 +252,10 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     assert!(filled > 1 << 20, "{filled}");
     logged(&mut cluster, 2, "Until there is room").await;
     workers.operations(20).await;
-    let mut hand = ScriptedClient::new(cluster.deployment(), 0)
+    let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
         .connect_to(&[ReplicaId(2)])
         .await;
-    let report = hand.report(ReplicaId(2)).await;
+    let report = scripted.report(ReplicaId(2)).await;
     let trouble = report.trouble.expect("it says so");
     assert!(trouble.contains(" is full"), "{trouble}");
     fs::remove_file(&hog).expect("it is there");

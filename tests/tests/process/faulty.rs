@@ -4,21 +4,21 @@ use std::time::{Duration, Instant};
 
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::Report;
-use bts_tests::faulty::Behaviour;
+use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, Workers};
 
 use crate::{NODE, logged};
 
-const VILLAIN: u16 = 1;
+const FAULTY: u16 = 1;
 
 /// Time limit for others to notice it, for busy machines.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn faulty_forger_is_survived_and_reported() {
-    let cluster = survives(Behaviour::Forger).await;
-    noticed(async || forgeries_of(&cluster, VILLAIN).await).await;
-    let names_it = format!("peer s{VILLAIN} relayed a forged message");
+    let cluster = survives(Behavior::Forger).await;
+    noticed(async || forgeries_of(&cluster, FAULTY).await).await;
+    let names_it = format!("peer s{FAULTY} relayed a forged message");
     let mut cluster = cluster;
     assert!(
         cluster.node(0).log().contains(&names_it),
@@ -28,48 +28,48 @@ async fn faulty_forger_is_survived_and_reported() {
 
 #[tokio::test]
 async fn faulty_inventor_is_survived_and_reported() {
-    let cluster = survives(Behaviour::Inventor).await;
-    noticed(async || forgeries_of(&cluster, VILLAIN).await).await;
+    let cluster = survives(Behavior::Inventor).await;
+    noticed(async || forgeries_of(&cluster, FAULTY).await).await;
 }
 
 #[tokio::test]
 async fn faulty_wrong_certificates_are_survived_and_reported() {
-    let cluster = survives(Behaviour::WrongCertificates).await;
-    noticed(async || forgeries_of(&cluster, VILLAIN).await).await;
+    let cluster = survives(Behavior::WrongCertificates).await;
+    noticed(async || forgeries_of(&cluster, FAULTY).await).await;
 }
 
 /// Here s2 is malicious instead of s1, because all clients in this process share one log.
 #[tokio::test]
 async fn faulty_altered_entries_are_survived_and_reported() {
     logged::start();
-    survives_at(2, Behaviour::Altered).await;
+    survives_at(2, Behavior::Altered).await;
     let lines = logged::lines_with(&["faulty replica", "replica=s2"]);
     assert!(!lines.is_empty(), "no client noticed");
 }
 
 #[tokio::test]
 async fn faulty_two_votes_are_survived() {
-    survives(Behaviour::TwoVotes).await;
+    survives(Behavior::TwoVotes).await;
 }
 
 #[tokio::test]
 async fn faulty_two_faces_are_survived() {
-    survives(Behaviour::TwoFaced).await;
+    survives(Behavior::TwoFaced).await;
 }
 
 #[tokio::test]
 async fn faulty_stale_state_is_survived() {
-    survives(Behaviour::Stale).await;
+    survives(Behavior::Stale).await;
 }
 
 #[tokio::test]
 async fn faulty_silence_to_some_clients_is_survived() {
-    survives(Behaviour::Silent).await;
+    survives(Behavior::Silent).await;
 }
 
 #[tokio::test]
 async fn faulty_slow_replica_does_not_delay_operations() {
-    let cluster = survives(Behaviour::Slow).await;
+    let cluster = survives(Behavior::Slow).await;
     let workers = Workers::connect(cluster.deployment(), [1]).await;
     let began = Instant::now();
     for number in 0..30u64 {
@@ -89,37 +89,37 @@ async fn faulty_slow_replica_does_not_delay_operations() {
 
 #[tokio::test]
 async fn faulty_garbage_is_survived_and_reported() {
-    let cluster = survives(Behaviour::Garbage).await;
-    noticed(async || broken_by(&cluster, VILLAIN).await).await;
+    let cluster = survives(Behavior::Garbage).await;
+    noticed(async || broken_by(&cluster, FAULTY).await).await;
 }
 
 #[tokio::test]
 async fn faulty_endless_frames_are_survived_and_reported() {
-    let cluster = survives(Behaviour::Endless).await;
-    noticed(async || broken_by(&cluster, VILLAIN).await).await;
+    let cluster = survives(Behavior::Endless).await;
+    noticed(async || broken_by(&cluster, FAULTY).await).await;
 }
 
 #[tokio::test]
 async fn faulty_liar_is_survived_and_reported() {
-    let cluster = survives(Behaviour::Liar).await;
-    noticed(async || forgeries_of(&cluster, VILLAIN).await).await;
+    let cluster = survives(Behavior::Liar).await;
+    noticed(async || forgeries_of(&cluster, FAULTY).await).await;
 }
 
 #[tokio::test]
 async fn faulty_two_of_seven_are_survived() {
-    let faulty = [(1, Behaviour::Liar), (4, Behaviour::TwoVotes)];
+    let faulty = [(1, Behavior::Liar), (4, Behavior::TwoVotes)];
     let cluster = Cluster::start(NODE, Deployment::new(7, 2, 4), &faulty).await;
     work(&cluster, 6).await;
     noticed(async || forgeries_of(&cluster, 1).await).await;
 }
 
-async fn survives(behaviour: Behaviour) -> Cluster {
-    survives_at(VILLAIN, behaviour).await
+async fn survives(behavior: Behavior) -> Cluster {
+    survives_at(FAULTY, behavior).await
 }
 
-async fn survives_at(faulty: u16, behaviour: Behaviour) -> Cluster {
+async fn survives_at(faulty: u16, behavior: Behavior) -> Cluster {
     let deployment = Deployment::new(4, 1, 4).without_reservations();
-    let cluster = Cluster::start(NODE, deployment, &[(faulty, behaviour)]).await;
+    let cluster = Cluster::start(NODE, deployment, &[(faulty, behavior)]).await;
     work(&cluster, 10).await;
     cluster
 }
@@ -157,10 +157,10 @@ async fn sum_of<N: PartialEq>(
     name: &N,
     counts: impl Fn(Report) -> Vec<(N, u64)>,
 ) -> u64 {
-    let mut hand = cluster.scripted_client().await;
+    let mut scripted = cluster.scripted_client().await;
     let mut sum = 0;
     for replica in cluster.correct() {
-        let counts = counts(*hand.report(replica).await);
+        let counts = counts(*scripted.report(replica).await);
         let found = counts.iter().filter(|(counted, _)| counted == name);
         sum += found.map(|(_, count)| count).sum::<u64>();
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bts_client::{Client, Config, Error, Event, Lease, Space, WatchOptions, template};
-use bts_tests::faulty::Behaviour;
+use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxy, until};
 use tokio::task::JoinSet;
 
@@ -20,7 +20,7 @@ const SHORT: Duration = Duration::from_secs(3);
 
 #[tokio::test]
 async fn keys_counters_and_logs_agree_despite_a_liar_and_a_restart() -> Result<(), Error> {
-    let mut cluster = start(&[(1, Behaviour::TwoVotes)]).await;
+    let mut cluster = start(&[(1, Behavior::TwoVotes)]).await;
     let space = connect(&cluster, 0).await.1;
     let mut followed = space.log("events").follow::<i64>(0);
     let mut counts = space.key("count").watch::<i64>().await?;
@@ -85,7 +85,7 @@ async fn keys_counters_and_logs_agree_despite_a_liar_and_a_restart() -> Result<(
 #[tokio::test]
 async fn watch_of_a_slow_reader_delivers_each_event_once_across_restarts() -> Result<(), Error> {
     const BATCH: u64 = 200;
-    let mut cluster = start(&[(1, Behaviour::Stale)]).await;
+    let mut cluster = start(&[(1, Behavior::Stale)]).await;
     let space = connect(&cluster, 0).await.1;
     let write = async |batch: u64| {
         let out = |number| {
@@ -121,7 +121,7 @@ async fn watch_of_a_slow_reader_delivers_each_event_once_across_restarts() -> Re
 
 #[tokio::test]
 async fn tuples_and_keys_expire_despite_a_liar_and_a_power_failure() -> Result<(), Error> {
-    let mut cluster = start(&[(1, Behaviour::Liar)]).await;
+    let mut cluster = start(&[(1, Behavior::Liar)]).await;
     let (space, other) = (connect(&cluster, 0).await.1, connect(&cluster, 1).await.1);
     let held = space.with_lease_ttl(LONG).hold(("held",)).await?;
     let began = Instant::now();
@@ -158,7 +158,7 @@ async fn tuples_and_keys_expire_despite_a_liar_and_a_power_failure() -> Result<(
 
 #[tokio::test]
 async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Result<(), Error> {
-    let mut cluster = start(&[(1, Behaviour::TwoFaced)]).await;
+    let mut cluster = start(&[(1, Behavior::TwoFaced)]).await;
     let shared = Arc::new([const { AtomicU64::new(0) }; 4]);
     let clients = each_client(&cluster, |_, space| {
         let (space, shared) = (space.with_lease_ttl(LONG), Arc::clone(&shared));
@@ -258,7 +258,7 @@ async fn occupy(lease: Lease, used: &AtomicU64, amount: u64, capacity: u64) -> R
     lease.release().await
 }
 
-async fn start(faulty: &[(u16, Behaviour)]) -> Cluster {
+async fn start(faulty: &[(u16, Behavior)]) -> Cluster {
     Cluster::start(
         NODE,
         Deployment::new(4, 1, CLIENTS as usize).durable(),

@@ -13,7 +13,8 @@ use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::take_hash_of;
 use bts_tests::check::history::Call;
 use bts_tests::process::{
-    Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Told, Workers, of_key, space_name,
+    ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, of_key,
+    space_name,
 };
 use tokio::sync::oneshot;
 
@@ -23,72 +24,76 @@ use crate::NODE;
 const ATTACKED: usize = 8;
 
 #[tokio::test]
-async fn villain_with_two_takes_of_one_entry_wins_at_most_once() {
-    let (cluster, mut workers, mut hand) = scene().await;
+async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {
+    let (cluster, mut workers, mut scripted) = scene().await;
     workers.start(12);
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
-        let (target, taken) = write(&mut hand, workers.recorder(), "a").await;
+        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
         let replacement = new_tuple(workers.recorder(), "b");
-        let one = take_request(&mut hand, &target, None);
-        let other = take_request(&mut hand, &target, Some(replacement.clone()));
+        let one = take_request(&mut scripted, &target, None);
+        let other = take_request(&mut scripted, &target, Some(replacement.clone()));
         suspect(workers.recorder(), &taken, None);
         suspect(workers.recorder(), &taken, Some(replacement));
         let (left, right) = replicas.split_at(1 + round % 3);
-        hand.send(left, one.clone());
-        hand.send(right, other.clone());
-        let one_won = has_won(&mut hand, &replicas, one).await;
-        let other_won = has_won(&mut hand, &replicas, other).await;
+        scripted.send(left, one.clone());
+        scripted.send(right, other.clone());
+        let one_won = has_won(&mut scripted, &replicas, one).await;
+        let other_won = has_won(&mut scripted, &replicas, other).await;
         assert!(!(one_won && other_won), "both took {}", target.id);
     }
     workers.finish().await;
 }
 
 fn take_request(
-    hand: &mut ScriptedClient,
+    scripted: &mut ScriptedClient,
     target: &Target,
     replacement: Option<Tuple>,
 ) -> ClientBody {
     ClientBody::Take(TakeRequest {
-        take: hand.take_of(target, replacement),
+        take: scripted.take_of(target, replacement),
         content: Some(Content::Signed(target.entry.clone())),
     })
 }
 
 /// Returns whether a Take has won, when all replicas know it. Asserts that they agree.
-async fn has_won(hand: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
-    let request = hand.send(replicas, take);
+async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
+    let request = scripted.send(replicas, take);
     let outcome = |body| match body {
         ReplyBody::Won => Some(true),
         ReplyBody::Removed { .. } => Some(false),
         _ => None,
     };
-    let outcomes = hand.answers(request, replicas.len(), outcome).await;
+    let outcomes = scripted.answers(request, replicas.len(), outcome).await;
     let won = outcomes.values().filter(|won| **won).count();
     assert!(won == 0 || won == replicas.len(), "{outcomes:?}");
     won > 0
 }
 
 #[tokio::test]
-async fn villain_with_two_contents_for_one_id_is_reported() {
-    let (cluster, mut workers, mut hand) = scene().await;
+async fn malicious_client_with_two_contents_for_one_id_is_reported() {
+    let (cluster, mut workers, mut scripted) = scene().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
         let number = workers.recorder().number();
-        let id = hand.new_id(&space_name());
+        let id = scripted.new_id(&space_name());
         for (key, to) in [("a", &replicas[..3]), ("b", &replicas[2..])] {
             let tuple = Tuple(vec![key.into(), number.into()]);
-            let entry = hand.entry(id.clone(), tuple.clone());
+            let entry = scripted.entry(id.clone(), tuple.clone());
             let recorder = workers.recorder();
-            recorder.suspect("malicious", recorder.moment(), Told::MaybeWritten(tuple));
-            let request = hand.send(to, ClientBody::Out { entry });
-            hand.answers(request, to.len(), Some).await;
+            recorder.suspect(
+                "malicious",
+                recorder.moment(),
+                ClientResult::MaybeWritten(tuple),
+            );
+            let request = scripted.send(to, ClientBody::Out { entry });
+            scripted.answers(request, to.len(), Some).await;
         }
     }
     workers.finish().await;
-    let me = hand.client().key;
-    let report = hand.report(replicas[2]).await;
+    let me = scripted.client().key;
+    let report = scripted.report(replicas[2]).await;
     assert!(
         report.equivocations.iter().any(|(key, _)| *key == me),
         "{:?}",
@@ -98,29 +103,29 @@ async fn villain_with_two_contents_for_one_id_is_reported() {
 
 /// The proof of a replacement is the decision of its swap.
 #[tokio::test]
-async fn villain_with_forged_decisions_is_reported() {
-    let (cluster, mut workers, mut hand) = scene().await;
+async fn malicious_client_with_forged_decisions_is_reported() {
+    let (cluster, mut workers, mut scripted) = scene().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
-        let (target, _) = write(&mut hand, workers.recorder(), "a").await;
+        let (target, _) = write(&mut scripted, workers.recorder(), "a").await;
         let replacement = new_tuple(workers.recorder(), "b");
-        let take = hand.take_of(&target, Some(replacement));
+        let take = scripted.take_of(&target, Some(replacement));
         for (kind, ballot) in [
             (VoteKind::First, 0),
             (VoteKind::Commit, 0),
             (VoteKind::Commit, 3),
         ] {
             let decision = Decision {
-                certificate: forged(&hand, &target, &take, kind, Ballot(ballot)),
+                certificate: forged(&scripted, &target, &take, kind, Ballot(ballot)),
                 take: take.clone(),
             };
             let write_back = ClientBody::WriteBack {
                 id: target.id.next(),
                 content: Content::Replacement(Box::new(decision)),
             };
-            let request = hand.send(&replicas, write_back);
-            let answers = hand.answers(request, replicas.len(), Some).await;
+            let request = scripted.send(&replicas, write_back);
+            let answers = scripted.answers(request, replicas.len(), Some).await;
             for answer in answers.into_values() {
                 assert!(
                     matches!(answer, ReplyBody::Refused(Refused::Forged(_))),
@@ -130,8 +135,8 @@ async fn villain_with_forged_decisions_is_reported() {
         }
     }
     workers.finish().await;
-    let me = hand.client().key;
-    let report = hand.report(replicas[0]).await;
+    let me = scripted.client().key;
+    let report = scripted.report(replicas[0]).await;
     let forged = report.forged.iter().find(|(key, _)| *key == me);
     assert!(
         forged.is_some_and(|(_, count)| *count >= ATTACKED as u64),
@@ -141,64 +146,65 @@ async fn villain_with_forged_decisions_is_reported() {
 }
 
 #[tokio::test]
-async fn villain_that_replays_old_messages_changes_nothing() {
-    let (cluster, mut workers, mut hand) = scene().await;
+async fn malicious_client_that_replays_old_messages_changes_nothing() {
+    let (cluster, mut workers, mut scripted) = scene().await;
     workers.start(12);
     let replicas = cluster.correct();
     let mut old = Vec::new();
     for _ in 0..ATTACKED {
-        let (target, taken) = write(&mut hand, workers.recorder(), "a").await;
+        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
         let replacement = new_tuple(workers.recorder(), "b");
         suspect(workers.recorder(), &taken, Some(replacement.clone()));
-        let take = hand.take_of(&target, Some(replacement));
-        hand.ask_for_votes(&replicas, &target, &take).await;
+        let take = scripted.take_of(&target, Some(replacement));
+        scripted.ask_for_votes(&replicas, &target, &take).await;
         old.push((target, take));
         // The client sends all of it again. Neither the entry nor its replacement comes back.
         for (target, take) in &old {
             let out = ClientBody::Out {
                 entry: target.entry.clone(),
             };
-            hand.send(&replicas, out);
+            scripted.send(&replicas, out);
             let write_back = ClientBody::WriteBack {
                 id: target.id.clone(),
                 content: Content::Signed(target.entry.clone()),
             };
-            hand.send(&replicas, write_back);
-            hand.ask_for_votes(&replicas, target, take).await;
+            scripted.send(&replicas, write_back);
+            scripted.ask_for_votes(&replicas, target, take).await;
         }
     }
     workers.finish().await;
 }
 
 #[tokio::test]
-async fn villain_that_never_finishes_does_not_block_others() {
-    let (cluster, mut workers, mut hand) = scene().await;
+async fn malicious_client_that_never_finishes_does_not_block_others() {
+    let (cluster, mut workers, mut scripted) = scene().await;
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
-        let (target, taken) = write(&mut hand, workers.recorder(), "a").await;
+        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
         suspect(workers.recorder(), &taken, None);
-        let take = hand.take_of(&target, None);
-        hand.ask_for_votes(&replicas[round % 4..], &target, &take)
+        let take = scripted.take_of(&target, None);
+        scripted
+            .ask_for_votes(&replicas[round % 4..], &target, &take)
             .await;
-        hand.begin_inp(of_key("b")).await;
+        scripted.begin_inp(of_key("b")).await;
     }
     workers.start(10);
     workers.finish().await;
     assert!(
-        hand.ended(replicas[0]).is_none(),
+        scripted.ended(replicas[0]).is_none(),
         "it is still there, and does nothing"
     );
 }
 
 #[tokio::test]
-async fn villain_that_floods_does_not_block_others() {
-    let (cluster, mut workers, hand) = scene().await;
+async fn malicious_client_that_floods_does_not_block_others() {
+    let (cluster, mut workers, scripted) = scene().await;
     let replicas = cluster.correct();
     let flood = Flood::start(cluster.deployment());
     workers.start(6);
     workers.finish().await;
     flood.stop();
-    drop(hand);
+    drop(scripted);
     let mut calm = ScriptedClient::new(cluster.deployment(), 1)
         .connect_to(&replicas)
         .await;
@@ -217,16 +223,16 @@ struct Flood {
 impl Flood {
     fn start(deployment: &Deployment) -> Self {
         let (stop, stopped) = oneshot::channel();
-        let mut hand = ScriptedClient::new(deployment, 0);
-        let replicas: Vec<_> = hand.configuration().replicas().collect();
+        let mut scripted = ScriptedClient::new(deployment, 0);
+        let replicas: Vec<_> = scripted.configuration().replicas().collect();
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build();
         let runtime = runtime.expect("a runtime");
         let thread = thread::spawn(move || {
             runtime.block_on(async move {
-                hand = hand.connect_to(&replicas).await;
-                let mut entry = hand.new_entry(&space_name(), Tuple(vec!["spam".into()]));
+                scripted = scripted.connect_to(&replicas).await;
+                let mut entry = scripted.new_entry(&space_name(), Tuple(vec!["spam".into()]));
                 entry.seal.signature[0] ^= 1;
                 let frame = codec::encode(&ClientRequest {
                     request: RequestId(1),
@@ -234,11 +240,11 @@ impl Flood {
                     body: ClientBody::Out { entry },
                 });
                 for replica in replicas {
-                    tokio::spawn(hand.flood(replica, frame.clone()));
+                    tokio::spawn(scripted.flood(replica, frame.clone()));
                 }
                 let deaf = async {
                     loop {
-                        hand.next().await;
+                        scripted.next().await;
                     }
                 };
                 tokio::select! {
@@ -260,24 +266,29 @@ impl Flood {
 async fn scene() -> (Cluster, Workers, ScriptedClient) {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
     let workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    let hand = cluster.scripted_client().await;
-    (cluster, workers, hand)
+    let scripted = cluster.scripted_client().await;
+    (cluster, workers, scripted)
 }
 
 async fn write(
-    hand: &mut ScriptedClient,
+    scripted: &mut ScriptedClient,
     recorder: &HistoryRecorder,
     key: &str,
 ) -> (Target, Tuple) {
     let tuple = new_tuple(recorder, key);
     let began = recorder.moment();
-    let target = hand.write(tuple.clone()).await;
-    recorder.note("malicious", Call::Out(tuple.clone()), began, Told::Written);
+    let target = scripted.write(tuple.clone()).await;
+    recorder.note(
+        "malicious",
+        Call::Out(tuple.clone()),
+        began,
+        ClientResult::Written,
+    );
     (target, tuple)
 }
 
 fn suspect(recorder: &HistoryRecorder, taken: &Tuple, replacement: Option<Tuple>) {
-    let told = Told::MaybeTaken(taken.clone(), replacement);
+    let told = ClientResult::MaybeTaken(taken.clone(), replacement);
     recorder.suspect("malicious", recorder.moment(), told);
 }
 
@@ -287,7 +298,7 @@ fn new_tuple(recorder: &HistoryRecorder, key: &str) -> Tuple {
 
 /// Returns a certificate with enough votes, all of them signed by the malicious client.
 fn forged(
-    hand: &ScriptedClient,
+    scripted: &ScriptedClient,
     target: &Target,
     take: &SignedBytes,
     kind: VoteKind,
@@ -296,10 +307,10 @@ fn forged(
     let said = Statement {
         id: target.id.clone(),
         ballot,
-        hash: take_hash_of(hand.configuration(), take),
+        hash: take_hash_of(scripted.configuration(), take),
     };
-    let vote = |replica| SealedVote::new(hand.signer(), replica, kind, &said);
-    let votes: Vec<_> = hand.configuration().replicas().map(vote).collect();
+    let vote = |replica| SealedVote::new(scripted.signer(), replica, kind, &said);
+    let votes: Vec<_> = scripted.configuration().replicas().map(vote).collect();
     Certificate {
         kind,
         payload: votes[0].payload.clone(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bts_client::Config;
 use bts_tests::process::{
-    Cluster, Deployment, HistoryRecorder, Lab, Within, Workers, space_name, until,
+    Cluster, Deployment, HistoryRecorder, Lab, NamespaceThread, Workers, space_name, until,
 };
 use tokio::time::{Duration, sleep};
 
@@ -110,7 +110,7 @@ struct Stage {
     lab: Arc<Lab>,
     cluster: Cluster,
     recorder: Arc<HistoryRecorder>,
-    clients: Vec<Within<()>>,
+    clients: Vec<NamespaceThread<()>>,
 }
 
 impl Stage {
@@ -132,7 +132,7 @@ fn at_work(
     lab: &Arc<Lab>,
     deployment: &Deployment,
     recorder: &Arc<HistoryRecorder>,
-) -> Vec<Within<()>> {
+) -> Vec<NamespaceThread<()>> {
     let client = |number: usize| {
         let identity = deployment.client(1 + number);
         let config = Config::new(deployment.cluster().clone(), identity).expect("a client");

@@ -44,7 +44,7 @@ async fn network_one_way_cuts_are_survived() {
 }
 
 #[tokio::test]
-async fn network_cut_longer_than_links_live_is_survived() {
+async fn network_cut_longer_than_the_idle_timeout_is_survived() {
     let rig = Rig::start().await;
     let mut workers = rig.workers().await;
     workers.start(12);

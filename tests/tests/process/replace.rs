@@ -76,7 +76,7 @@ pub(crate) async fn numbers(space: &Space) -> Vec<u64> {
 
 /// The tuples that clients have written and taken, or may have.
 #[derive(Debug, Default)]
-struct Told {
+struct Ledger {
     written: BTreeSet<u64>,
     taken: BTreeSet<u64>,
     maybe_written: BTreeSet<u64>,
@@ -85,8 +85,8 @@ struct Told {
 }
 
 /// Writes and takes until an operation fails.
-fn work_away(space: Space, first: u64, told: Arc<Mutex<Told>>) -> JoinHandle<()> {
-    let told = move |change: &mut dyn FnMut(&mut Told)| {
+fn work_away(space: Space, first: u64, told: Arc<Mutex<Ledger>>) -> JoinHandle<()> {
+    let told = move |change: &mut dyn FnMut(&mut Ledger)| {
         change(&mut told.lock().expect("nobody panicked"));
     };
     let work = async move {
@@ -101,7 +101,7 @@ fn work_away(space: Space, first: u64, told: Arc<Mutex<Told>>) -> JoinHandle<()>
             match space.inp(template!["n", ?u64]).await {
                 Ok(Some((_, taken))) => {
                     let is_new =
-                        |told: &mut Told| assert!(told.taken.insert(taken), "{taken} twice");
+                        |told: &mut Ledger| assert!(told.taken.insert(taken), "{taken} twice");
                     told(&mut |told| is_new(told));
                 }
                 Ok(None) => {}
@@ -112,7 +112,7 @@ fn work_away(space: Space, first: u64, told: Arc<Mutex<Told>>) -> JoinHandle<()>
     tokio::spawn(work)
 }
 
-impl Told {
+impl Ledger {
     /// Asserts that no acknowledged tuple is lost, and that no tuple is present that was taken or never written.
     fn check(&self, present: &[u64]) {
         let there: BTreeSet<_> = present.iter().copied().collect();
@@ -136,7 +136,7 @@ impl Told {
 async fn replace_c7_lost_member_makes_room_for_a_new_one() {
     let mut cluster = cluster().await;
     let first = cluster.deployment().cluster().clone();
-    let told = Arc::new(Mutex::new(Told::default()));
+    let told = Arc::new(Mutex::new(Ledger::default()));
     let mut workers = Vec::new();
     for number in 1..=3 {
         let config = config(&cluster, number, first.clone());

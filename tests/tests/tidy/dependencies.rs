@@ -81,7 +81,7 @@ fn dependencies_compile_with_the_oldest_compiler() {
 }
 
 #[test]
-fn dependencies_finders_find() {
+fn dependencies_checks_detect_violations() {
     let allowed = [
         "MIT".to_owned(),
         "Apache-2.0".to_owned(),

@@ -66,7 +66,7 @@ fn documents_test_command_is_the_one_of_ci() {
 }
 
 #[test]
-fn documents_finders_find() {
+fn documents_checks_detect_violations() {
     let broken = broken_links(&Source::new("a.md", LINKS));
     let expected = [
         "a.md:3: gone.md",

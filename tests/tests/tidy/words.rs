@@ -75,7 +75,7 @@ fn words_first_line_says_what_the_file_is() {
 }
 
 #[test]
-fn words_finders_find() {
+fn words_checks_detect_violations() {
     for word in UNFINISHED {
         assert_eq!(
             unfinished(&Source::new("a.rs", &format!("fn f() {{\n    {word}\n"))),

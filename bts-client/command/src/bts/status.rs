@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn status_health_needs_a_quorum_and_believes_more_than_f() {
+    fn status_health_needs_a_quorum_and_more_than_f_accusers() {
         let four = |reports: [Option<Report>; 4]| -> Vec<ReplicaStatus> {
             (0..)
                 .zip(reports)
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn status_table_names_the_silent_and_the_accused() {
+    fn status_table_names_silent_and_accused_replicas() {
         let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
         let text = as_text(&replicas, &accusations(&replicas), 3);
         let expected = "\

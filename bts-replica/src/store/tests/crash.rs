@@ -10,17 +10,17 @@ use super::sim::{Limits, Sim};
 use super::*;
 
 /// A store in a simulated file system, and a model of it.
-struct Life {
+struct CrashRun {
     rng: StdRng,
     lock: tempfile::TempDir,
     sim: Sim,
     store: Option<DiskStore>,
-    twin: Twin,
+    model: StoreModel,
 }
 
 /// The records that the store must contain.
 #[derive(Clone, Debug, Default)]
-struct Twin {
+struct StoreModel {
     living: BTreeSet<u64>,
     dead: BTreeSet<u64>,
     next: u64,
@@ -28,22 +28,22 @@ struct Twin {
     flight: Option<(std::ops::Range<u64>, Vec<Lsn>)>,
 }
 
-impl Life {
+impl CrashRun {
     fn new(seed: u64, limits: Limits) -> Self {
         let sim = Sim::default();
         sim.limit(limits);
-        let mut life = Self {
+        let mut run = Self {
             rng: StdRng::seed_from_u64(seed),
             lock: directory(),
             sim,
             store: None,
-            twin: Twin {
+            model: StoreModel {
                 next: 1,
-                ..Twin::default()
+                ..StoreModel::default()
             },
         };
-        life.store = life.open().ok();
-        life
+        run.store = run.open().ok();
+        run
     }
 
     fn open(&self) -> Result<DiskStore, StoreError> {
@@ -58,24 +58,24 @@ impl Life {
                 return Ok(());
             };
             store.commit(batch)?;
-            self.twin.land();
+            self.model.land();
             store.maintain()?;
         }
         Ok(())
     }
 
     fn batch(&mut self) -> Commit {
-        let Self { rng, twin, .. } = self;
+        let Self { rng, model, .. } = self;
         let count = rng.random_range(0..9);
         let length = rng.random_range(8..900);
-        let mut batch = batch(twin.next..twin.next + count, length);
+        let mut batch = batch(model.next..model.next + count, length);
         // Most records soon become obsolete.
-        let bound = twin.next.saturating_sub(rng.random_range(0..60));
+        let bound = model.next.saturating_sub(rng.random_range(0..60));
         let share = rng.random_range(0.0..0.5);
-        let old = twin.living.range(..bound);
+        let old = model.living.range(..bound);
         let dying = old.filter(|number| *number % 16 != 0 && rng.random_bool(share));
         batch.obsolete = dying.copied().map(Lsn).collect();
-        twin.flight = Some((twin.next..twin.next + count, batch.obsolete.clone()));
+        model.flight = Some((model.next..model.next + count, batch.obsolete.clone()));
         batch
     }
 
@@ -85,16 +85,16 @@ impl Life {
         self.sim = sim;
         let mut store = self.open().expect("a crash is no damage");
         let found = numbers(&mut store).expect("a crash is no damage");
-        self.twin.check(&found);
+        self.model.check(&found);
         // After a replay, the replica reports obsolete records again.
         let there: BTreeSet<u64> = found.into_iter().collect();
-        let dead = self.twin.dead.intersection(&there).copied();
+        let dead = self.model.dead.intersection(&there).copied();
         store.commit(obsolete(dead)).expect("it works again");
         self.store = Some(store);
     }
 }
 
-impl Twin {
+impl StoreModel {
     /// Adds the commit under way to the model.
     fn land(&mut self) {
         let Some((records, obsolete)) = self.flight.take() else {
@@ -130,22 +130,22 @@ impl Twin {
 
 /// Returns the number of steps if nothing fails.
 fn steps(seed: u64, commits: usize) -> usize {
-    let mut life = Life::new(seed, Limits::default());
-    life.live(commits).expect("nothing fails");
-    let totals = life.store.as_ref().expect("it is open").totals();
-    let names = life.sim.files().into_keys().collect::<Vec<_>>();
+    let mut run = CrashRun::new(seed, Limits::default());
+    run.live(commits).expect("nothing fails");
+    let totals = run.store.as_ref().expect("it is open").totals();
+    let names = run.sim.files().into_keys().collect::<Vec<_>>();
     for kind in ["log-", "kept-"] {
         assert!(names.iter().any(|name| name.starts_with(kind)), "{names:?}");
     }
     assert!(totals.files > 2, "{totals:?}");
-    life.sim.steps()
+    run.sim.steps()
 }
 
-fn stopped(seed: u64, commits: usize, limits: Limits) -> Life {
-    let mut life = Life::new(seed, limits);
-    let ended = life.live(commits);
-    assert!(ended.is_err() || life.store.is_none(), "the power failed");
-    life
+fn stopped(seed: u64, commits: usize, limits: Limits) -> CrashRun {
+    let mut run = CrashRun::new(seed, limits);
+    let ended = run.live(commits);
+    assert!(ended.is_err() || run.store.is_none(), "the power failed");
+    run
 }
 
 /// Crashes after each step, with two different losses, and again some steps later.
@@ -159,17 +159,17 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
                 ..Limits::default()
             };
             for loss in 0..2 {
-                let mut life = stopped(seed, commits, limits);
-                let left = life.sim.crash(loss + 7 * stop as u64);
-                life.restart(left);
-                life.sim.limit(Limits {
-                    steps: Some(life.sim.steps() + (stop * 31 + 3) % 97),
+                let mut run = stopped(seed, commits, limits);
+                let left = run.sim.crash(loss + 7 * stop as u64);
+                run.restart(left);
+                run.sim.limit(Limits {
+                    steps: Some(run.sim.steps() + (stop * 31 + 3) % 97),
                     ..Limits::default()
                 });
                 // This fails if the second crash comes before the end.
-                let _ = life.live(30);
-                life.restart(life.sim.crash(stop as u64));
-                life.live(3).expect("nothing fails");
+                let _ = run.live(30);
+                run.restart(run.sim.crash(stop as u64));
+                run.live(3).expect("nothing fails");
             }
         }
     }
@@ -185,35 +185,35 @@ fn crash_of_the_process_and_then_of_the_host() {
             steps: Some(stop),
             ..Limits::default()
         };
-        let mut life = stopped(seed, commits, limits);
-        life.restart(life.sim.killed());
+        let mut run = stopped(seed, commits, limits);
+        run.restart(run.sim.killed());
         // The replica relies on these records now, so a power failure must not lose them.
-        life.restart(life.sim.crash(stop as u64));
+        run.restart(run.sim.crash(stop as u64));
     }
 }
 
 /// After a failed sync, the store accepts no commits, and does not count the data as durable.
 #[test]
-fn crash_of_a_sync_ends_it() {
+fn store_accepts_no_commit_after_a_failed_sync() {
     let (seed, commits) = (5, 40);
     for stop in 1..=steps(seed, commits) {
         let limits = Limits {
             bad_sync: Some(stop),
             ..Limits::default()
         };
-        let mut life = Life::new(seed, limits);
-        let ended = life.live(commits);
-        if life.store.is_none() {
+        let mut run = CrashRun::new(seed, limits);
+        let ended = run.live(commits);
+        if run.store.is_none() {
             continue;
         }
         let Err(error) = ended else {
             continue;
         };
         assert!(matches!(error, StoreError::Sync { .. }), "{error}");
-        let store = life.store.as_mut().expect("it is there");
+        let store = run.store.as_mut().expect("it is there");
         let again = store.commit(batch([1_000_000], 10));
         assert!(again.is_err(), "nobody knows what is on the disk");
-        life.restart(life.sim.killed());
-        life.restart(life.sim.crash(stop as u64));
+        run.restart(run.sim.killed());
+        run.restart(run.sim.crash(stop as u64));
     }
 }

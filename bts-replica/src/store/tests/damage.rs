@@ -132,7 +132,7 @@ fn damage_of_any_byte_is_noticed_or_harmless() {
 
 /// The end of the last file may be missing if the store was not closed, because it may not have been durable.
 #[test]
-fn damage_of_a_file_cut_off_is_noticed() {
+fn damage_of_a_truncated_file_is_noticed() {
     let sample = sample();
     for (name, bytes) in &sample.files {
         let is_tail = *name == sample.tail.0;
@@ -156,7 +156,7 @@ fn damage_of_a_file_cut_off_is_noticed() {
 }
 
 #[test]
-fn damage_of_files_gone_or_exchanged_is_noticed() {
+fn damage_of_missing_or_swapped_files_is_noticed() {
     let sample = sample();
     let Sample { needed, .. } = &sample;
     assert!(needed.len() > 3, "{needed:?}");
@@ -187,7 +187,7 @@ fn damage_of_files_gone_or_exchanged_is_noticed() {
 
 /// The file `closed` must be intact, and belong to the current log.
 #[test]
-fn damage_of_logs_and_notes_of_two_times_is_noticed() {
+fn damage_of_a_closed_file_from_another_run_is_noticed() {
     let dir = directory();
     let mut store = open(dir.path()).expect("a new store");
     put(&mut store, batch(1..5, 500));
@@ -217,7 +217,7 @@ fn damage_of_logs_and_notes_of_two_times_is_noticed() {
 
 /// Files of another version are reported as such, not as damage, and are not changed.
 #[test]
-fn damage_is_not_what_another_version_wrote() {
+fn files_of_another_version_are_not_reported_as_damage() {
     let dir = directory();
     fs::write(dir.path().join("store.redb"), "redb").expect("written");
     let error = open(dir.path()).expect_err("an old store").to_string();

@@ -87,7 +87,7 @@ fn store_is_for_one_process_one_replica_and_one_configuration() {
 }
 
 #[test]
-fn store_that_cannot_be_there_says_why() {
+fn store_reports_a_data_dir_that_is_not_a_directory() {
     let dir = directory();
     let file = dir.path().join("file");
     fs::write(&file, "").expect("written");
@@ -100,7 +100,7 @@ fn store_that_cannot_be_there_says_why() {
 }
 
 #[test]
-fn store_half_made_is_made_anew() {
+fn store_is_created_again_after_an_interrupted_creation() {
     let dir = directory();
     fs::write(dir.path().join("log.new"), "half").expect("written");
     open(dir.path()).expect("made anew");
@@ -108,7 +108,7 @@ fn store_half_made_is_made_anew() {
 
 /// After random commits and restarts, the store contains all live records in order, and none that was never written.
 #[test]
-fn store_keeps_what_lives_through_any_life() {
+fn store_keeps_live_records_across_random_commits_and_restarts() {
     for seed in 0..6 {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = directory();
@@ -158,7 +158,7 @@ fn check(store: &mut DiskStore, living: &BTreeSet<u64>, next: u64) {
 /// If most records soon become obsolete, the store does not grow, even if some records between them stay live. The last record is
 /// kept, so that the numbers also increase after a restart.
 #[test]
-fn store_of_a_steady_flow_does_not_grow() {
+fn store_does_not_grow_under_a_steady_load() {
     let dir = directory();
     let mut store = open(dir.path()).expect("a new store");
     let mut length = 0;

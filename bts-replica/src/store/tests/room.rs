@@ -12,7 +12,7 @@ use crate::store::format::SEGMENT_BYTES;
 /// For each size of the disk, a commit that finds no room fails with the right error, and is there completely or not at all. All
 /// earlier commits are there. Later ones succeed when there is room again.
 #[test]
-fn room_that_ends_anywhere_costs_one_commit() {
+fn full_disk_fails_only_the_current_commit() {
     for room in (8_000..60_000).step_by(331) {
         let lock = directory();
         let sim = Sim::default();
@@ -98,7 +98,7 @@ fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
 
 /// if records of all files become obsolete, there is room for others without further commits.
 #[test]
-fn reserve_is_told_and_deletions_give_room_again() {
+fn low_disk_space_is_reported_and_deletions_free_space() {
     let lock = directory();
     let (sim, mut store) = small_disk(40, lock.path());
     let mut living: std::collections::BTreeSet<u64> = (1..=fill(&mut store, 1)).collect();
@@ -122,7 +122,7 @@ fn reserve_is_told_and_deletions_give_room_again() {
 
 /// The reserve is also kept if the settings limit the store to a part of a large disk.
 #[test]
-fn reserve_is_a_part_of_what_the_settings_allow() {
+fn reserve_counts_against_the_configured_size() {
     let lock = directory();
     let mut store = open_in(&Sim::default(), lock.path()).expect("a new store");
     let limit = 20 * SEGMENT_BYTES;
@@ -137,7 +137,7 @@ fn reserve_is_a_part_of_what_the_settings_allow() {
 /// Compaction considers the length of the obsolete records, not their number. Otherwise a few live records could keep a large
 /// file.
 #[test]
-fn files_are_written_anew_if_few_long_records_of_many_short_ones_died() {
+fn files_are_compacted_if_a_few_long_records_become_obsolete() {
     let lock = directory();
     let mut store = open_in(&Sim::default(), lock.path()).expect("a new store");
     for round in 0..40 {
@@ -171,7 +171,7 @@ fn limit_to(sim: &Sim, room: usize) {
 
 /// The store continues if the disk becomes full during a compaction.
 #[test]
-fn room_may_end_while_files_are_written_anew() {
+fn disk_may_fill_up_during_compaction() {
     let (lock, sim) = (directory(), Sim::default());
     let mut store = open_in(&sim, lock.path()).expect("a new store");
     (1..=400).for_each(|lsn| put(&mut store, batch([lsn], 700)));
@@ -224,7 +224,7 @@ fn files_without_records_are_removed() {
 /// If there is no room for the first commit of a file, the state is in the last commit of the previous file, even if that file
 /// has no records.
 #[test]
-fn room_may_end_at_the_first_commit_of_a_file() {
+fn disk_may_fill_up_at_the_first_commit_of_a_file() {
     for sixth in 0..18 {
         let (lock, sim) = (directory(), Sim::default());
         let mut store = open_in(&sim, lock.path()).expect("a new store");
@@ -264,7 +264,7 @@ fn room_may_end_at_the_first_commit_of_a_file() {
 
 /// The replica starts again after it has stopped with a full disk, where the file `closed` cannot be written.
 #[test]
-fn room_is_not_needed_to_close_the_store() {
+fn store_can_be_closed_on_a_full_disk() {
     let lock = directory();
     let store = open(lock.path()).expect("a new store");
     std::fs::create_dir(lock.path().join("closed.new")).expect("it is free");

@@ -85,7 +85,7 @@ fn torn_tail_is_cut_off_at_the_last_whole_commit() {
 }
 
 #[test]
-fn torn_commit_with_others_behind_it_is_damage() {
+fn torn_commit_before_later_commits_is_damage() {
     let log = log(4, 120);
     let (mut refused, mut cut) = (0, 0);
     for (commit, (range, whole)) in log.commits.iter().enumerate() {

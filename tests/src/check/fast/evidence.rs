@@ -1,8 +1,8 @@
 //! The facts that a history proves about each entry, whatever the order of the operations was: by when it was written, by when it
 //! was gone, and which operations can have taken it.
 //!
-//! A *way* is a change of the space: one that an answer proves, or one that an operation without answer may have made. Every
-//! content was written in one way, and every id that is gone was taken in one way.
+//! An answer proves a change of the space. An operation without an answer may have made a change. One change wrote each content,
+//! and one change took each id that is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub(super) const NEVER: Moment = Moment::MAX;
 
 /// A change of the space by one operation.
 #[derive(Debug)]
-pub(super) struct Way<'a> {
+pub(super) struct Change<'a> {
     /// The index of its operation in the history.
     pub(super) number: usize,
     pub(super) operation: &'a Operation,
@@ -31,7 +31,7 @@ pub(super) struct Way<'a> {
 #[derive(Debug)]
 pub(super) struct Content<'a> {
     pub(super) found: FoundEntry,
-    /// The ways that can have written it.
+    /// The changes that can have written it.
     pub(super) writers: BTreeSet<usize>,
     pub(super) observers: Vec<&'a Operation>,
     /// It was written by this moment.
@@ -42,10 +42,10 @@ pub(super) struct Content<'a> {
 
 /// An id and the evidence about its take.
 #[derive(Debug, Default)]
-pub(super) struct Taking<'a> {
-    /// The ways that can have taken it.
-    pub(super) ways: BTreeSet<usize>,
-    /// False if no way fits all answers.
+pub(super) struct TakeEvidence<'a> {
+    /// The changes that can have taken it.
+    pub(super) changes: BTreeSet<usize>,
+    /// False if no change fits all answers.
     pub(super) is_possible: bool,
     /// It was gone by this moment.
     pub(super) gone_by: Moment,
@@ -56,17 +56,17 @@ pub(super) struct Taking<'a> {
 #[derive(Debug)]
 pub(super) struct Evidence<'a> {
     pub(super) history: &'a [Operation],
-    pub(super) ways: Vec<Way<'a>>,
+    pub(super) changes: Vec<Change<'a>>,
     /// Sorted by id, so that an entry comes before those that replaced it.
     pub(super) contents: BTreeMap<(EntryId, Tuple), Content<'a>>,
-    pub(super) takings: BTreeMap<EntryId, Taking<'a>>,
+    pub(super) takings: BTreeMap<EntryId, TakeEvidence<'a>>,
 }
 
 impl<'a> Evidence<'a> {
     pub(super) fn of(history: &'a [Operation]) -> Self {
         let mut evidence = Self {
             history,
-            ways: history.iter().enumerate().flat_map(ways).collect(),
+            changes: history.iter().enumerate().flat_map(changes).collect(),
             contents: BTreeMap::new(),
             takings: BTreeMap::new(),
         };
@@ -93,16 +93,18 @@ impl<'a> Evidence<'a> {
     /// or all operations that can have taken it started later.
     pub(super) fn there_until(&self, content: &Content<'_>) -> Moment {
         let seen = content.observers.iter().map(|seen| seen.started).max();
-        let takers = self.takings[&content.found.id].ways.iter();
-        let taken = takers.map(|way| self.ways[*way].operation.started).min();
+        let takers = self.takings[&content.found.id].changes.iter();
+        let taken = takers
+            .map(|change| self.changes[*change].operation.started)
+            .min();
         seen.unwrap_or(0).max(taken.unwrap_or(NEVER))
     }
 
     fn collect(&mut self) {
         let mentioned = self
-            .ways
+            .changes
             .iter()
-            .flat_map(|way| way.taken.iter().chain(&way.puts));
+            .flat_map(|change| change.taken.iter().chain(&change.puts));
         let seen = self.history.iter().flat_map(Operation::seen);
         for found in mentioned.chain(seen) {
             self.contents.entry(key(found)).or_insert_with(|| Content {
@@ -112,23 +114,25 @@ impl<'a> Evidence<'a> {
                 written_by: NEVER,
                 written_after: 0,
             });
-            self.takings.entry(found.id.clone()).or_insert(Taking {
-                is_possible: true,
-                gone_by: NEVER,
-                ..Taking::default()
-            });
+            self.takings
+                .entry(found.id.clone())
+                .or_insert(TakeEvidence {
+                    is_possible: true,
+                    gone_by: NEVER,
+                    ..TakeEvidence::default()
+                });
         }
-        for (number, way) in self.ways.iter().enumerate() {
-            for replacement in &way.puts {
+        for (number, change) in self.changes.iter().enumerate() {
+            for replacement in &change.puts {
                 let content = self.contents.get_mut(&key(replacement)).expect("mentioned");
                 content.writers.insert(number);
-                if let (true, Some(ended)) = (way.sure, way.operation.ended) {
+                if let (true, Some(ended)) = (change.sure, change.operation.ended) {
                     content.written_by = content.written_by.min(ended);
                 }
             }
-            if let Some(taken) = &way.taken {
+            if let Some(taken) = &change.taken {
                 let taking = self.takings.get_mut(&taken.id).expect("mentioned");
-                taking.ways.insert(number);
+                taking.changes.insert(number);
             }
         }
         for operation in self.history {
@@ -146,10 +150,13 @@ impl<'a> Evidence<'a> {
     fn date_births(&mut self) {
         let mut born = BTreeMap::new();
         for (name, content) in &self.contents {
-            let after = content.writers.iter().map(|way| {
-                let way = &self.ways[*way];
-                let taken = way.taken.as_ref().and_then(|taken| born.get(&key(taken)));
-                way.operation.started.max(taken.copied().unwrap_or(0))
+            let after = content.writers.iter().map(|change| {
+                let change = &self.changes[*change];
+                let taken = change
+                    .taken
+                    .as_ref()
+                    .and_then(|taken| born.get(&key(taken)));
+                change.operation.started.max(taken.copied().unwrap_or(0))
             });
             born.insert(name.clone(), after.min().unwrap_or(0));
         }
@@ -171,7 +178,7 @@ impl<'a> Evidence<'a> {
             let origins = replacement
                 .writers
                 .iter()
-                .map(|way| self.ways[*way].taken.clone());
+                .map(|change| self.changes[*change].taken.clone());
             let origins: BTreeSet<_> = origins.map(|taken| taken.as_ref().map(key)).collect();
             let mut origins = origins.into_iter();
             if let (Some(Some(origin)), None) = (origins.next(), origins.next()) {
@@ -181,11 +188,11 @@ impl<'a> Evidence<'a> {
                 self.note_gone(&origin.0, by, shown_by);
             }
         }
-        for way in 0..self.ways.len() {
-            let Way {
+        for change in 0..self.changes.len() {
+            let Change {
                 operation, sure, ..
-            } = self.ways[way];
-            let taken = self.ways[way].taken.as_ref().filter(|_| sure);
+            } = self.changes[change];
+            let taken = self.changes[change].taken.as_ref().filter(|_| sure);
             if let (Some(id), Some(ended)) = (taken.map(|taken| taken.id.clone()), operation.ended)
             {
                 self.note_gone(&id, ended, Some(operation));
@@ -197,20 +204,28 @@ impl<'a> Evidence<'a> {
         let mut writers = self.contents[name]
             .writers
             .iter()
-            .map(|way| &self.ways[*way]);
-        writers.find(|way| way.sure).map(|way| way.operation)
+            .map(|change| &self.changes[*change]);
+        writers
+            .find(|change| change.sure)
+            .map(|change| change.operation)
     }
 
     /// Limits which operations can have taken each id, because an id is taken only once. An answer can prove a take directly, or
     /// by a replacement that was seen.
     fn name_takers(&mut self) {
         let mut proofs: Vec<(EntryId, BTreeSet<usize>)> = Vec::new();
-        for (number, way) in self.ways.iter().enumerate().filter(|(_, way)| way.sure) {
-            let taken = way.taken.iter().map(|taken| taken.id.clone());
+        for (number, change) in self
+            .changes
+            .iter()
+            .enumerate()
+            .filter(|(_, change)| change.sure)
+        {
+            let taken = change.taken.iter().map(|taken| taken.id.clone());
             proofs.extend(taken.map(|id| (id, BTreeSet::from([number]))));
         }
         for content in self.contents.values().filter(|c| c.written_by != NEVER) {
-            let taken = |way: &usize| self.ways[*way].taken.as_ref().map(|taken| &taken.id);
+            let taken =
+                |change: &usize| self.changes[*change].taken.as_ref().map(|taken| &taken.id);
             let ids: BTreeSet<_> = content.writers.iter().map(taken).collect();
             if let (1, Some(Some(id))) = (ids.len(), ids.first()) {
                 proofs.push(((*id).clone(), content.writers.clone()));
@@ -218,8 +233,8 @@ impl<'a> Evidence<'a> {
         }
         for (id, by) in proofs {
             let taking = self.takings.get_mut(&id).expect("taken");
-            taking.ways.retain(|way| by.contains(way));
-            taking.is_possible = !taking.ways.is_empty();
+            taking.changes.retain(|change| by.contains(change));
+            taking.is_possible = !taking.changes.is_empty();
         }
     }
 
@@ -245,15 +260,15 @@ impl<'a> Evidence<'a> {
 
     fn date_replacements(&mut self, id: &EntryId) {
         let taking = &self.takings[id];
-        let ways = || taking.ways.iter().map(|way| &self.ways[*way]);
-        let Some(first) = ways().next() else {
+        let changes = || taking.changes.iter().map(|change| &self.changes[*change]);
+        let Some(first) = changes().next() else {
             return;
         };
         let by = taking.gone_by;
         let common = first
             .puts
             .iter()
-            .filter(|replacement| ways().all(|way| way.puts.contains(replacement)));
+            .filter(|replacement| changes().all(|change| change.puts.contains(replacement)));
         let common: Vec<_> = common.map(key).collect();
         for replacement in common {
             let content = self.contents.get_mut(&replacement).expect("mentioned");
@@ -279,8 +294,8 @@ fn key(found: &FoundEntry) -> (EntryId, Tuple) {
     (found.id.clone(), found.tuple.clone())
 }
 
-fn ways((number, operation): (usize, &Operation)) -> Vec<Way<'_>> {
-    let way = |sure, taken: Option<&FoundEntry>, puts: &[FoundEntry]| Way {
+fn changes((number, operation): (usize, &Operation)) -> Vec<Change<'_>> {
+    let change = |sure, taken: Option<&FoundEntry>, puts: &[FoundEntry]| Change {
         number,
         operation,
         sure,
@@ -289,12 +304,12 @@ fn ways((number, operation): (usize, &Operation)) -> Vec<Way<'_>> {
     };
     let surely = (operation.taken(), operation.written());
     if surely.0.is_some() || !surely.1.is_empty() {
-        return vec![way(true, surely.0, &surely.1)];
+        return vec![change(true, surely.0, &surely.1)];
     }
     let possible = operation.possible().iter();
     let possible = possible.map(|effect| match effect {
-        Effect::Write(found) => way(false, None, std::slice::from_ref(found)),
-        Effect::Replace(taken, puts) => way(false, Some(taken), puts),
+        Effect::Write(found) => change(false, None, std::slice::from_ref(found)),
+        Effect::Replace(taken, puts) => change(false, Some(taken), puts),
     });
     possible.collect()
 }

@@ -12,7 +12,7 @@ use super::history::{Answer, Call, Effect, Operation};
 use super::linearize::{self, Verdict};
 use crate::kit::rng::Rng;
 use planted::{FAULTS, shake};
-use right::{Style, all, found, only, op, replacement, right, show};
+use right::{HistoryShape, all, found, only, op, replacement, right, show};
 use twin::any_order;
 
 /// Numbers of short histories, for which all orders are tried, and of long ones, for which the two checkers are compared.
@@ -20,9 +20,9 @@ const SHORT: u64 = 6_000;
 const LONG: u64 = 1_000;
 
 #[test]
-fn check_right_histories_pass() {
+fn check_correct_histories_pass() {
     for seed in 0..600 {
-        let history = right(&mut Rng::new(seed), Style::of(40));
+        let history = right(&mut Rng::new(seed), HistoryShape::of(40));
         let verdict = linearize::check(&history);
         assert_eq!(verdict, Verdict::Linearizable, "{}", show(&history));
         let objections = fast::violations(&history);
@@ -36,11 +36,11 @@ fn check_agrees_with_every_order_tried() {
     let (mut bad, mut fast_found) = (0, 0);
     for seed in 0..SHORT {
         let mut rng = Rng::new(seed);
-        let style = Style {
+        let style = HistoryShape {
             spread: *rng.pick(&[90, 250, 600]).expect("three"),
             unknown_per_mille: 200,
             lists: rng.chance(200),
-            ..Style::of(3 + rng.below(4))
+            ..HistoryShape::of(3 + rng.below(4))
         };
         let mut history = right(&mut rng, style);
         shake(&mut rng, &mut history);
@@ -68,11 +68,11 @@ fn check_agrees_with_every_order_tried() {
 }
 
 #[test]
-fn check_fast_objects_only_where_exact_does() {
+fn check_fast_rejects_only_histories_that_exact_rejects() {
     let (mut bad, mut fast_found) = (0, 0);
     for seed in 0..LONG {
         let mut rng = Rng::new(seed);
-        let mut history = right(&mut rng, Style::of(30));
+        let mut history = right(&mut rng, HistoryShape::of(30));
         for _ in 0..=rng.below(3) {
             shake(&mut rng, &mut history);
         }
@@ -98,9 +98,9 @@ fn check_planted_faults_are_seen_by_both() {
         for seed in 0..300 {
             let mut rng = Rng::new(seed);
             let length = rng.between(6, 30);
-            let style = Style {
+            let style = HistoryShape {
                 unknown_per_mille: 50,
-                ..Style::of(length)
+                ..HistoryShape::of(length)
             };
             let history = right(&mut rng, style);
             let Some(wrong) = fault.plant(&mut rng, &history) else {
@@ -238,7 +238,7 @@ fn check_half_a_swap_is_a_violation() {
 }
 
 #[test]
-fn check_contents_of_one_id_go_together() {
+fn check_contents_of_one_id_are_removed_together() {
     let (one, other) = (found(1, "a"), found(1, "b"));
     let ghost = |content: &FoundEntry| {
         op(

@@ -9,7 +9,7 @@ use super::super::history::{Answer, Call, Effect, Operation};
 use crate::kit::rng::Rng;
 
 #[derive(Clone, Copy)]
-pub(super) struct Style {
+pub(super) struct HistoryShape {
     pub(super) length: u64,
     /// How far an interval extends beyond its moment. The moments are 100 apart.
     pub(super) spread: u64,
@@ -18,7 +18,7 @@ pub(super) struct Style {
     pub(super) lists: bool,
 }
 
-impl Style {
+impl HistoryShape {
     pub(super) fn of(length: u64) -> Self {
         Self {
             length,
@@ -29,7 +29,7 @@ impl Style {
     }
 }
 
-pub(super) fn right(rng: &mut Rng, style: Style) -> Vec<Operation> {
+pub(super) fn right(rng: &mut Rng, style: HistoryShape) -> Vec<Operation> {
     let mut bag: Vec<FoundEntry> = Vec::new();
     let acts = 1..=style.length;
     acts.map(|at| {
@@ -54,13 +54,13 @@ pub(super) fn right(rng: &mut Rng, style: Style) -> Vec<Operation> {
     .collect()
 }
 
-struct Act {
+struct Action {
     call: Call,
     answer: Answer,
     effect: Option<Effect>,
 }
 
-impl Act {
+impl Action {
     /// Returns the effects that are possible for a client without an answer: the real one, and sometimes another.
     fn may(&self, rng: &mut Rng) -> Vec<Effect> {
         let mut may: Vec<_> = self.effect.iter().cloned().collect();
@@ -88,7 +88,7 @@ fn act(
     rng: &mut Rng,
     seq: u64,
     lists: bool,
-) -> Act {
+) -> Action {
     let template = if rng.chance(400) {
         all()
     } else {
@@ -102,19 +102,19 @@ fn act(
         0..=3 => {
             let new = found(seq, key(rng));
             bag.push(new.clone());
-            Act {
+            Action {
                 call: Call::Out(new.tuple.clone()),
                 answer: Answer::Written(new.id.clone()),
                 effect: Some(Effect::Write(new)),
             }
         }
-        4 | 5 => Act {
+        4 | 5 => Action {
             call: Call::Read(template),
             answer: chosen.map_or(Answer::None, Answer::Found),
             effect: None,
         },
         6 | 7 => take(bag, rng, template, chosen),
-        _ => Act {
+        _ => Action {
             answer: Answer::Listed(bag.iter().filter(finds).cloned().collect()),
             call: Call::List(template),
             effect: None,
@@ -128,9 +128,9 @@ fn take(
     rng: &mut Rng,
     template: Template,
     chosen: Option<FoundEntry>,
-) -> Act {
+) -> Action {
     let Some(taken) = chosen else {
-        return Act {
+        return Action {
             call: Call::Take(template),
             answer: Answer::None,
             effect: None,
@@ -138,7 +138,7 @@ fn take(
     };
     let kind = rng.below(8);
     if kind == 0 {
-        return Act {
+        return Action {
             call: Call::Swap(template),
             answer: Answer::Declined(taken),
             effect: None,
@@ -146,7 +146,7 @@ fn take(
     }
     bag.retain(|content| content.id != taken.id);
     if kind < 4 {
-        return Act {
+        return Action {
             call: Call::Take(template),
             effect: Some(Effect::Replace(taken.clone(), Vec::new())),
             answer: Answer::Found(taken),
@@ -159,7 +159,7 @@ fn take(
         })
         .collect();
     bag.extend(puts.iter().cloned());
-    Act {
+    Action {
         call: Call::Swap(template),
         effect: Some(Effect::Replace(taken.clone(), puts.clone())),
         answer: Answer::Swapped(taken, puts),

@@ -9,7 +9,7 @@ use super::super::history::{Answer, Call, Effect, Operation};
 
 /// The entries that are present, and the ids that were taken and cannot come back.
 #[derive(Clone, Default)]
-struct Bag {
+struct SpaceState {
     there: Vec<FoundEntry>,
     gone: BTreeSet<EntryId>,
 }
@@ -35,7 +35,11 @@ pub(super) fn any_order(history: &[Operation]) -> bool {
     let unique = |(i, c): (usize, &FoundEntry)| (!contents[..i].contains(c)).then(|| c.clone());
     let contents: Vec<_> = contents.iter().enumerate().filter_map(unique).collect();
     let items: Vec<_> = history.iter().flat_map(|o| items(o, &contents)).collect();
-    extend(&items, &mut vec![false; items.len()], &Bag::default())
+    extend(
+        &items,
+        &mut vec![false; items.len()],
+        &SpaceState::default(),
+    )
 }
 
 fn items<'a>(operation: &'a Operation, contents: &'a [FoundEntry]) -> Vec<Item<'a>> {
@@ -57,7 +61,7 @@ impl Item<'_> {
     }
 }
 
-fn extend(items: &[Item<'_>], done: &mut Vec<bool>, bag: &Bag) -> bool {
+fn extend(items: &[Item<'_>], done: &mut Vec<bool>, bag: &SpaceState) -> bool {
     let left: Vec<_> = (0..items.len()).filter(|i| !done[*i]).collect();
     if left.iter().all(|i| items[*i].operation().ended.is_none()) {
         return true;
@@ -82,7 +86,7 @@ fn extend(items: &[Item<'_>], done: &mut Vec<bool>, bag: &Bag) -> bool {
 }
 
 /// Returns the possible states after this operation.
-fn outcomes(item: Item<'_>, bag: &Bag) -> Vec<Bag> {
+fn outcomes(item: Item<'_>, bag: &SpaceState) -> Vec<SpaceState> {
     let same = |holds: bool| holds.then(|| bag.clone()).into_iter().collect();
     let operation = match item {
         Item::All(operation) => operation,
@@ -116,7 +120,7 @@ fn outcomes(item: Item<'_>, bag: &Bag) -> Vec<Bag> {
     }
 }
 
-impl Bag {
+impl SpaceState {
     fn write(&self, new: &FoundEntry) -> Vec<Self> {
         let mut after = self.clone();
         if self.gone.contains(&new.id) {

@@ -13,9 +13,9 @@ use bts_core::ids::ReplicaId;
 use bts_core::replica::Input;
 use bts_core::time::Span;
 
-use super::machine::{Facts, RealReplica, Standing};
-use super::messages::{Act, CORRECT, Entry};
-use super::world::{Around, State, Step, World};
+use super::machine::{FetchAnswer, ObservedState, RealReplica};
+use super::messages::{Action, CORRECT, Entry};
+use super::world::{Environment, State, Step, World};
 use crate::model::search::{Violation, require};
 
 /// Longer than the longest pause before a fetch is repeated.
@@ -26,9 +26,11 @@ impl World {
     /// Checks a state, and counts the situations that it shows.
     pub(super) fn check_all(&mut self, state: &State) -> Result<(), Violation> {
         let facts = self.facts(state);
-        let stands = |standing| move |facts: &&Facts| facts.standing(Entry::X) == standing;
-        let forgot = facts.iter().filter(stands(Standing::Forgotten)).count();
-        let dropped = facts.iter().filter(stands(Standing::Dropped)).count();
+        let stands = |fetch_answer| {
+            move |facts: &&ObservedState| facts.fetch_answer(Entry::X) == fetch_answer
+        };
+        let forgot = facts.iter().filter(stands(FetchAnswer::Forgotten)).count();
+        let dropped = facts.iter().filter(stands(FetchAnswer::Dropped)).count();
         self.forgotten += usize::from(forgot + dropped == CORRECT);
         self.dropped += usize::from(dropped > 0);
         for entry in self.entries().filter(|_| self.bounds.strict) {
@@ -39,7 +41,7 @@ impl World {
         }
         self.check_readers(state, &facts)?;
         self.finish(state)?;
-        match self.bounds.finish && self.finished.insert((facts, state.around)) {
+        match self.bounds.finish && self.finished.insert((facts, state.environment)) {
             true => self.finish_for_real(state),
             false => Ok(()),
         }
@@ -49,24 +51,24 @@ impl World {
     fn check_forgotten(
         &self,
         state: &State,
-        facts: &[Facts; CORRECT],
+        facts: &[ObservedState; CORRECT],
         entry: Entry,
     ) -> Result<(), Violation> {
         let at = entry as usize;
-        let stands = |standing| {
+        let stands = |fetch_answer| {
             facts
                 .iter()
-                .filter(move |it| it.standing(entry) == standing)
+                .filter(move |it| it.fetch_answer(entry) == fetch_answer)
         };
-        let is_dropped = stands(Standing::Dropped).count() > 0;
+        let is_dropped = stands(FetchAnswer::Dropped).count() > 0;
         require(
             !is_dropped || self.was_forgotten(state, facts, entry),
             "an entry is dropped that no correct replica has forgotten",
         )?;
-        if stands(Standing::Forgotten).count() == 0 {
+        if stands(FetchAnswer::Forgotten).count() == 0 {
             return Ok(());
         }
-        let Around { knows, taken, .. } = state.around;
+        let Environment { knows, taken, .. } = state.environment;
         let is_settled = [knows, taken][at];
         require(
             is_settled,
@@ -79,7 +81,7 @@ impl World {
         )?;
         let with_replacement = self.with_replacement() && entry == Entry::X;
         let holds_replacement =
-            stands(Standing::Forgotten).any(|facts| facts.live[Entry::Y as usize]);
+            stands(FetchAnswer::Forgotten).any(|facts| facts.live[Entry::Y as usize]);
         require(
             !with_replacement || (taken && !holds_replacement),
             "a decision is forgotten while its replacement is there",
@@ -88,23 +90,29 @@ impl World {
 
     /// Returns whether a correct replica that had the decision has ever said that it forgot it. After a restart, this replica may
     /// have the decision again.
-    fn was_forgotten(&self, state: &State, facts: &[Facts; CORRECT], entry: Entry) -> bool {
+    fn was_forgotten(&self, state: &State, facts: &[ObservedState; CORRECT], entry: Entry) -> bool {
         (0..).zip(facts).any(|(by, facts)| {
-            let all = Act::Forgotten(by, entry).place();
-            let one = Act::ForgottenX(by).place().filter(|_| entry == Entry::X);
+            let all = Action::Forgotten(by, entry).place();
+            let one = Action::ForgottenX(by).place().filter(|_| entry == Entry::X);
             let mut said = all.into_iter().chain(one);
             facts.said.decided[entry as usize] && said.any(|place| state.network >> place & 1 == 1)
         })
     }
 
     /// Checks that a reader that hears two correct replicas and the faulty one finds the entry or its replacement.
-    fn check_readers(&self, state: &State, facts: &[Facts; CORRECT]) -> Result<(), Violation> {
+    fn check_readers(
+        &self,
+        state: &State,
+        facts: &[ObservedState; CORRECT],
+    ) -> Result<(), Violation> {
         let is_none = |entry: Entry| {
             let empty = facts.iter().filter(|facts| facts.empty[entry as usize]);
             empty.count() >= CORRECT - 1
         };
         require(
-            !self.with_replacement() || state.around.taken || !Entry::ALL.into_iter().all(is_none),
+            !self.with_replacement()
+                || state.environment.taken
+                || !Entry::ALL.into_iter().all(is_none),
             "readers find neither the entry nor what was put in its place",
         )
     }
@@ -121,7 +129,7 @@ impl World {
             });
             steps.extend(said.map(|number| Step::At(to, number)));
         }
-        steps.push(Step::At(to, self.number(Act::Time)));
+        steps.push(Step::At(to, self.number(Action::Time)));
         steps
     }
 
@@ -129,9 +137,9 @@ impl World {
     fn finish(&mut self, state: &State) -> Result<(), Violation> {
         let mut way = Vec::new();
         let mut state = *state;
-        if state.around.taken {
+        if state.environment.taken {
             // A replica learns that the replacement was taken.
-            let decided = self.number(Act::Decided(Entry::Y));
+            let decided = self.number(Action::Decided(Entry::Y));
             state = self.next(&state, Step::At(0, decided));
         }
         state.network = 0;
@@ -151,9 +159,10 @@ impl World {
                 let facts = self.facts(&state);
                 let removed = facts.iter().any(|facts| facts.removed(Entry::Y));
                 self.check_alike(facts.map(|facts| facts.live), removed)?;
-                let tells = |facts: &Facts| facts.standing(Entry::X) == Standing::Kept;
+                let tells =
+                    |facts: &ObservedState| facts.fetch_answer(Entry::X) == FetchAnswer::Kept;
                 require(
-                    state.around.knows || facts.iter().any(tells),
+                    state.environment.knows || facts.iter().any(tells),
                     "nobody can tell the winner any more",
                 )?;
                 break;
@@ -187,8 +196,8 @@ impl World {
             cluster[one].wait_until(now);
             cluster[one].feed(Input::PeerConnected(ReplicaId(other as u16), next));
         }
-        if state.around.taken {
-            let votes = self.messages.inputs(0, Act::Decided(Entry::Y));
+        if state.environment.taken {
+            let votes = self.messages.inputs(0, Action::Decided(Entry::Y));
             votes.into_iter().for_each(|vote| cluster[0].feed(vote));
         }
         for _ in 0..EVENTS_MAX {
@@ -219,8 +228,8 @@ impl World {
 }
 
 /// Checks that a removed entry does not return.
-fn check_removed(facts: &[Facts; CORRECT], entry: Entry) -> Result<(), Violation> {
-    let is_live = |facts: &&Facts| facts.live[entry as usize];
+fn check_removed(facts: &[ObservedState; CORRECT], entry: Entry) -> Result<(), Violation> {
+    let is_live = |facts: &&ObservedState| facts.live[entry as usize];
     let live = || facts.iter().filter(is_live);
     let has_stopped = facts.iter().any(|facts| facts.stopped);
     require(!has_stopped, "a replica stops at an assertion of its own")?;
@@ -235,7 +244,7 @@ fn check_removed(facts: &[Facts; CORRECT], entry: Entry) -> Result<(), Violation
     )?;
     let forgot = facts
         .iter()
-        .any(|facts| facts.standing(entry) == Standing::Forgotten);
+        .any(|facts| facts.fetch_answer(entry) == FetchAnswer::Forgotten);
     let is_shown = live().count() >= CORRECT - 1;
     require(
         !forgot || !is_shown,

@@ -7,7 +7,7 @@ use bts_core::message::{FetchKey, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 
-use super::messages::{Act, Entry, Messages};
+use super::messages::{Action, Entry, Messages};
 use crate::model::automaton::{Machine, strip};
 use crate::model::cluster::{BEGIN, handle, sync};
 use crate::sim::batch::quietly;
@@ -17,7 +17,7 @@ const A_MOMENT: Span = Span::from_millis(200);
 
 /// The answer of a replica to a peer that asks about an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Standing {
+pub(super) enum FetchAnswer {
     /// It has never held the entry.
     Unknown,
     Present,
@@ -31,13 +31,13 @@ pub(super) enum Standing {
 
 /// The state of a replica that others can observe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Facts {
-    pub(super) standing: [Standing; 2],
-    /// Its replies to a peer that asks for the decisions, by bit ([`Act::place`]).
+pub(super) struct ObservedState {
+    pub(super) fetch_answer: [FetchAnswer; 2],
+    /// Its replies to a peer that asks for the decisions, by bit ([`Action::place`]).
     pub(super) answers: u32,
     /// Whether it holds each entry.
     pub(super) live: [bool; 2],
-    pub(super) said: Said,
+    pub(super) said: LoggedRecords,
     /// Whether it tells readers that nothing matches.
     pub(super) empty: [bool; 2],
     /// Whether an assertion failed, or the replica cannot read its log.
@@ -46,7 +46,7 @@ pub(super) struct Facts {
 
 /// All records that a log has ever contained, including deleted ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Said {
+pub(super) struct LoggedRecords {
     /// The decision about each entry.
     pub(super) decided: [bool; 2],
     /// A record that x and its later versions were forgotten.
@@ -57,20 +57,20 @@ pub(super) struct Said {
     pub(super) voted_late: bool,
 }
 
-impl Said {
+impl LoggedRecords {
     /// Returns whether the replica has ever removed an entry. It removes x before y.
     pub(super) fn removed(&self, entry: Entry) -> bool {
         self.forgot || self.decided[entry as usize..].contains(&true)
     }
 }
 
-impl Facts {
+impl ObservedState {
     pub(super) fn removed(&self, entry: Entry) -> bool {
         self.said.removed(entry)
     }
 
-    pub(super) fn standing(&self, entry: Entry) -> Standing {
-        self.standing[entry as usize]
+    pub(super) fn fetch_answer(&self, entry: Entry) -> FetchAnswer {
+        self.fetch_answer[entry as usize]
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) struct RealReplica {
     log: Vec<(Lsn, Record)>,
     obsolete: Vec<Lsn>,
     last: Lsn,
-    pub(super) said: Said,
+    pub(super) said: LoggedRecords,
     stopped: bool,
     /// Whether it breaks a rule, and does not store what it has forgotten.
     loses_forgotten: bool,
@@ -151,7 +151,7 @@ impl RealReplica {
             log: Vec::new(),
             obsolete: Vec::new(),
             last: Lsn(0),
-            said: Said::default(),
+            said: LoggedRecords::default(),
             stopped: false,
             loses_forgotten: loses,
             with_replacement,
@@ -167,30 +167,30 @@ impl RealReplica {
         new
     }
 
-    fn act(&mut self, act: Act) {
+    fn act(&mut self, act: Action) {
         self.sent.clear();
         self.told.clear();
         match act {
-            Act::Time => {
+            Action::Time => {
                 self.now = self.now + A_MOMENT;
                 self.feed(Input::Tick);
             }
-            Act::Restarted { pruned } => self.restart(pruned),
-            Act::Forgets => {
+            Action::Restarted { pruned } => self.restart(pruned),
+            Action::Forgets => {
                 self.last = Lsn(self.last.0 + 1);
                 self.log.push((self.last, self.messages.forgot()));
                 self.restart(false);
             }
-            Act::Decided(_)
-            | Act::Settled(_)
-            | Act::Told(..)
-            | Act::Given(..)
-            | Act::Forgotten(..)
-            | Act::ForgottenX(_)
-            | Act::Relayed(_)
-            | Act::WrittenBack
-            | Act::Dropped(_)
-            | Act::TakenAgain => {
+            Action::Decided(_)
+            | Action::Settled(_)
+            | Action::Told(..)
+            | Action::DecisionFrom(..)
+            | Action::Forgotten(..)
+            | Action::ForgottenX(_)
+            | Action::Relayed(_)
+            | Action::WrittenBack
+            | Action::Dropped(_)
+            | Action::TakenAgain => {
                 let inputs = self.messages.inputs(self.number, act);
                 inputs.into_iter().for_each(|input| self.feed(input));
             }
@@ -268,9 +268,9 @@ impl RealReplica {
     }
 
     /// Finds out what others can observe. The questions change the replica.
-    pub(super) fn facts(&mut self) -> Facts {
-        let mut facts = Facts {
-            standing: [Standing::Unknown; 2],
+    pub(super) fn facts(&mut self) -> ObservedState {
+        let mut facts = ObservedState {
+            fetch_answer: [FetchAnswer::Unknown; 2],
             answers: 0,
             live: [false; 2],
             said: self.said,
@@ -284,8 +284,8 @@ impl RealReplica {
             let at = entry as usize;
             facts.live[at] = self.holds(entry);
             let answers = self.answers(entry);
-            facts.standing[at] = self.standing(entry, &answers);
-            let places = answers.into_iter().filter_map(Act::place);
+            facts.fetch_answer[at] = self.fetch_answer(entry, &answers);
+            let places = answers.into_iter().filter_map(Action::place);
             facts.answers |= places.fold(0, |all, place| all | 1 << place);
         }
         for entry in Entry::ALL {
@@ -307,7 +307,7 @@ impl RealReplica {
     }
 
     /// Returns the replies to a peer that asks for the decision about an entry.
-    fn answers(&mut self, entry: Entry) -> Vec<Act> {
+    fn answers(&mut self, entry: Entry) -> Vec<Action> {
         self.sent.clear();
         let key = FetchKey::Decision(self.messages.id(entry).clone());
         let asker = ReplicaId((u16::from(self.number) + 1) % 3);
@@ -319,42 +319,42 @@ impl RealReplica {
     }
 
     /// Returns the event that a reply is for the peer.
-    fn as_act(&self, answer: &PeerMessage) -> Option<Act> {
+    fn as_act(&self, answer: &PeerMessage) -> Option<Action> {
         match answer {
             PeerMessage::Decide(decision) => {
                 let entry = self.messages.decided(decision)?;
-                Some(Act::Given(self.number, entry))
+                Some(Action::DecisionFrom(self.number, entry))
             }
             // A replica sends a short answer to a peer that has the decision. Another one gets the decision.
             PeerMessage::Applied { items, .. } => {
                 let (_, id, _) = items.first()?;
-                Some(Act::Given(self.number, self.messages.entry(id)?))
+                Some(Action::DecisionFrom(self.number, self.messages.entry(id)?))
             }
             PeerMessage::Forgotten { id, until } => {
                 let entry = self.messages.entry(id)?;
                 Some(match until {
-                    &u64::MAX => Act::Forgotten(self.number, entry),
-                    _ => Act::ForgottenX(self.number),
+                    &u64::MAX => Action::Forgotten(self.number, entry),
+                    _ => Action::ForgottenX(self.number),
                 })
             }
             _ => None,
         }
     }
 
-    fn standing(&self, entry: Entry, answers: &[Act]) -> Standing {
-        let is_forgotten = |answer: &Act| match answer {
-            Act::Forgotten(_, of) => *of == entry,
-            Act::ForgottenX(_) => entry == Entry::X,
+    fn fetch_answer(&self, entry: Entry, answers: &[Action]) -> FetchAnswer {
+        let is_forgotten = |answer: &Action| match answer {
+            Action::Forgotten(_, of) => *of == entry,
+            Action::ForgottenX(_) => entry == Entry::X,
             _ => false,
         };
-        if answers.contains(&Act::Given(self.number, entry)) {
-            return Standing::Kept;
+        if answers.contains(&Action::DecisionFrom(self.number, entry)) {
+            return FetchAnswer::Kept;
         }
         match answers.iter().any(is_forgotten) {
-            true if self.said.decided[entry as usize] => Standing::Forgotten,
-            true => Standing::Dropped,
-            false if self.holds(entry) => Standing::Present,
-            false => Standing::Unknown,
+            true if self.said.decided[entry as usize] => FetchAnswer::Forgotten,
+            true => FetchAnswer::Dropped,
+            false if self.holds(entry) => FetchAnswer::Present,
+            false => FetchAnswer::Unknown,
         }
     }
 
@@ -377,11 +377,11 @@ impl RealReplica {
 }
 
 impl Machine for RealReplica {
-    type Input = Act;
+    type Input = Action;
     type Output = ();
 
     /// Handles an event. If that panics, the replica counts as stopped.
-    fn take(&mut self, act: &Act) -> Vec<()> {
+    fn take(&mut self, act: &Action) -> Vec<()> {
         if !self.stopped && quietly(|| self.act(*act)).is_err() {
             self.stopped = true;
         }
@@ -415,7 +415,7 @@ mod tests {
         let messages = Rc::new(Messages::new(false));
         let mut replica = RealReplica::new(messages, 0, true, false, false, false);
         let mut texts = Vec::new();
-        for act in [Act::TakenAgain, Act::Told(1, Batch::X)] {
+        for act in [Action::TakenAgain, Action::Told(1, Batch::X)] {
             replica.take(&act);
             texts.push(format!("{:?}", replica.replica));
         }

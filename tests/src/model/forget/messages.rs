@@ -62,7 +62,7 @@ impl Batch {
 
 /// An event of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) enum Act {
+pub(super) enum Action {
     /// It receives the votes that decide.
     Decided(Entry),
     /// The winner has settled its Take.
@@ -70,7 +70,7 @@ pub(super) enum Act {
     /// A peer announces decisions that it has applied.
     Told(u8, Batch),
     /// A peer sends the decision.
-    Given(u8, Entry),
+    DecisionFrom(u8, Entry),
     /// A peer has forgotten the decisions about this entry and all its later versions.
     Forgotten(u8, Entry),
     /// A peer has forgotten the decision about x, but not that about y.
@@ -91,7 +91,7 @@ pub(super) enum Act {
     Forgets,
 }
 
-impl Act {
+impl Action {
     /// Returns the events of a search with these options.
     pub(super) fn all(
         with_replacement: bool,
@@ -112,7 +112,7 @@ impl Act {
                 Self::Settled(entry),
                 Self::Dropped(entry),
             ]);
-            all.extend((0..=LIAR).map(|by| Self::Given(by, entry)));
+            all.extend((0..=LIAR).map(|by| Self::DecisionFrom(by, entry)));
         }
         let named = &Entry::ALL[..1 + usize::from(with_replacement || invented)];
         let forgotten = |by| named.iter().map(move |entry| Self::Forgotten(by, *entry));
@@ -139,7 +139,7 @@ impl Act {
     pub(super) fn by(self) -> Option<u8> {
         match self {
             Self::Told(by, _)
-            | Self::Given(by, _)
+            | Self::DecisionFrom(by, _)
             | Self::Forgotten(by, _)
             | Self::ForgottenX(by)
             | Self::Relayed(by) => Some(by),
@@ -158,7 +158,7 @@ impl Act {
     pub(super) fn place(self) -> Option<u8> {
         let by = self.by().filter(|by| usize::from(*by) < CORRECT)?;
         let within = match self {
-            Self::Given(_, entry) => entry as u8,
+            Self::DecisionFrom(_, entry) => entry as u8,
             Self::Forgotten(_, entry) => 2 + entry as u8,
             Self::ForgottenX(_) => 4,
             Self::Told(_, batch) => 5 + batch as u8,
@@ -171,7 +171,7 @@ impl Act {
 /// Bits for the messages of one replica.
 const PLACES: u8 = 8;
 
-impl fmt::Display for Act {
+impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Decided(entry) => {
@@ -179,7 +179,7 @@ impl fmt::Display for Act {
             }
             Self::Settled(entry) => write!(f, "the winner of {entry:?} says that it knows"),
             Self::Told(by, batch) => write!(f, "s{by} tells that it applied {batch:?}"),
-            Self::Given(by, entry) => write!(f, "s{by} gives the decision of {entry:?}"),
+            Self::DecisionFrom(by, entry) => write!(f, "s{by} gives the decision of {entry:?}"),
             Self::Forgotten(by, entry) => {
                 write!(f, "s{by} says that {entry:?} is gone and forgotten")
             }
@@ -299,7 +299,7 @@ impl Messages {
     }
 
     /// Returns the inputs that an event consists of. There are none if time passes or the replica restarts.
-    pub(super) fn inputs(&self, to: u8, act: Act) -> Vec<Input> {
+    pub(super) fn inputs(&self, to: u8, act: Action) -> Vec<Input> {
         let forgotten = |entry: Entry, until| PeerMessage::Forgotten {
             id: self.id(entry).clone(),
             until,
@@ -307,8 +307,8 @@ impl Messages {
         let decision = |entry: Entry| self.won[entry as usize].decision.clone();
         let entry = self.x.clone();
         match act {
-            Act::Decided(entry) => self.votes(to, entry),
-            Act::Settled(entry) => {
+            Action::Decided(entry) => self.votes(to, entry),
+            Action::Settled(entry) => {
                 let waiter = RequestId(0);
                 let request = ClientRequest {
                     settled_below: TakeNumber(NUMBER + 1),
@@ -316,7 +316,7 @@ impl Messages {
                 };
                 vec![Input::Client(self.won[entry as usize].winner, request)]
             }
-            Act::Told(by, of) => {
+            Action::Told(by, of) => {
                 let told = |(number, entry): (u64, Entry)| {
                     let won = &self.won[entry as usize];
                     (number, won.id.clone(), won.hash)
@@ -331,25 +331,25 @@ impl Messages {
                 };
                 vec![peer(by, news)]
             }
-            Act::Given(by, entry) => vec![peer(by, PeerMessage::Decide(decision(entry)))],
-            Act::Forgotten(by, entry) => vec![peer(by, forgotten(entry, u64::MAX))],
-            Act::ForgottenX(by) => {
+            Action::DecisionFrom(by, entry) => vec![peer(by, PeerMessage::Decide(decision(entry)))],
+            Action::Forgotten(by, entry) => vec![peer(by, forgotten(entry, u64::MAX))],
+            Action::ForgottenX(by) => {
                 vec![peer(by, forgotten(Entry::X, self.id(Entry::Y).version()))]
             }
-            Act::Relayed(by) => vec![peer(by, PeerMessage::Relay { entry })],
-            Act::WrittenBack => vec![self.written()],
-            Act::Dropped(entry) => {
+            Action::Relayed(by) => vec![peer(by, PeerMessage::Relay { entry })],
+            Action::WrittenBack => vec![self.written()],
+            Action::Dropped(entry) => {
                 let id = self.id(entry).clone();
                 vec![self.ask(50, ClientBody::Dropped { id })]
             }
-            Act::TakenAgain => {
+            Action::TakenAgain => {
                 let take = TakeRequest {
                     take: self.rival.clone(),
                     content: Some(Content::Signed(entry)),
                 };
                 vec![self.ask(40, ClientBody::Take(take))]
             }
-            Act::Time | Act::Restarted { .. } | Act::Forgets => Vec::new(),
+            Action::Time | Action::Restarted { .. } | Action::Forgets => Vec::new(),
         }
     }
 

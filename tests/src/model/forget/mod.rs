@@ -20,7 +20,7 @@ use super::search::{Verdict, search};
 
 /// The replacement of the winning Take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InPlace {
+pub enum Replacement {
     Nothing,
     /// Another entry, which stays.
     Replacement,
@@ -35,7 +35,7 @@ const TAKEN_STATES_MAX: usize = 5_000_000;
 #[derive(Clone, Copy, Debug)]
 pub struct ForgetBounds {
     /// The replacement of the decision.
-    pub in_place: InPlace,
+    pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
     /// Whether two replicas have applied the decision at the beginning, instead of one. They also know that the other one has,
@@ -63,7 +63,7 @@ pub struct ForgetBounds {
 impl Default for ForgetBounds {
     fn default() -> Self {
         Self {
-            in_place: InPlace::Nothing,
+            in_place: Replacement::Nothing,
             late_holds: true,
             ahead: false,
             liar_at_once: true,
@@ -81,17 +81,21 @@ impl Default for ForgetBounds {
 impl ForgetBounds {
     /// Returns the default searches: each kind of replacement, combined with a late replica that holds the entry or lacks it.
     pub fn usual() -> impl Iterator<Item = Self> {
-        let replacements = [InPlace::Nothing, InPlace::Replacement, InPlace::Taken];
+        let replacements = [
+            Replacement::Nothing,
+            Replacement::Replacement,
+            Replacement::Taken,
+        ];
         let each = |in_place| {
             [true, false].map(|late_holds| Self {
                 in_place,
                 late_holds,
-                ahead: in_place != InPlace::Nothing,
-                invented: in_place == InPlace::Nothing,
-                dropped: in_place == InPlace::Nothing,
+                ahead: in_place != Replacement::Nothing,
+                invented: in_place == Replacement::Nothing,
+                dropped: in_place == Replacement::Nothing,
                 states_max: match in_place {
-                    InPlace::Nothing | InPlace::Replacement => Self::default().states_max,
-                    InPlace::Taken => TAKEN_STATES_MAX,
+                    Replacement::Nothing | Replacement::Replacement => Self::default().states_max,
+                    Replacement::Taken => TAKEN_STATES_MAX,
                 },
                 ..Self::default()
             })
@@ -104,10 +108,10 @@ impl ForgetBounds {
         let in_place = match broken {
             BrokenForgetRule::Unsettled
             | BrokenForgetRule::Unlogged
-            | BrokenForgetRule::RangeNotStored => InPlace::Nothing,
+            | BrokenForgetRule::RangeNotStored => Replacement::Nothing,
             BrokenForgetRule::ReplacementLives
             | BrokenForgetRule::OneBelieved
-            | BrokenForgetRule::UnknownForgotten => InPlace::Replacement,
+            | BrokenForgetRule::UnknownForgotten => Replacement::Replacement,
         };
         Self {
             in_place,

@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, HashSet};
 use std::rc::Rc;
 
-use super::machine::{Facts, RealReplica, Standing};
-use super::messages::{Act, Batch, CORRECT, Entry, LIAR, Messages};
-use super::{BrokenForgetRule, ForgetBounds, InPlace};
+use super::machine::{FetchAnswer, ObservedState, RealReplica};
+use super::messages::{Action, Batch, CORRECT, Entry, LIAR, Messages};
+use super::{BrokenForgetRule, ForgetBounds, Replacement};
 use crate::model::automaton::Automaton;
 use crate::model::search::{Model, Violation, require};
 
 /// The part of a state that is not in the replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Around {
+pub(super) struct Environment {
     /// Whether the winner of x knows that it won.
     pub(super) knows: bool,
     /// Whether the replacement was taken, and its winner knows that.
@@ -25,21 +25,21 @@ pub(super) struct State {
     pub(super) replicas: [u32; CORRECT],
     /// The messages that correct replicas could have sent, by bit.
     pub(super) network: u32,
-    pub(super) around: Around,
+    pub(super) environment: Environment,
 }
 
 const MACHINE_BITS: u32 = 24;
 
 impl State {
     pub(super) fn pack(&self) -> u128 {
-        let Around {
+        let Environment {
             knows,
             taken,
             restarts,
-        } = self.around;
-        let around = u32::from(restarts) << 2 | u32::from(knows) << 1 | u32::from(taken);
+        } = self.environment;
+        let environment = u32::from(restarts) << 2 | u32::from(knows) << 1 | u32::from(taken);
         let numbers = self.replicas.iter();
-        let packed = u128::from(around) << 32 | u128::from(self.network);
+        let packed = u128::from(environment) << 32 | u128::from(self.network);
         numbers.fold(packed, |packed, number| {
             packed << MACHINE_BITS | u128::from(*number)
         })
@@ -49,14 +49,14 @@ impl State {
         let mask = (1 << MACHINE_BITS) - 1;
         let number = |place: u32| (packed >> (MACHINE_BITS * place)) as u32 & mask;
         let rest = packed >> (MACHINE_BITS * CORRECT as u32);
-        let around = (rest >> 32) as u32;
+        let environment = (rest >> 32) as u32;
         Self {
             replicas: [number(2), number(1), number(0)],
             network: rest as u32,
-            around: Around {
-                knows: around >> 1 & 1 == 1,
-                taken: around & 1 == 1,
-                restarts: (around >> 2) as u8,
+            environment: Environment {
+                knows: environment >> 1 & 1 == 1,
+                taken: environment & 1 == 1,
+                restarts: (environment >> 2) as u8,
             },
         }
     }
@@ -76,16 +76,16 @@ pub(super) enum Step {
 pub(super) struct World {
     pub(super) bounds: ForgetBounds,
     pub(super) messages: Rc<Messages>,
-    pub(super) acts: Vec<Act>,
+    pub(super) acts: Vec<Action>,
     /// The messages that can be delivered, by bit.
     places: u32,
     pub(super) replicas: Vec<Automaton<RealReplica, ()>>,
     /// For each replica what others can observe in each of its states.
-    facts: [Vec<Facts>; CORRECT],
+    facts: [Vec<ObservedState>; CORRECT],
     /// States from which the correct replicas can finish.
     pub(super) good: HashSet<u128>,
     /// The kinds of states from which real replicas have continued.
-    pub(super) finished: HashSet<([Facts; CORRECT], Around)>,
+    pub(super) finished: HashSet<([ObservedState; CORRECT], Environment)>,
     /// Number of states in which all correct replicas have forgotten the entry, or dropped it.
     pub(super) forgotten: usize,
     /// Number of states in which a correct replica has dropped the entry without its decision.
@@ -101,30 +101,30 @@ impl Model for World {
         let mut state = State {
             replicas: [0; CORRECT],
             network: 0,
-            around: Around::default(),
+            environment: Environment::default(),
         };
-        let mut acts = vec![(0, Act::Decided(Entry::X))];
+        let mut acts = vec![(0, Action::Decided(Entry::X))];
         if self.bounds.ahead {
-            state.around.knows = true;
-            acts.push((1, Act::Decided(Entry::X)));
+            state.environment.knows = true;
+            acts.push((1, Action::Decided(Entry::X)));
             for to in 0..2 {
                 acts.extend([
-                    (to, Act::Told(1 - to, Batch::X)),
-                    (to, Act::Settled(Entry::X)),
+                    (to, Action::Told(1 - to, Batch::X)),
+                    (to, Action::Settled(Entry::X)),
                 ]);
-                if self.bounds.in_place == InPlace::Taken {
-                    state.around.taken = true;
-                    acts.push((to, Act::Decided(Entry::Y)));
+                if self.bounds.in_place == Replacement::Taken {
+                    state.environment.taken = true;
+                    acts.push((to, Action::Decided(Entry::Y)));
                 }
             }
         }
         if self.bounds.liar_at_once {
             let batch = match self.bounds.in_place {
-                InPlace::Nothing if self.bounds.invented => Batch::Both,
-                InPlace::Nothing | InPlace::Replacement => Batch::X,
-                InPlace::Taken => Batch::Both,
+                Replacement::Nothing if self.bounds.invented => Batch::Both,
+                Replacement::Nothing | Replacement::Replacement => Batch::X,
+                Replacement::Taken => Batch::Both,
             };
-            acts.extend((0..LIAR).map(|to| (to, Act::Told(LIAR, batch))));
+            acts.extend((0..LIAR).map(|to| (to, Action::Told(LIAR, batch))));
         }
         for (to, act) in acts {
             let number = self.number(act);
@@ -145,9 +145,10 @@ impl Model for World {
         let facts = self.facts(state);
         // The replicas that vote for the Take of the replacement hold the replacement.
         let is_held = facts[..2].iter().all(|facts| facts.live[Entry::Y as usize]);
-        let is_takable = self.bounds.in_place == InPlace::Taken && !state.around.taken && is_held;
+        let is_takable =
+            self.bounds.in_place == Replacement::Taken && !state.environment.taken && is_held;
         let mut steps = Vec::new();
-        steps.extend((!state.around.knows).then_some(Step::Knows));
+        steps.extend((!state.environment.knows).then_some(Step::Knows));
         steps.extend(is_takable.then_some(Step::Taken));
         for to in 0..CORRECT as u8 {
             let acts = (0..).zip(&self.acts);
@@ -179,8 +180,11 @@ impl Model for World {
     }
 
     fn show(&self, state: &State) -> Option<String> {
-        let standing = self.facts(state).map(|facts| facts.standing);
-        Some(format!("X and Y: {standing:?}, {:?}", state.around))
+        let fetch_answer = self.facts(state).map(|facts| facts.fetch_answer);
+        Some(format!(
+            "X and Y: {fetch_answer:?}, {:?}",
+            state.environment
+        ))
     }
 
     fn met(&self) -> BTreeMap<&'static str, usize> {
@@ -198,11 +202,11 @@ impl Model for World {
 
 impl World {
     pub(super) fn new(bounds: &ForgetBounds) -> Self {
-        let with_replacement = bounds.in_place != InPlace::Nothing;
+        let with_replacement = bounds.in_place != Replacement::Nothing;
         let forgets = bounds.broken.is_some_and(BrokenForgetRule::forgets);
         let loses = bounds.broken == Some(BrokenForgetRule::RangeNotStored);
         let restarts = bounds.restarts > 0 || loses;
-        let acts = Act::all(with_replacement, bounds.invented, restarts, forgets);
+        let acts = Action::all(with_replacement, bounds.invented, restarts, forgets);
         let places = acts.iter().filter_map(|act| act.place());
         let places = places.fold(0, |all, place| all | 1 << place);
         let messages = Rc::new(Messages::new(with_replacement));
@@ -244,8 +248,8 @@ impl World {
     pub(super) fn next(&mut self, state: &State, step: Step) -> State {
         let mut next = *state;
         match step {
-            Step::Knows => next.around.knows = true,
-            Step::Taken => next.around.taken = true,
+            Step::Knows => next.environment.knows = true,
+            Step::Taken => next.environment.taken = true,
             Step::At(to, number) => {
                 let act = self.acts[number];
                 let at = usize::from(to);
@@ -256,7 +260,7 @@ impl World {
                     self.facts[at].push(self.replicas[at].machine(replica).facts());
                 }
                 next.replicas[at] = replica;
-                next.around.restarts += u8::from(matches!(act, Act::Restarted { .. }));
+                next.environment.restarts += u8::from(matches!(act, Action::Restarted { .. }));
                 next.network |= self.says(&next, to);
             }
         }
@@ -264,7 +268,7 @@ impl World {
     }
 
     pub(super) fn with_replacement(&self) -> bool {
-        self.bounds.in_place != InPlace::Nothing
+        self.bounds.in_place != Replacement::Nothing
     }
 
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
@@ -273,45 +277,45 @@ impl World {
             .take(1 + usize::from(self.with_replacement()))
     }
 
-    pub(super) fn number(&self, act: Act) -> usize {
+    pub(super) fn number(&self, act: Action) -> usize {
         let place = self.acts.iter().position(|known| *known == act);
         place.expect("an act of this model")
     }
 
-    pub(super) fn facts(&self, state: &State) -> [Facts; CORRECT] {
+    pub(super) fn facts(&self, state: &State) -> [ObservedState; CORRECT] {
         [0, 1, 2].map(|i| self.facts[i][state.replicas[i] as usize])
     }
 
-    fn may(&self, state: &State, facts: &[Facts; CORRECT], to: u8, act: Act) -> bool {
+    fn may(&self, state: &State, facts: &[ObservedState; CORRECT], to: u8, act: Action) -> bool {
         let own = &facts[usize::from(to)];
         if act.by() == Some(to) {
             return false;
         }
         let is_believed = self.bounds.broken == Some(BrokenForgetRule::OneBelieved);
         // With this broken rule, the faulty replica speaks for another one too.
-        if is_believed && matches!(act, Act::Forgotten(by, _) if by == (to + 1) % LIAR) {
+        if is_believed && matches!(act, Action::Forgotten(by, _) if by == (to + 1) % LIAR) {
             return true;
         }
         if let Some(place) = act.place() {
             return state.network >> place & 1 == 1;
         }
         match act {
-            Act::Decided(Entry::Y) | Act::Settled(Entry::Y) => state.around.taken,
-            Act::Settled(Entry::X) => state.around.knows,
-            Act::Dropped(_) => self.bounds.dropped,
+            Action::Decided(Entry::Y) | Action::Settled(Entry::Y) => state.environment.taken,
+            Action::Settled(Entry::X) => state.environment.knows,
+            Action::Dropped(_) => self.bounds.dropped,
             // Other models check Takes that compete before the decision.
-            Act::TakenAgain => own.removed(Entry::X),
+            Action::TakenAgain => own.removed(Entry::X),
             // Only correct replicas send decisions, because the faulty one cannot forge them.
-            Act::Given(..) => false,
-            Act::Restarted { .. } => state.around.restarts < self.restarts(),
-            Act::Forgets => self.may_forget(state, facts, to),
-            Act::Told(..) => !self.bounds.liar_at_once,
-            Act::Decided(Entry::X)
-            | Act::Forgotten(..)
-            | Act::ForgottenX(_)
-            | Act::Relayed(_)
-            | Act::WrittenBack
-            | Act::Time => true,
+            Action::DecisionFrom(..) => false,
+            Action::Restarted { .. } => state.environment.restarts < self.restarts(),
+            Action::Forgets => self.may_forget(state, facts, to),
+            Action::Told(..) => !self.bounds.liar_at_once,
+            Action::Decided(Entry::X)
+            | Action::Forgotten(..)
+            | Action::ForgottenX(_)
+            | Action::Relayed(_)
+            | Action::WrittenBack
+            | Action::Time => true,
         }
     }
 
@@ -321,7 +325,7 @@ impl World {
     }
 
     /// Reimplements, except the condition that the broken rule leaves out.
-    fn may_forget(&self, state: &State, facts: &[Facts; CORRECT], to: u8) -> bool {
+    fn may_forget(&self, state: &State, facts: &[ObservedState; CORRECT], to: u8) -> bool {
         let own = &facts[usize::from(to)];
         let left_out = |broken| self.bounds.broken == Some(broken);
         let logged = facts
@@ -329,8 +333,8 @@ impl World {
             .filter(|facts| facts.said.decided[Entry::X as usize]);
         let is_logged = logged.count() >= CORRECT - 1;
         let replacement_is_gone = !own.live[Entry::Y as usize];
-        own.standing(Entry::X) == Standing::Kept
-            && (state.around.knows || left_out(BrokenForgetRule::Unsettled))
+        own.fetch_answer(Entry::X) == FetchAnswer::Kept
+            && (state.environment.knows || left_out(BrokenForgetRule::Unsettled))
             && (is_logged || left_out(BrokenForgetRule::Unlogged))
             && (replacement_is_gone || left_out(BrokenForgetRule::ReplacementLives))
     }
@@ -340,17 +344,17 @@ impl World {
         let facts = &self.facts(state)[usize::from(by)];
         let broken = self.bounds.broken;
         let mut says = facts.answers;
-        let mut say = |act: Act| says |= act.place().map_or(0, |place| 1 << place);
+        let mut say = |act: Action| says |= act.place().map_or(0, |place| 1 << place);
         if broken == Some(BrokenForgetRule::UnknownForgotten) {
-            let unknown = |entry: &Entry| facts.standing(*entry) == Standing::Unknown;
+            let unknown = |entry: &Entry| facts.fetch_answer(*entry) == FetchAnswer::Unknown;
             let unknown = self.entries().filter(unknown);
-            unknown.for_each(|entry| say(Act::Forgotten(by, entry)));
+            unknown.for_each(|entry| say(Action::Forgotten(by, entry)));
         }
-        let kept = Entry::ALL.map(|entry| facts.standing(entry) == Standing::Kept);
+        let kept = Entry::ALL.map(|entry| facts.fetch_answer(entry) == FetchAnswer::Kept);
         match kept {
-            [true, true] => say(Act::Told(by, Batch::Both)),
-            [true, false] => say(Act::Told(by, Batch::X)),
-            [false, true] => say(Act::Told(by, Batch::Y)),
+            [true, true] => say(Action::Told(by, Batch::Both)),
+            [true, false] => say(Action::Told(by, Batch::X)),
+            [false, true] => say(Action::Told(by, Batch::Y)),
             [false, false] => {}
         }
         says & self.places
@@ -361,17 +365,17 @@ impl World {
         let Step::At(to, number) = step else {
             return false;
         };
-        if !matches!(self.acts[number], Act::Restarted { .. }) || !self.bounds.strict {
+        if !matches!(self.acts[number], Action::Restarted { .. }) || !self.bounds.strict {
             return false;
         }
         let at = usize::from(to);
         let [before, after] = [state, next].map(|state| self.facts(state)[at]);
         // No record says that a swap was forgotten, so the replica may find its decision again.
-        let [x, y] = after.standing;
+        let [x, y] = after.fetch_answer;
         let is_back = self.with_replacement()
-            && x == Standing::Kept
-            && before.standing == [Standing::Forgotten, y];
-        let is_same = before.standing == after.standing || is_back;
+            && x == FetchAnswer::Kept
+            && before.fetch_answer == [FetchAnswer::Forgotten, y];
+        let is_same = before.fetch_answer == after.fetch_answer || is_back;
         !after.stopped && (!is_same || before.live != after.live)
     }
 }

@@ -10,7 +10,7 @@ use bts_core::ids::{Ballot, TakeHash};
 
 use super::material::{Material, ReportedVotes};
 use super::restart::Restarts;
-use super::steps::{Act, Answers};
+use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick};
 
 /// An acceptor, and steps that lead to it.
@@ -18,20 +18,20 @@ use super::{BALLOTS_MAX, Bounds, Pick};
 struct Row {
     acceptor: Acceptor,
     answers: Answers,
-    way: Vec<Act>,
+    path: Vec<Action>,
 }
 
 /// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. Certificates are left out, because
 /// all prepared certificates of one Take and ballot have the same one.
-type Known = (u8, ReportedVotes, Option<(u8, Pick)>);
+type AcceptorKey = (u8, ReportedVotes, Option<(u8, Pick)>);
 
 /// All acceptors found so far.
 pub(super) struct Table {
     takes: u8,
     ballots: u8,
     rows: Vec<Row>,
-    numbers: BTreeMap<Known, u16>,
-    steps: BTreeMap<(u16, Act), Option<u16>>,
+    numbers: BTreeMap<AcceptorKey, u16>,
+    steps: BTreeMap<(u16, Action), Option<u16>>,
     alike: BTreeMap<(u16, u8), u16>,
     material: Rc<Material>,
     restarts: Restarts,
@@ -77,12 +77,12 @@ impl Table {
     pub(super) fn restart(&mut self, number: u16) -> bool {
         let row = &self.rows[usize::from(number)];
         let restarts = &self.restarts;
-        let is_same = || restarts.answers(&row.way) == row.answers;
+        let is_same = || restarts.answers(&row.path) == row.answers;
         *self.restarted.entry(number).or_insert_with(is_same)
     }
 
     /// Returns the acceptor after a step, or `None` if an assertion failed.
-    pub(super) fn step(&mut self, number: u16, act: Act) -> Option<u16> {
+    pub(super) fn step(&mut self, number: u16, act: Action) -> Option<u16> {
         if let Some(next) = self.steps.get(&(number, act)) {
             return *next;
         }
@@ -91,9 +91,9 @@ impl Table {
             take_step(&mut acceptor, &self.material, act);
             acceptor
         }));
-        let way = [self.row(number).way.as_slice(), &[act]].concat();
+        let path = [self.row(number).path.as_slice(), &[act]].concat();
         let next = done.ok();
-        let next = next.map(|acceptor| self.number(acceptor, way));
+        let next = next.map(|acceptor| self.number(acceptor, path));
         self.steps.insert((number, act), next);
         next
     }
@@ -119,7 +119,7 @@ impl Table {
         like
     }
 
-    fn number(&mut self, acceptor: Acceptor, way: Vec<Act>) -> u16 {
+    fn number(&mut self, acceptor: Acceptor, path: Vec<Action>) -> u16 {
         let known = self.known(&acceptor);
         if let Some(number) = self.numbers.get(&known) {
             return *number;
@@ -146,13 +146,13 @@ impl Table {
         self.rows.push(Row {
             acceptor,
             answers,
-            way,
+            path,
         });
         self.numbers.insert(known, number);
         number
     }
 
-    fn known(&self, acceptor: &Acceptor) -> Known {
+    fn known(&self, acceptor: &Acceptor) -> AcceptorKey {
         let pick = |hash| self.material.pick(hash);
         let prepared = acceptor.prepared().map(|prepared| prepared.statement());
         let told = ReportedVotes {
@@ -165,13 +165,13 @@ impl Table {
     }
 }
 
-fn take_step(acceptor: &mut Acceptor, material: &Material, act: Act) {
+fn take_step(acceptor: &mut Acceptor, material: &Material, act: Action) {
     match act {
-        Act::First(pick) => acceptor.first_vote(material.hash(pick)),
-        Act::Enter(ballot) => acceptor.enter(Ballot(u32::from(ballot))),
-        Act::Prepare(ballot, pick) => {
+        Action::First(pick) => acceptor.first_vote(material.hash(pick)),
+        Action::Enter(ballot) => acceptor.enter(Ballot(u32::from(ballot))),
+        Action::Prepare(ballot, pick) => {
             acceptor.prepare_vote(Ballot(u32::from(ballot)), material.hash(pick));
         }
-        Act::Commit(ballot, pick) => acceptor.commit_vote(material.prepared(ballot, pick)),
+        Action::Commit(ballot, pick) => acceptor.commit_vote(material.prepared(ballot, pick)),
     }
 }

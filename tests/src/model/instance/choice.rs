@@ -65,29 +65,29 @@ impl Choices {
     pub(super) fn permitted(
         &mut self,
         ballot: u8,
-        mut given: Vec<Code>,
+        mut promised: Vec<Code>,
         certificates: &[u8],
     ) -> Picks {
-        given.retain(|code| *code > 0);
-        if given.len() + self.bounds.faults < self.promises {
+        promised.retain(|code| *code > 0);
+        if promised.len() + self.bounds.faults < self.promises {
             return 0;
         }
-        given.sort_unstable();
+        promised.sort_unstable();
         let lower = &certificates[..usize::from(ballot).min(certificates.len())];
         let pack = |bytes: &[u8]| {
             bytes
                 .iter()
                 .fold(0, |sum, byte| sum << 8 | u64::from(*byte))
         };
-        let key = (ballot, pack(&given), pack(lower));
+        let key = (ballot, pack(&promised), pack(lower));
         if let Some(known) = self.by_all.get(&key) {
             return *known;
         }
         let claims = self.claims(lower);
         let mut picks = 0;
-        for subset in 0..1u32 << given.len() {
-            let chosen = (0..given.len()).filter(|index| subset >> index & 1 == 1);
-            let chosen: Vec<_> = chosen.map(|index| given[index]).collect();
+        for subset in 0..1u32 << promised.len() {
+            let chosen = (0..promised.len()).filter(|index| subset >> index & 1 == 1);
+            let chosen: Vec<_> = chosen.map(|index| promised[index]).collect();
             let lacking = self.promises.checked_sub(chosen.len());
             if let Some(lacking) = lacking.filter(|lacking| *lacking <= self.bounds.faults) {
                 picks |= self.completed(ballot, chosen, &claims, lacking);

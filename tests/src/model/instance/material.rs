@@ -27,7 +27,7 @@ pub(super) struct ReportedVotes {
 
 /// How many votes make a certificate valid, according to the verifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Enough {
+pub(super) struct Thresholds {
     pub(super) first_certificate: usize,
     pub(super) prepare_certificate: usize,
     pub(super) fast: usize,
@@ -112,7 +112,7 @@ impl Material {
     }
 
     /// Determines the smallest numbers of votes with which the verifier accepts certificates.
-    pub(super) fn enough(&self) -> Enough {
+    pub(super) fn enough(&self) -> Thresholds {
         let least = |is_enough: &dyn Fn(u16) -> bool| {
             let mut counts = 1..=self.size().replicas() as u16;
             let least = counts.find(|count| is_enough(*count));
@@ -133,7 +133,7 @@ impl Material {
                 .decision(Decision { certificate, take })
                 .is_ok()
         };
-        Enough {
+        Thresholds {
             first_certificate: least(&|votes| prepares(VoteKind::First, &zero, votes)),
             prepare_certificate: least(&|votes| prepares(VoteKind::Prepare, &one, votes)),
             fast: least(&|votes| decides(VoteKind::First, &zero, votes)),

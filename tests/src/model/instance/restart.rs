@@ -17,7 +17,7 @@ use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Span;
 
 use super::material::{Material, ReportedVotes};
-use super::steps::{Act, Answers};
+use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick};
 use crate::model::cluster::{BEGIN, handle, request, tuple};
 
@@ -46,11 +46,11 @@ impl Restarts {
     }
 
     /// Returns what others can observe of a replica that took these steps and restarted.
-    pub(super) fn answers(&self, way: &[Act]) -> Answers {
+    pub(super) fn answers(&self, path: &[Action]) -> Answers {
         let replica = Restarted {
             me: self.me,
             material: &self.material,
-            log: self.log(way),
+            log: self.log(path),
         };
         let said = replica.tell(vec![Input::PeerConnected(self.material.owner(1), 0)]);
         let mut answers = Answers {
@@ -81,35 +81,35 @@ impl Restarts {
         answers
     }
 
-    fn log(&self, way: &[Act]) -> Vec<(Lsn, Record)> {
+    fn log(&self, path: &[Action]) -> Vec<(Lsn, Record)> {
         let contents = self.material.contents.iter();
         let entries = contents.map(|(_, entry)| Record::Entry(entry.clone(), None));
         let mut log: Vec<_> = entries.collect();
         let mut told = ReportedVotes::default();
-        for act in way {
+        for act in path {
             log.push(self.record(told, *act));
             match *act {
-                Act::First(pick) => told.first = Some(pick),
-                Act::Commit(ballot, pick) => told.prepared = Some((ballot, pick)),
-                Act::Enter(_) | Act::Prepare(..) => {}
+                Action::First(pick) => told.first = Some(pick),
+                Action::Commit(ballot, pick) => told.prepared = Some((ballot, pick)),
+                Action::Enter(_) | Action::Prepare(..) => {}
             }
         }
         (1..).map(Lsn).zip(log).collect()
     }
 
-    fn record(&self, told: ReportedVotes, act: Act) -> Record {
+    fn record(&self, told: ReportedVotes, act: Action) -> Record {
         let material = &self.material;
         match act {
-            Act::First(pick) => Record::FirstVote(material.take(pick)),
-            Act::Enter(ballot) => {
+            Action::First(pick) => Record::FirstVote(material.take(pick)),
+            Action::Enter(ballot) => {
                 let promise = material.promise(self.me.0, ballot, told);
                 Record::Entered(promise.signed().clone(), material.takes())
             }
-            Act::Prepare(ballot, pick) => {
+            Action::Prepare(ballot, pick) => {
                 let said = material.statement(ballot, pick);
                 Record::PrepareVote(said.id, said.ballot, said.hash)
             }
-            Act::Commit(ballot, pick) => {
+            Action::Commit(ballot, pick) => {
                 let prepared = material.prepared(ballot, pick);
                 Record::CommitVote(prepared.certificate().clone(), material.take(pick))
             }
@@ -157,7 +157,7 @@ impl Restarted<'_> {
 
     /// Returns whether the replica votes for this proposal, or repeats its vote for it. The promises contain no votes and no
     /// prepared certificates, so any Take may be proposed.
-    fn votes_for_proposal(&self, before: &Said, ballot: u8, pick: Pick) -> bool {
+    fn votes_for_proposal(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
         let promises = others.take(size.promise_quorum()).map(|replica| {
@@ -180,7 +180,7 @@ impl Restarted<'_> {
 
     /// Returns whether the replica gives a commit vote, or repeats it, when it has received the votes that make this prepared
     /// certificate.
-    fn accepts_prepared_certificate(&self, before: &Said, ballot: u8, pick: Pick) -> bool {
+    fn accepts_prepared_certificate(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let kind = match ballot {
             0 => VoteKind::First,
@@ -202,9 +202,9 @@ impl Restarted<'_> {
         // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
         // votes. It may not know the Take, and then asks its peers for it.
         let commit = vote(&voters[0], VoteKind::Commit);
-        let given = PeerMessage::FetchReply(FetchReply::Take(self.material.take(pick)));
-        let given = Input::Peer(voters[0], given);
-        let said = self.tell(connected.chain(votes).chain([commit, given]).collect());
+        let fetched = PeerMessage::FetchReply(FetchReply::Take(self.material.take(pick)));
+        let fetched = Input::Peer(voters[0], fetched);
+        let said = self.tell(connected.chain(votes).chain([commit, fetched]).collect());
         let wanted = Some((ballot, pick));
         said.committed == wanted && (before.committed != wanted || before.promised == ballot)
     }
@@ -222,8 +222,8 @@ impl Restarted<'_> {
     }
 
     /// Returns what the replica tells its peers after these inputs.
-    fn tell(&self, inputs: Vec<Input>) -> Said {
-        let mut said = Said::default();
+    fn tell(&self, inputs: Vec<Input>) -> SentVotes {
+        let mut said = SentVotes::default();
         for message in self.restart(inputs) {
             if let Outgoing::Peer(_, message) = message {
                 said.add(self.material, &message);
@@ -250,14 +250,14 @@ impl Restarted<'_> {
 
 /// The promise and the votes that a replica has told its peers. Of each kind, only the vote of the highest ballot is kept.
 #[derive(Debug, Default)]
-struct Said {
+struct SentVotes {
     promised: u8,
     first: Option<Pick>,
     prepared: Option<(u8, Pick)>,
     committed: Option<(u8, Pick)>,
 }
 
-impl Said {
+impl SentVotes {
     fn add(&mut self, material: &Material, message: &PeerMessage) {
         if let PeerMessage::Promise { promise, .. } = message {
             let promise = codec::decode_payload::<PromisePayload>(&promise.payload);

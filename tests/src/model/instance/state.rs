@@ -8,7 +8,7 @@ use crate::model::search::BuildFx;
 
 /// The votes and promises of a replica that may still matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Said {
+pub(super) struct SentVotes {
     /// First votes.
     pub(super) firsts: Picks,
     /// Prepare votes per ballot.
@@ -21,17 +21,17 @@ pub(super) struct Said {
 
 /// The state of a correct replica.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Local {
+pub(super) struct ReplicaState {
     /// The number of its acceptor.
     pub(super) acceptor: u16,
     /// Whether it has named the entry to a reader that began after a Take was decided.
     pub(super) has_named: bool,
-    pub(super) said: Said,
+    pub(super) said: SentVotes,
 }
 
 /// The certificates that enough votes make.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Made {
+pub(super) struct FormedCertificates {
     /// The decided Take plus one, or 0.
     pub(super) decided: u8,
     /// For each ballot the prepared Take plus one, or 0.
@@ -44,16 +44,16 @@ pub(super) struct Made {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct State {
     pub(super) correct: usize,
-    pub(super) locals: [Local; CORRECT_MAX],
-    pub(super) made: Made,
+    pub(super) locals: [ReplicaState; CORRECT_MAX],
+    pub(super) made: FormedCertificates,
 }
 
 impl State {
-    pub(super) fn locals(&self) -> &[Local] {
+    pub(super) fn locals(&self) -> &[ReplicaState] {
         &self.locals[..self.correct]
     }
 
-    pub(super) fn locals_mut(&mut self) -> &mut [Local] {
+    pub(super) fn locals_mut(&mut self) -> &mut [ReplicaState] {
         &mut self.locals[..self.correct]
     }
 }
@@ -64,8 +64,8 @@ pub(super) struct Packing {
     ballots: usize,
     pick_bits: u32,
     id_bits: u32,
-    locals: Vec<Local>,
-    numbers: HashMap<Local, u32, BuildFx>,
+    locals: Vec<ReplicaState>,
+    numbers: HashMap<ReplicaState, u32, BuildFx>,
 }
 
 impl Packing {
@@ -115,7 +115,7 @@ impl Packing {
         let mut state = State {
             correct: self.correct,
             locals: Default::default(),
-            made: Made::default(),
+            made: FormedCertificates::default(),
         };
         state.made.closed = take(self.ballots as u32) as u8;
         state.made.decided = take(self.pick_bits) as u8;
@@ -128,7 +128,7 @@ impl Packing {
         state
     }
 
-    fn number(&mut self, local: &Local) -> u32 {
+    fn number(&mut self, local: &ReplicaState) -> u32 {
         if let Some(number) = self.numbers.get(local) {
             return *number;
         }

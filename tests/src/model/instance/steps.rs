@@ -5,7 +5,7 @@ use super::{BALLOTS_MAX, Pick, Picks};
 
 /// A step of an acceptor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Act {
+pub(super) enum Action {
     First(Pick),
     Enter(u8),
     Prepare(u8, Pick),

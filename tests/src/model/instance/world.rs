@@ -13,29 +13,29 @@ use std::rc::Rc;
 
 use super::acceptor::Table;
 use super::choice::Choices;
-use super::material::{Enough, Material, ReportedVotes};
+use super::material::{Material, ReportedVotes, Thresholds};
 use super::reader::Readers;
-use super::state::{Local, Packing, Said, State};
-use super::steps::{Act, Answers};
+use super::state::{Packing, ReplicaState, SentVotes, State};
+use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick, Picks};
 use crate::model::search::{Model, Violation, require};
 
 /// A step of a correct replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    Act(Act),
+    Action(Action),
     /// It restarts.
     Restart,
     /// It does this, and restarts after the record is durable, but before any message is sent. Restarts at other moments lead to
     /// no further states. If the action is neither logged nor sent, nothing has happened. If it is sent late, it could as well
     /// begin late, because no other replica can prevent it meanwhile.
-    Kept(Act),
+    Kept(Action),
 }
 
 /// Everything that steps depend on.
 pub(super) struct World {
     bounds: Bounds,
-    enough: Enough,
+    enough: Thresholds,
     packing: Packing,
     table: Table,
     choices: Choices,
@@ -80,7 +80,7 @@ impl Model for World {
             }
             acts.clear();
             self.acts(state, local, &mut permitted, &mut acts);
-            steps.extend(acts.iter().map(|act| (who, Step::Act(*act))));
+            steps.extend(acts.iter().map(|act| (who, Step::Action(*act))));
             if self.bounds.restarts {
                 steps.push((who, Step::Restart));
                 steps.extend(acts.iter().map(|act| (who, Step::Kept(*act))));
@@ -110,8 +110,8 @@ impl Model for World {
         let Some(decided) = state.made.decided.checked_sub(1) else {
             return Ok(());
         };
-        let told = |local: &Local| self.table.answers(local.acceptor).told;
-        let voted = |local: &&Local| told(local).first == Some(decided);
+        let told = |local: &ReplicaState| self.table.answers(local.acceptor).told;
+        let voted = |local: &&ReplicaState| told(local).first == Some(decided);
         let firsts = state.locals().iter().filter(voted).count();
         let is_fast = firsts + self.bounds.faults >= self.enough.fast;
         self.fast += usize::from(is_fast);
@@ -121,11 +121,11 @@ impl Model for World {
             .locals()
             .iter()
             .map(|local| self.choices.code(told(local)));
-        let given = codes.collect();
+        let promised = codes.collect();
         let certificates = &state.made.certificates[..=usize::from(self.bounds.ballots)];
         let permitted = self
             .choices
-            .permitted(self.bounds.ballots + 1, given, certificates);
+            .permitted(self.bounds.ballots + 1, promised, certificates);
         require(
             permitted & !(1 << decided) == 0,
             "the next ballot may propose another Take than the decided one",
@@ -135,7 +135,7 @@ impl Model for World {
     fn describe(&self, state: &State, (who, step): &(usize, Step)) -> String {
         let act = |act| self.describe_act(&state.locals[*who], act);
         match *step {
-            Step::Act(it) => format!("s{who} {}", act(it)),
+            Step::Action(it) => format!("s{who} {}", act(it)),
             Step::Restart => format!("s{who} restarts"),
             Step::Kept(it) => format!("s{who} {}, restarts before it sends anything", act(it)),
         }
@@ -175,47 +175,47 @@ impl World {
     fn acts(
         &mut self,
         state: &State,
-        local: &Local,
+        local: &ReplicaState,
         permitted: &mut [Option<Picks>; BALLOTS_MAX],
-        acts: &mut Vec<Act>,
+        acts: &mut Vec<Action>,
     ) {
         let may = *self.table.answers(local.acceptor);
         let said = &local.said;
-        acts.extend(picks_in(may.may_first & !said.firsts).map(Act::First));
-        acts.extend((may.promised + 1..=self.bounds.ballots).map(Act::Enter));
+        acts.extend(picks_in(may.may_first & !said.firsts).map(Action::First));
+        acts.extend((may.promised + 1..=self.bounds.ballots).map(Action::Enter));
         for ballot in 0..=may.promised {
             let at = usize::from(ballot);
             let prepared = state.made.certificates[at].checked_sub(1);
             let prepared = prepared.filter(|_| may.may_commit[at]);
-            acts.extend(prepared.map(|pick| Act::Commit(ballot, pick)));
+            acts.extend(prepared.map(|pick| Action::Commit(ballot, pick)));
             let is_closed = state.made.closed >> ballot & 1 == 1;
             if ballot == 0 || is_closed || may.may_prepare[at] == 0 {
                 continue;
             }
             let permitted = permitted[at].get_or_insert_with(|| self.permitted(state, ballot));
             let picks = *permitted & may.may_prepare[at] & !said.prepared[at];
-            acts.extend(picks_in(picks).map(|pick| Act::Prepare(ballot, pick)));
+            acts.extend(picks_in(picks).map(|pick| Action::Prepare(ballot, pick)));
         }
     }
 
     /// Returns the Takes that the owner of a ballot can propose.
     fn permitted(&mut self, state: &State, ballot: u8) -> Picks {
-        let told = |local: &Local| local.said.told[usize::from(ballot)];
-        let given = state.locals().iter().map(told).collect();
+        let told = |local: &ReplicaState| local.said.told[usize::from(ballot)];
+        let promised = state.locals().iter().map(told).collect();
         self.choices
-            .permitted(ballot, given, &state.made.certificates)
+            .permitted(ballot, promised, &state.made.certificates)
     }
 
-    fn step(&mut self, local: &mut Local, step: Step) -> Result<(), Violation> {
+    fn step(&mut self, local: &mut ReplicaState, step: Step) -> Result<(), Violation> {
         match step {
-            Step::Act(act) => {
+            Step::Action(act) => {
                 self.tell(local, act);
                 self.log(local, act)
             }
             Step::Restart => self.restart(local),
             Step::Kept(act) => {
                 // After the restart, the replica sends the promise that it has logged.
-                if let Act::Enter(_) = act {
+                if let Action::Enter(_) = act {
                     self.tell(local, act);
                 }
                 self.log(local, act)?;
@@ -224,27 +224,27 @@ impl World {
         }
     }
 
-    fn restart(&mut self, local: &mut Local) -> Result<(), Violation> {
+    fn restart(&mut self, local: &mut ReplicaState) -> Result<(), Violation> {
         require(
             self.table.restart(local.acceptor),
             "an acceptor is bound otherwise after a restart",
         )
     }
 
-    fn log(&mut self, local: &mut Local, act: Act) -> Result<(), Violation> {
+    fn log(&mut self, local: &mut ReplicaState, act: Action) -> Result<(), Violation> {
         let next = self.table.step(local.acceptor, act);
         local.acceptor = next.ok_or("an acceptor stops at an assertion of its own")?;
         Ok(())
     }
 
-    fn tell(&mut self, local: &mut Local, act: Act) {
+    fn tell(&mut self, local: &mut ReplicaState, act: Action) {
         let told = self.table.answers(local.acceptor).told;
         let said = &mut local.said;
         match act {
-            Act::First(pick) => said.firsts |= 1 << pick,
-            Act::Prepare(ballot, pick) => said.prepared[usize::from(ballot)] |= 1 << pick,
-            Act::Commit(ballot, pick) => said.commits[usize::from(ballot)] |= 1 << pick,
-            Act::Enter(ballot) => said.told[usize::from(ballot)] = self.choices.code(told),
+            Action::First(pick) => said.firsts |= 1 << pick,
+            Action::Prepare(ballot, pick) => said.prepared[usize::from(ballot)] |= 1 << pick,
+            Action::Commit(ballot, pick) => said.commits[usize::from(ballot)] |= 1 << pick,
+            Action::Enter(ballot) => said.told[usize::from(ballot)] = self.choices.code(told),
         }
     }
 
@@ -252,7 +252,7 @@ impl World {
     fn make(&self, state: &mut State) -> Result<(), Violation> {
         let made = state.made;
         let liars = self.bounds.faults;
-        let count = |is_in: &dyn Fn(&Said) -> bool| {
+        let count = |is_in: &dyn Fn(&SentVotes) -> bool| {
             let voters = state.locals().iter().filter(|local| is_in(&local.said));
             voters.count() + liars
         };
@@ -303,12 +303,13 @@ impl World {
         let table = &self.table;
         let liars = self.bounds.faults;
         // Counts the replicas that have given a vote, or still may.
-        let possible = |has: &dyn Fn(&Said) -> bool, may: &dyn Fn(&Answers) -> bool| {
-            let could = |local: &&Local| has(&local.said) || may(table.answers(local.acceptor));
+        let possible = |has: &dyn Fn(&SentVotes) -> bool, may: &dyn Fn(&Answers) -> bool| {
+            let could =
+                |local: &&ReplicaState| has(&local.said) || may(table.answers(local.acceptor));
             before.locals().iter().filter(could).count() + liars
         };
         let made = before.made;
-        let mut keep = Said::default();
+        let mut keep = SentVotes::default();
         let mut closed = made.closed;
         for pick in self.bounds.picks() {
             let in_set = |set: Picks| set >> pick & 1 == 1;
@@ -351,11 +352,11 @@ impl World {
         }
     }
 
-    fn describe_act(&self, local: &Local, act: Act) -> String {
+    fn describe_act(&self, local: &ReplicaState, act: Action) -> String {
         let name = |pick: Pick| format!("Take {}", char::from(b'A' + pick));
         match act {
-            Act::First(pick) => format!("gives its first vote to {}", name(pick)),
-            Act::Enter(ballot) => {
+            Action::First(pick) => format!("gives its first vote to {}", name(pick)),
+            Action::Enter(ballot) => {
                 let ReportedVotes { first, prepared } = self.table.answers(local.acceptor).told;
                 let first = first.map_or("none".to_owned(), name);
                 let prepared =
@@ -365,13 +366,13 @@ impl World {
                     "enters ballot {ballot}, promising with first vote {first}, prepared certificate {prepared}"
                 )
             }
-            Act::Prepare(ballot, pick) => {
+            Action::Prepare(ballot, pick) => {
                 let take = name(pick);
                 format!(
                     "accepts the proposal of {take} in ballot {ballot} and gives a prepare vote"
                 )
             }
-            Act::Commit(ballot, pick) => {
+            Action::Commit(ballot, pick) => {
                 let take = name(pick);
                 format!(
                     "accepts the prepared certificate of {take} in ballot {ballot} and gives a commit vote"

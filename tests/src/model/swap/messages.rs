@@ -49,7 +49,7 @@ pub(super) struct Messages {
 
 /// The progress of a replica before the reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Before {
+pub(super) enum InitialProgress {
     /// It never got x.
     Nothing,
     /// It holds x.
@@ -90,7 +90,7 @@ impl Messages {
     }
 
     /// Returns a correct replica.
-    pub(super) fn replica(&self, number: u16, before: Before) -> RealReplica {
+    pub(super) fn replica(&self, number: u16, before: InitialProgress) -> RealReplica {
         let options = replica::Options {
             roots: VerifiedRoots::default(),
             ..self.cluster.options(number, Span::from_millis(1000))
@@ -100,11 +100,11 @@ impl Messages {
         let voted_otherwise = Record::FirstVote(self.rival.clone());
         let commit = Record::CommitVote(self.prepared.clone(), self.take.clone());
         let log = match before {
-            Before::Nothing => Vec::new(),
-            Before::HasX => vec![x],
-            Before::HasVoted => vec![x, voted],
-            Before::HasCommitted => vec![x, voted, commit],
-            Before::HasCommittedAfterOther => vec![x, voted_otherwise, commit],
+            InitialProgress::Nothing => Vec::new(),
+            InitialProgress::HasX => vec![x],
+            InitialProgress::HasVoted => vec![x, voted],
+            InitialProgress::HasCommitted => vec![x, voted, commit],
+            InitialProgress::HasCommittedAfterOther => vec![x, voted_otherwise, commit],
         };
         let log = (1..).map(Lsn).zip(log);
         let replica = Replica::recover(options, BEGIN, log, &mut replica::Outputs::default());

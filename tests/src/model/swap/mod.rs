@@ -19,7 +19,7 @@ use bts_core::message::{ClientBody, ClientRequest, PeerMessage};
 use super::automaton::Automaton;
 use super::search::{Model, Verdict, Violation, digest, require, search};
 use messages::{
-    Before, CORRECT, FromClient, FromReplica, Messages, RealClient, RealReplica, ToClient,
+    CORRECT, FromClient, FromReplica, InitialProgress, Messages, RealClient, RealReplica, ToClient,
     ToReplica,
 };
 
@@ -142,13 +142,13 @@ pub fn run(bounds: &SwapBounds) -> Verdict {
 
 impl SwapBounds {
     /// Returns what a correct replica has done before the reads.
-    fn before(&self, replica: usize) -> Before {
+    fn before(&self, replica: usize) -> InitialProgress {
         match (self.decided, replica) {
-            (Decided::ByFirstVotes, _) => Before::HasX,
-            (Decided::WithoutX, 2) => Before::Nothing,
-            (Decided::AfterOtherVote, 1) => Before::HasVoted,
-            (Decided::AfterOtherVote, 2) => Before::HasCommittedAfterOther,
-            (Decided::WithoutX | Decided::AfterOtherVote, _) => Before::HasCommitted,
+            (Decided::ByFirstVotes, _) => InitialProgress::HasX,
+            (Decided::WithoutX, 2) => InitialProgress::Nothing,
+            (Decided::AfterOtherVote, 1) => InitialProgress::HasVoted,
+            (Decided::AfterOtherVote, 2) => InitialProgress::HasCommittedAfterOther,
+            (Decided::WithoutX | Decided::AfterOtherVote, _) => InitialProgress::HasCommitted,
         }
     }
 }

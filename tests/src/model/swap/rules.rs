@@ -24,7 +24,7 @@ const CORRECT_MAX: usize = 5;
 
 /// The template of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sought {
+pub enum ReadTemplate {
     /// The tuple that the swap removes.
     X,
     /// The tuple that it puts in place.
@@ -33,7 +33,7 @@ pub enum Sought {
     YOrZ,
 }
 
-impl Sought {
+impl ReadTemplate {
     /// All pairs of reads that can contradict each other, or what the client of the swap knows.
     pub const PAIRS: [[Self; 2]; 5] = [
         [Self::X, Self::Y],
@@ -85,7 +85,7 @@ pub struct RuleBounds {
     /// Number of faulty replicas, `f`.
     pub faults: usize,
     /// The reads, one after the other.
-    pub reads: [Sought; 2],
+    pub reads: [ReadTemplate; 2],
     /// A rule to break.
     pub broken: Option<BrokenSwapRule>,
     /// The search stops after this many states.
@@ -97,7 +97,7 @@ impl Default for RuleBounds {
         Self {
             replicas: 4,
             faults: 1,
-            reads: [Sought::X, Sought::Y],
+            reads: [ReadTemplate::X, ReadTemplate::Y],
             broken: None,
             states_max: 100_000_000,
         }
@@ -106,7 +106,7 @@ impl Default for RuleBounds {
 
 /// A step of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
+enum Action {
     GetsX,
     Votes(Vote),
     Commits,
@@ -116,21 +116,21 @@ enum Act {
     AnswersRound2,
 }
 
-const ACTS: [Act; 8] = [
-    Act::GetsX,
-    Act::Votes(Vote::Swap),
-    Act::Votes(Vote::Other),
-    Act::Commits,
-    Act::Applies,
-    Act::LosesZ,
-    Act::AnswersRound1,
-    Act::AnswersRound2,
+const ACTS: [Action; 8] = [
+    Action::GetsX,
+    Action::Votes(Vote::Swap),
+    Action::Votes(Vote::Other),
+    Action::Commits,
+    Action::Applies,
+    Action::LosesZ,
+    Action::AnswersRound1,
+    Action::AnswersRound2,
 ];
 
 /// A step of the model.
 #[derive(Clone, Copy, Debug)]
 enum Step {
-    Act(usize, Act),
+    Action(usize, Action),
     Begins,
     SendsRound2,
     /// The read ends, and has found something or nothing.
@@ -184,7 +184,7 @@ impl Model for Rules {
             }
         }
         let enough = self.size.ack_quorum();
-        let seeks_z = self.bounds.reads.contains(&Sought::YOrZ);
+        let seeks_z = self.bounds.reads.contains(&ReadTemplate::YOrZ);
         starts.retain(|state| {
             let holders_of_z = self.count(state, |replica| replica.has_z);
             let is_stored = holders_of_z >= enough;
@@ -207,7 +207,7 @@ impl Model for Rules {
         if state.phase == 4 {
             return Vec::new();
         }
-        let act = |who| ACTS.map(|act| Step::Act(who, act));
+        let act = |who| ACTS.map(|act| Step::Action(who, act));
         let acts = (0..self.correct()).flat_map(act);
         let reads = [
             Step::Begins,
@@ -220,7 +220,7 @@ impl Model for Rules {
 
     fn after(&mut self, state: &State, step: &Step) -> Result<Option<State>, Violation> {
         let next = match *step {
-            Step::Act(who, act) => self.act(state, state.replicas[who], act).map(|replica| {
+            Step::Action(who, act) => self.act(state, state.replicas[who], act).map(|replica| {
                 let mut next = *state;
                 next.replicas[who] = replica;
                 next
@@ -237,7 +237,7 @@ impl Model for Rules {
 
     fn describe(&self, state: &State, step: &Step) -> String {
         match *step {
-            Step::Act(who, act) => format!("a replica {act:?} [{}]", state.replicas[who]),
+            Step::Action(who, act) => format!("a replica {act:?} [{}]", state.replicas[who]),
             Step::Begins => "the client begins a read".to_owned(),
             Step::SendsRound2 => "the client sends round 2".to_owned(),
             Step::Ends(true) => "the read finds it".to_owned(),
@@ -285,34 +285,34 @@ impl Rules {
         voted >= self.size.fast_quorum() || applied >= self.size.weak_quorum()
     }
 
-    fn sought(&self, state: &State) -> Option<Sought> {
+    fn sought(&self, state: &State) -> Option<ReadTemplate> {
         let is_under_way = state.phase % 2 == 1;
         is_under_way.then(|| self.bounds.reads[usize::from(state.phase / 2)])
     }
 
     /// Returns the replica after a step, or `None` if the step is not possible now.
-    fn act(&self, state: &State, replica: Replica, act: Act) -> Option<Replica> {
+    fn act(&self, state: &State, replica: Replica, act: Action) -> Option<Replica> {
         let sought = self.sought(state);
-        let seeks_replacement = matches!(sought, Some(Sought::Y | Sought::YOrZ));
+        let seeks_replacement = matches!(sought, Some(ReadTemplate::Y | ReadTemplate::YOrZ));
         let ignores_arrivals = self.breaks(BrokenSwapRule::ArrivalsIgnored);
         let mut next = replica;
         let is_possible = match act {
-            Act::GetsX => {
+            Action::GetsX => {
                 next.has_x = true;
-                if sought == Some(Sought::X) && !ignores_arrivals {
+                if sought == Some(ReadTemplate::X) && !ignores_arrivals {
                     next.end_absence_check();
                 }
                 !replica.has_x && !replica.has_applied
             }
-            Act::Votes(vote) => {
+            Action::Votes(vote) => {
                 next.vote = vote;
                 replica.has_x && replica.vote == Vote::None
             }
-            Act::Commits => {
+            Action::Commits => {
                 next.has_commit_vote = true;
                 replica.has_x && !replica.has_commit_vote
             }
-            Act::Applies => {
+            Action::Applies => {
                 next.has_applied = true;
                 next.has_x = false;
                 if seeks_replacement && !ignores_arrivals {
@@ -320,15 +320,15 @@ impl Rules {
                 }
                 !replica.has_applied && self.is_decided(state)
             }
-            Act::LosesZ => {
+            Action::LosesZ => {
                 next.has_z = false;
                 replica.has_z && self.is_complete(state)
             }
-            Act::AnswersRound1 => {
+            Action::AnswersRound1 => {
                 self.answer_round_1(&mut next, sought?);
                 next != replica
             }
-            Act::AnswersRound2 => {
+            Action::AnswersRound2 => {
                 let defers =
                     self.has_undecided_swap(&replica, sought?, BrokenSwapRule::SwapIgnoredInRound2);
                 next.has_confirmed = true;
@@ -342,7 +342,7 @@ impl Rules {
     fn has_undecided_swap(
         &self,
         replica: &Replica,
-        sought: Sought,
+        sought: ReadTemplate,
         unless: BrokenSwapRule,
     ) -> bool {
         let has_first_vote = replica.vote == Vote::Swap;
@@ -352,18 +352,18 @@ impl Rules {
             _ => has_first_vote || replica.has_commit_vote,
         };
         let is_ignored = self.breaks(unless) || self.breaks(BrokenSwapRule::ReplacementIgnored);
-        has_voted && !replica.has_applied && sought != Sought::X && !is_ignored
+        has_voted && !replica.has_applied && sought != ReadTemplate::X && !is_ignored
     }
 
     /// Answers round 1: the replica names what matches, says that nothing matches, or defers its answer.
-    fn answer_round_1(&self, replica: &mut Replica, sought: Sought) {
+    fn answer_round_1(&self, replica: &mut Replica, sought: ReadTemplate) {
         let has_match = match sought {
-            Sought::X => replica.has_x,
-            Sought::Y => replica.has_applied,
-            Sought::YOrZ => replica.has_applied || replica.has_z,
+            ReadTemplate::X => replica.has_x,
+            ReadTemplate::Y => replica.has_applied,
+            ReadTemplate::YOrZ => replica.has_applied || replica.has_z,
         };
         let is_contested =
-            sought == Sought::X && (replica.vote != Vote::None || replica.has_commit_vote);
+            sought == ReadTemplate::X && (replica.vote != Vote::None || replica.has_commit_vote);
         let is_named = has_match && (!is_contested || self.breaks(BrokenSwapRule::ContestedNamed));
         let defers = match has_match {
             true => !self.breaks(BrokenSwapRule::EntryNotHeldBack),
@@ -396,7 +396,7 @@ impl Rules {
         match step {
             Step::Ends(true) => {
                 let is_named = enough(|replica| replica.has_named);
-                (sought != Sought::YOrZ && is_named).then(|| end(state, sought, true))
+                (sought != ReadTemplate::YOrZ && is_named).then(|| end(state, sought, true))
             }
             Step::Ends(false) => {
                 let is_confirmed = match self.breaks(BrokenSwapRule::OneRound) {
@@ -413,18 +413,18 @@ impl Rules {
                 }
                 next
             }),
-            Step::Begins | Step::Act(..) => None,
+            Step::Begins | Step::Action(..) => None,
         }
     }
 }
 
 /// Returns the state after the end of a read.
-fn end(state: &State, sought: Sought, has_found: bool) -> State {
-    let saw_done = has_found == (sought == Sought::Y);
+fn end(state: &State, sought: ReadTemplate, has_found: bool) -> State {
+    let saw_done = has_found == (sought == ReadTemplate::Y);
     let mut next = *state;
     next.phase += 1;
     // y or z is always there.
-    next.is_wrong = !saw_done && state.must_see || sought == Sought::YOrZ;
+    next.is_wrong = !saw_done && state.must_see || sought == ReadTemplate::YOrZ;
     next.must_see |= saw_done;
     next.replicas.iter_mut().for_each(Replica::forget_read);
     next

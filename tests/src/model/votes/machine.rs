@@ -43,7 +43,7 @@ pub(super) enum Event {
 
 /// An output of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Done {
+pub(super) enum ReplicaOutput {
     Sent(Rc<PeerMessage>),
     /// It tells the client of this Take that it has voted for it, that the Take has won, or that it has lost.
     Voted(usize),
@@ -124,13 +124,13 @@ impl SignedMessages {
     }
 
     /// Returns the commit vote of ballot 0 in a message.
-    fn commit_in(&self, message: &PeerMessage) -> Option<Done> {
+    fn commit_in(&self, message: &PeerMessage) -> Option<ReplicaOutput> {
         let PeerMessage::Votes(batch) = message else {
             return None;
         };
         let (_, payload) = batch.votes.iter().find(|vote| vote.0 == VoteKind::Commit)?;
         let said: Statement = codec::decode_payload(payload).expect("a vote");
-        (said.ballot == Ballot::ZERO).then(|| Done::Committed(self.number_of(said.hash.0)))
+        (said.ballot == Ballot::ZERO).then(|| ReplicaOutput::Committed(self.number_of(said.hash.0)))
     }
 
     fn answer_with(&self, content: Option<Content>) -> Answer {
@@ -207,7 +207,7 @@ impl Voter {
     }
 
     /// Connects the replica to all others up to the number `last`.
-    pub(super) fn connect(&mut self, last: u16) -> Vec<Done> {
+    pub(super) fn connect(&mut self, last: u16) -> Vec<ReplicaOutput> {
         let others = (0..=last)
             .map(ReplicaId)
             .filter(|other| other.0 != self.number);
@@ -218,7 +218,7 @@ impl Voter {
         connected.flatten().collect()
     }
 
-    pub(super) fn feed(&mut self, input: Input) -> Vec<Done> {
+    pub(super) fn feed(&mut self, input: Input) -> Vec<ReplicaOutput> {
         let mut out = Outputs::default();
         handle(&mut self.replica, self.now, input, &mut out);
         let mut done = Vec::new();
@@ -226,7 +226,7 @@ impl Voter {
         for (_, record) in out.records {
             if let Record::Decided(decision) = record {
                 let take = takes().position(|(take, _)| *take == decision.take);
-                done.push(Done::Decided(take.expect("one of the Takes")));
+                done.push(ReplicaOutput::Decided(take.expect("one of the Takes")));
             }
         }
         for sent in out.send {
@@ -234,7 +234,7 @@ impl Voter {
                 // The replica sends the same to all others.
                 Outgoing::Peer(_, message) => {
                     let commit = self.signed.commit_in(&message);
-                    let sent = Done::Sent(message.into());
+                    let sent = ReplicaOutput::Sent(message.into());
                     if !done.contains(&sent) {
                         done.push(sent);
                         done.extend(commit);
@@ -243,12 +243,12 @@ impl Voter {
                 Outgoing::Client(_, reply) => {
                     let take = reply.request.0 as usize;
                     done.extend(match reply.body {
-                        ReplyBody::Voted => Some(Done::Voted(take)),
-                        ReplyBody::Won => Some(Done::Won(take)),
-                        ReplyBody::Removed { .. } => Some(Done::Lost(take)),
+                        ReplyBody::Voted => Some(ReplicaOutput::Voted(take)),
+                        ReplyBody::Won => Some(ReplicaOutput::Won(take)),
+                        ReplyBody::Removed { .. } => Some(ReplicaOutput::Lost(take)),
                         ReplyBody::Current(current) => {
                             let content = current.map(|(_, content)| content.0);
-                            Some(Done::Current(self.signed.answer_with(content)))
+                            Some(ReplicaOutput::Current(self.signed.answer_with(content)))
                         }
                         _ => None,
                     });
@@ -268,7 +268,7 @@ impl Voter {
         self.replica.deadline().map(|(at, _)| at)
     }
 
-    pub(super) fn wait_until(&mut self, time: Time) -> Vec<Done> {
+    pub(super) fn wait_until(&mut self, time: Time) -> Vec<ReplicaOutput> {
         self.now = self.now.max(time);
         self.feed(Input::Tick)
     }
@@ -288,9 +288,9 @@ pub(super) fn is_of_votes(message: &PeerMessage, ballots: bool) -> bool {
 
 impl Machine for Voter {
     type Input = Event;
-    type Output = Done;
+    type Output = ReplicaOutput;
 
-    fn take(&mut self, event: &Event) -> Vec<Done> {
+    fn take(&mut self, event: &Event) -> Vec<ReplicaOutput> {
         let mut done = match event {
             Event::Take(number) => {
                 let (take, client) = self.signed.takes[*number].clone();
@@ -332,7 +332,7 @@ mod tests {
         for number in [1, 2] {
             let mut other = Voter::new(Rc::clone(&signed), number, true);
             events.extend(other.take(&Event::Take(0)).into_iter().filter_map(|done| {
-                let Done::Sent(message) = done else {
+                let ReplicaOutput::Sent(message) = done else {
                     return None;
                 };
                 Some(Event::Message(ReplicaId(number), message))

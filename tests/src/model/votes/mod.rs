@@ -23,7 +23,7 @@ use bts_core::time::Span;
 
 use super::automaton::Automaton;
 use super::search::{Model, Verdict, Violation, digest, require, search};
-use machine::{Answer, CORRECT, Done, Event, SignedMessages, Voter, is_of_votes};
+use machine::{Answer, CORRECT, Event, ReplicaOutput, SignedMessages, Voter, is_of_votes};
 pub use reader::BrokenKeyRule;
 use reader::STALE;
 
@@ -95,14 +95,14 @@ struct Outcome {
 }
 
 impl Outcome {
-    fn note(&mut self, by: usize, done: &Done) {
+    fn note(&mut self, by: usize, done: &ReplicaOutput) {
         match done {
-            Done::Sent(_) | Done::Current(_) => {}
-            Done::Committed(take) => self.committed[by] |= 1 << take,
-            Done::Voted(take) => self.voted[by] |= 1 << take,
-            Done::Won(take) => self.won |= 1 << take,
-            Done::Lost(take) => self.lost |= 1 << take,
-            Done::Decided(take) => self.decided |= 1 << take,
+            ReplicaOutput::Sent(_) | ReplicaOutput::Current(_) => {}
+            ReplicaOutput::Committed(take) => self.committed[by] |= 1 << take,
+            ReplicaOutput::Voted(take) => self.voted[by] |= 1 << take,
+            ReplicaOutput::Won(take) => self.won |= 1 << take,
+            ReplicaOutput::Lost(take) => self.lost |= 1 << take,
+            ReplicaOutput::Decided(take) => self.decided |= 1 << take,
         }
     }
 
@@ -138,7 +138,7 @@ struct State {
 #[derive(Clone, Debug)]
 enum Effect {
     Sent(usize),
-    Done(Done),
+    ReplicaOutput(ReplicaOutput),
 }
 
 struct Votes {
@@ -240,12 +240,12 @@ impl Model for Votes {
         for effect in effects {
             match effect {
                 Effect::Sent(number) => next.sent[number / 64] |= 1 << (number % 64),
-                Effect::Done(Done::Current(answer)) => {
+                Effect::ReplicaOutput(ReplicaOutput::Current(answer)) => {
                     next.is_reading[who] = false;
                     self.delayed += usize::from(*event != Event::Get);
                     require(answer == self.answer(&next, who), STALE)?;
                 }
-                Effect::Done(done) => next.outcome.note(who, &done),
+                Effect::ReplicaOutput(done) => next.outcome.note(who, &done),
             }
         }
         if self.bounds.key && self.answer(&next, who) == Answer::Unwritten {
@@ -294,7 +294,7 @@ impl Votes {
         let (messages, ballots) = (&mut self.messages, self.bounds.ballots);
 
         self.replicas[who].step(machine, input, |done| match done {
-            Done::Sent(message) if is_of_votes(&message, ballots) => {
+            ReplicaOutput::Sent(message) if is_of_votes(&message, ballots) => {
                 let message = Event::Message(ReplicaId(who as u16), message);
                 let known = messages.iter().position(|known| *known == message);
                 let number = known.unwrap_or(messages.len());
@@ -303,8 +303,8 @@ impl Votes {
                 }
                 vec![Effect::Sent(number)]
             }
-            Done::Sent(_) => Vec::new(),
-            done => vec![Effect::Done(done)],
+            ReplicaOutput::Sent(_) => Vec::new(),
+            done => vec![Effect::ReplicaOutput(done)],
         })
     }
 
@@ -312,7 +312,7 @@ impl Votes {
     fn answer(&mut self, state: &State, who: usize) -> Answer {
         let (_, effects) = self.step(who, state.replicas[who], &Event::Get);
         let answer = effects.iter().find_map(|effect| match effect {
-            Effect::Done(Done::Current(answer)) => Some(*answer),
+            Effect::ReplicaOutput(ReplicaOutput::Current(answer)) => Some(*answer),
             _ => None,
         });
         answer.unwrap_or(Answer::Waits)
@@ -352,7 +352,7 @@ impl Votes {
             for (who, done) in done.drain(..) {
                 for done in done {
                     outcome.note(who, &done);
-                    if let Done::Sent(message) = done {
+                    if let ReplicaOutput::Sent(message) = done {
                         let others = (0..CORRECT).filter(|to| *to != who);
                         wire.extend(others.map(|to| (who, to, message.clone())));
                     }

@@ -1,4 +1,4 @@
-//! The keys and the knowledge of a [liar](super::liar), and functions that create messages. All its misbehaviours use them.
+//! The keys and the knowledge of a [liar](super::liar), and functions that create messages. All its misbehaviors use them.
 
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage, Reply, ReplyBody};
@@ -9,9 +9,9 @@ use super::knowledge::Adversaries;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 
-/// The state that the misbehaviours of one faulty replica share.
+/// The state that the misbehaviors of one faulty replica share.
 #[derive(Debug)]
-pub struct Hand {
+pub struct LiarContext {
     /// The faulty replica.
     pub me: ReplicaId,
     pub forge: ReplicaForge,
@@ -19,7 +19,7 @@ pub struct Hand {
     pub rng: Rng,
 }
 
-impl Hand {
+impl LiarContext {
     /// Returns all other replicas.
     pub(super) fn peers(&self) -> Vec<ReplicaId> {
         let replicas = self.adversaries.configuration().replicas();

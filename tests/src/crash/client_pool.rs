@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 
 use crate::check::history::Call;
 use crate::kit::rng::Rng;
-use crate::process::{Deployment, HistoryRecorder, Told, of_key};
+use crate::process::{ClientResult, Deployment, HistoryRecorder, of_key};
 
 /// The first fields of most tuples.
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -30,7 +30,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The data that the clients of a round share.
 #[derive(Debug)]
-pub(super) struct Book {
+pub(super) struct RoundState {
     pub(super) space: SpaceName,
     pub(super) recorder: HistoryRecorder,
     /// Acknowledged steps of the counter.
@@ -38,7 +38,7 @@ pub(super) struct Book {
     is_over: AtomicBool,
 }
 
-impl Book {
+impl RoundState {
     pub(super) fn new(space: SpaceName) -> Self {
         Self {
             recorder: HistoryRecorder::new(&space),
@@ -62,35 +62,35 @@ impl Book {
 }
 
 #[derive(Debug)]
-pub(super) struct Crowd {
-    book: Arc<Book>,
+pub(super) struct ClientPool {
+    round: Arc<RoundState>,
     seats: JoinSet<Result<(), String>>,
 }
 
-impl Crowd {
+impl ClientPool {
     /// Writes the token and the counter, and starts this many clients.
     pub(super) async fn start(
         deployment: &Deployment,
-        book: &Arc<Book>,
+        round: &Arc<RoundState>,
         clients: usize,
         rng: &mut Rng,
     ) -> Result<Self, String> {
-        let mut first = Worker::start(deployment, book, 1, "first".into(), rng.fork())?;
-        first.out(book.new_tuple(TOKEN)).await?;
-        first.out(book.new_counter(0)).await?;
+        let mut first = Worker::start(deployment, round, 1, "first".into(), rng.fork())?;
+        first.out(round.new_tuple(TOKEN)).await?;
+        first.out(round.new_counter(0)).await?;
         first.leave();
         let mut seats = JoinSet::new();
         for number in 1..=clients {
-            let seat = Seat {
+            let seat = ClientSlot {
                 number,
                 config: config(deployment, number)?,
-                book: book.clone(),
+                round: round.clone(),
                 rng: rng.fork(),
             };
             seats.spawn(seat.work());
         }
         Ok(Self {
-            book: book.clone(),
+            round: round.clone(),
             seats,
         })
     }
@@ -108,7 +108,7 @@ impl Crowd {
 
     /// Lets all clients finish their operations, which must succeed.
     pub(super) async fn finish(&mut self) -> Result<(), String> {
-        self.book.is_over.store(true, Ordering::Relaxed);
+        self.round.is_over.store(true, Ordering::Relaxed);
         while let Some(ended) = self.seats.join_next().await {
             ended.map_err(|error| error.to_string())??;
         }
@@ -143,22 +143,22 @@ pub(super) fn counter_in(listed: &[Tuple]) -> Option<u64> {
 }
 
 /// Runs one client after the other.
-struct Seat {
+struct ClientSlot {
     number: usize,
     config: Config,
-    book: Arc<Book>,
+    round: Arc<RoundState>,
     rng: Rng,
 }
 
-impl Seat {
+impl ClientSlot {
     async fn work(mut self) -> Result<(), String> {
         for life in 0.. {
             let who = format!("w{}.{life}", self.number);
             let client = Client::start(self.config.clone());
             let client = client.map_err(|error| format!("{who}: {error}"))?;
-            let mut worker = Worker::of(client, &self.book, who, self.rng.fork());
+            let mut worker = Worker::of(client, &self.round, who, self.rng.fork());
             for _ in 0..self.rng.between(LIFE.0, LIFE.1) {
-                if self.book.is_over.load(Ordering::Relaxed) {
+                if self.round.is_over.load(Ordering::Relaxed) {
                     worker.leave();
                     return Ok(());
                 }
@@ -174,30 +174,30 @@ struct Worker {
     who: String,
     client: Client,
     space: Space,
-    book: Arc<Book>,
+    round: Arc<RoundState>,
     rng: Rng,
 }
 
 impl Worker {
     fn start(
         deployment: &Deployment,
-        book: &Arc<Book>,
+        round: &Arc<RoundState>,
         number: usize,
         who: String,
         rng: Rng,
     ) -> Result<Self, String> {
         let client = Client::start(config(deployment, number)?);
         let client = client.map_err(|error| format!("{who}: {error}"))?;
-        Ok(Self::of(client, book, who, rng))
+        Ok(Self::of(client, round, who, rng))
     }
 
-    fn of(client: Client, book: &Arc<Book>, who: String, rng: Rng) -> Self {
-        let space = client.space(book.space.as_str());
+    fn of(client: Client, round: &Arc<RoundState>, who: String, rng: Rng) -> Self {
+        let space = client.space(round.space.as_str());
         Self {
             who,
             space: space.expect("it is a name already"),
             client,
-            book: book.clone(),
+            round: round.clone(),
             rng,
         }
     }
@@ -210,12 +210,12 @@ impl Worker {
     async fn act(&mut self) -> Result<(), String> {
         let key = KEYS[self.rng.index(KEYS.len())];
         match self.rng.below(16) {
-            0..=5 => self.out(self.book.new_tuple(key)).await,
+            0..=5 => self.out(self.round.new_tuple(key)).await,
             6..=9 => self.take(key).await,
             10..=11 => self.swap(key).await,
             12 => self.read(key).await,
             13 => {
-                self.replace(of_key(TOKEN), self.book.new_tuple(TOKEN))
+                self.replace(of_key(TOKEN), self.round.new_tuple(TOKEN))
                     .await
             }
             14 => self.count().await,
@@ -224,21 +224,21 @@ impl Worker {
     }
 
     async fn out(&mut self, tuple: Tuple) -> Result<(), String> {
-        let began = self.book.recorder.moment();
+        let began = self.round.recorder.moment();
         self.ended("out", self.space.out(tuple.clone())).await?;
-        self.note(Call::Out(tuple), began, Told::Written);
+        self.note(Call::Out(tuple), began, ClientResult::Written);
         Ok(())
     }
 
     async fn read(&mut self, key: &str) -> Result<(), String> {
-        let (template, began) = (of_key(key), self.book.recorder.moment());
+        let (template, began) = (of_key(key), self.round.recorder.moment());
         let found = self.ended("rdp", self.space.rdp(template.clone())).await?;
         self.note(Call::Read(template), began, told(found));
         Ok(())
     }
 
     async fn take(&mut self, key: &str) -> Result<(), String> {
-        let (template, began) = (of_key(key), self.book.recorder.moment());
+        let (template, began) = (of_key(key), self.round.recorder.moment());
         let found = self.ended("inp", self.space.inp(template.clone())).await?;
         self.note(Call::Take(template), began, told(found));
         Ok(())
@@ -246,29 +246,29 @@ impl Worker {
 
     /// Writes a tuple and waits for one, which another client may have written.
     async fn hand_over(&mut self) -> Result<(), String> {
-        self.out(self.book.new_tuple(HANDED)).await?;
-        let (template, began) = (of_key(HANDED), self.book.recorder.moment());
+        self.out(self.round.new_tuple(HANDED)).await?;
+        let (template, began) = (of_key(HANDED), self.round.recorder.moment());
         let found = self.ended("in", self.space.take(template.clone())).await?;
-        self.note(Call::Take(template), began, Told::Found(found));
+        self.note(Call::Take(template), began, ClientResult::Found(found));
         Ok(())
     }
 
     async fn swap(&mut self, key: &str) -> Result<(), String> {
         let other = KEYS[self.rng.index(KEYS.len())];
-        let replacement = self.book.new_tuple(other);
+        let replacement = self.round.new_tuple(other);
         self.replace(of_key(key), replacement).await
     }
 
     async fn replace(&mut self, template: Template, replacement: Tuple) -> Result<(), String> {
-        let began = self.book.recorder.moment();
+        let began = self.round.recorder.moment();
         let with = {
             let replacement = replacement.clone();
             move |_: Tuple| replacement.clone()
         };
         let swapped = self.space.swapp(template.clone(), with);
         let told = match self.ended("swapp", swapped).await? {
-            Some(taken) => Told::Swapped(taken, replacement),
-            None => Told::None,
+            Some(taken) => ClientResult::Swapped(taken, replacement),
+            None => ClientResult::None,
         };
         self.note(Call::Swap(template), began, told);
         Ok(())
@@ -277,8 +277,8 @@ impl Worker {
     async fn count(&mut self) -> Result<(), String> {
         let uint = || Pattern::Typed(FieldType::Uint);
         let template = Template(vec![Pattern::Exact(COUNTER.into()), uint(), uint()]);
-        let began = self.book.recorder.moment();
-        let number = self.book.recorder.number();
+        let began = self.round.recorder.moment();
+        let number = self.round.recorder.number();
         let next = move |old: &Tuple| {
             let value = value_of(old) + 1;
             Tuple(vec![COUNTER.into(), number.into(), value.into()])
@@ -287,11 +287,11 @@ impl Worker {
         let swapped = self.space.swapp(template.clone(), with);
         let told = match self.ended("swapp", swapped).await? {
             Some(taken) => {
-                self.book.counted.fetch_add(1, Ordering::Relaxed);
+                self.round.counted.fetch_add(1, Ordering::Relaxed);
                 let replacement = next(&taken);
-                Told::Swapped(taken, replacement)
+                ClientResult::Swapped(taken, replacement)
             }
-            None => Told::None,
+            None => ClientResult::None,
         };
         self.note(Call::Swap(template), began, told);
         Ok(())
@@ -307,8 +307,8 @@ impl Worker {
         done.map_err(|error| format!("{what} of {who} failed: {error}"))
     }
 
-    fn note(&self, call: Call, began: u64, told: Told) {
-        self.book.recorder.note(&self.who, call, began, told);
+    fn note(&self, call: Call, began: u64, told: ClientResult) {
+        self.round.recorder.note(&self.who, call, began, told);
     }
 }
 
@@ -325,6 +325,6 @@ fn value_of(counter: &Tuple) -> u64 {
     }
 }
 
-fn told(found: Option<Tuple>) -> Told {
-    found.map_or(Told::None, Told::Found)
+fn told(found: Option<Tuple>) -> ClientResult {
+    found.map_or(ClientResult::None, ClientResult::Found)
 }

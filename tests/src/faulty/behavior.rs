@@ -4,12 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::adversary::FaultKind;
-use crate::adversary::misbehaviour::Misbehaviour;
+use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::rng::Rng;
 
 /// A way in which a replica misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Behaviour {
+pub enum Behavior {
     /// Changes bytes in signed entries and votes.
     Altered,
     /// Begins a frame, and never completes it.
@@ -20,7 +20,7 @@ pub enum Behaviour {
     Garbage,
     /// Names entries that nobody wrote.
     Inventor,
-    /// Misbehaves in all [ways](Misbehaviour), in each on some occasions.
+    /// Misbehaves in all [ways](Misbehavior), in each on some occasions.
     Liar,
     /// Answers every second client only.
     Silent,
@@ -36,38 +36,38 @@ pub enum Behaviour {
     WrongCertificates,
 }
 
-/// On how many of 1000 occasions each misbehaviour of [`Behaviour::Liar`] acts.
+/// On how many of 1000 occasions each misbehavior of [`Behavior::Liar`] acts.
 const LIAR_PER_MILLE: u64 = 120;
 
-/// The misbehaviours of [`Behaviour::Liar`].
-const ALL_MISBEHAVIOURS: [Misbehaviour; 20] = [
-    Misbehaviour::Agree,
-    Misbehaviour::Random,
-    Misbehaviour::Boast,
-    Misbehaviour::Deaf(1),
-    Misbehaviour::Empty,
-    Misbehaviour::Equivocate,
-    Misbehaviour::Favour(1),
-    Misbehaviour::FalseStatus,
-    Misbehaviour::Flood,
-    Misbehaviour::Forge,
-    Misbehaviour::Full,
-    Misbehaviour::Garble,
-    Misbehaviour::Hoard,
-    Misbehaviour::Invent,
-    Misbehaviour::Miscertify,
-    Misbehaviour::Perjure,
-    Misbehaviour::Propose,
-    Misbehaviour::Replay,
-    Misbehaviour::Stall,
-    Misbehaviour::Withhold(1),
+/// The misbehaviors of [`Behavior::Liar`].
+const ALL_MISBEHAVIORS: [Misbehavior; 20] = [
+    Misbehavior::Agree,
+    Misbehavior::Random,
+    Misbehavior::Boast,
+    Misbehavior::Deaf(1),
+    Misbehavior::Empty,
+    Misbehavior::Equivocate,
+    Misbehavior::Favour(1),
+    Misbehavior::FalseStatus,
+    Misbehavior::Flood,
+    Misbehavior::Forge,
+    Misbehavior::Full,
+    Misbehavior::Garble,
+    Misbehavior::Hoard,
+    Misbehavior::Invent,
+    Misbehavior::Miscertify,
+    Misbehavior::Perjure,
+    Misbehavior::Propose,
+    Misbehavior::Replay,
+    Misbehavior::Stall,
+    Misbehavior::Withhold(1),
 ];
 
-/// The error that no behaviour has this name.
+/// The error that no behavior has this name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownBehaviour(String);
+pub struct UnknownBehavior(String);
 
-impl Behaviour {
+impl Behavior {
     pub const ALL: [Self; 12] = [
         Self::Altered,
         Self::Endless,
@@ -104,74 +104,71 @@ impl Behaviour {
     /// Returns what the replica does with valid messages.
     pub(super) fn kind(self) -> FaultKind {
         let mut random = Rng::new(0);
-        let mut deaf = || Misbehaviour::Deaf(random.number());
-        let misbehaviours = match self {
-            Self::Altered => vec![(Misbehaviour::Garble, 1000)],
-            Self::Forger => vec![
-                (Misbehaviour::Forge, 1000),
-                (Misbehaviour::FalseStatus, 300),
-            ],
-            Self::Inventor => vec![(Misbehaviour::Invent, 1000)],
-            Self::Liar => ALL_MISBEHAVIOURS
+        let mut deaf = || Misbehavior::Deaf(random.number());
+        let misbehaviors = match self {
+            Self::Altered => vec![(Misbehavior::Garble, 1000)],
+            Self::Forger => vec![(Misbehavior::Forge, 1000), (Misbehavior::FalseStatus, 300)],
+            Self::Inventor => vec![(Misbehavior::Invent, 1000)],
+            Self::Liar => ALL_MISBEHAVIORS
                 .iter()
-                .map(|misbehaviour| (misbehaviour.clone(), LIAR_PER_MILLE))
+                .map(|misbehavior| (misbehavior.clone(), LIAR_PER_MILLE))
                 .collect(),
             Self::Stale => vec![
-                (Misbehaviour::Boast, 500),
-                (Misbehaviour::Empty, 300),
-                (Misbehaviour::Full, 300),
-                (Misbehaviour::Replay, 300),
+                (Misbehavior::Boast, 500),
+                (Misbehavior::Empty, 300),
+                (Misbehavior::Full, 300),
+                (Misbehavior::Replay, 300),
                 (deaf(), 1000),
                 (deaf(), 1000),
             ],
             Self::TwoVotes => vec![
-                (Misbehaviour::Agree, 1000),
-                (Misbehaviour::Equivocate, 500),
-                (Misbehaviour::Perjure, 500),
-                (Misbehaviour::Propose, 500),
+                (Misbehavior::Agree, 1000),
+                (Misbehavior::Equivocate, 500),
+                (Misbehavior::Perjure, 500),
+                (Misbehavior::Propose, 500),
             ],
-            Self::WrongCertificates => vec![(Misbehaviour::Miscertify, 1000)],
+            Self::WrongCertificates => vec![(Misbehavior::Miscertify, 1000)],
             Self::TwoFaced => return FaultKind::TwoFaced(200),
             Self::Endless | Self::Garbage | Self::Silent | Self::Slow => Vec::new(),
         };
-        FaultKind::Liar(misbehaviours)
+        FaultKind::Liar(misbehaviors)
     }
 }
 
-impl FromStr for Behaviour {
-    type Err = UnknownBehaviour;
+impl FromStr for Behavior {
+    type Err = UnknownBehavior;
 
-    fn from_str(name: &str) -> Result<Self, UnknownBehaviour> {
+    fn from_str(name: &str) -> Result<Self, UnknownBehavior> {
         let found = Self::ALL.into_iter().find(|one| one.name() == name);
-        found.ok_or_else(|| UnknownBehaviour(name.to_owned()))
+        found.ok_or_else(|| UnknownBehavior(name.to_owned()))
     }
 }
 
-impl fmt::Display for Behaviour {
+impl fmt::Display for Behavior {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl fmt::Display for UnknownBehaviour {
+impl fmt::Display for UnknownBehavior {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Behaviour::ALL.map(Behaviour::name).join(", ");
-        write!(f, "no behaviour is called {:?}; there are {names}", self.0)
+        let names = Behavior::ALL.map(Behavior::name).join(", ");
+        write!(f, "no behavior is called {:?}; there are {names}", self.0)
     }
 }
 
-impl std::error::Error for UnknownBehaviour {}
+impl std::error::Error for UnknownBehavior {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn behaviour_is_found_by_its_name() {
-        for behaviour in Behaviour::ALL {
-            assert_eq!(behaviour.name().parse(), Ok(behaviour));
+    fn behavior_is_found_by_its_name() {
+        for behavior in Behavior::ALL {
+            assert_eq!(behavior.name().parse(), Ok(behavior));
         }
-        let error = "good".parse::<Behaviour>().expect_err("nobody is good");
+        let error = "good".parse::<Behavior>().expect_err("nobody is good");
         assert!(error.to_string().contains("altered, endless"), "{error}");
     }
 }

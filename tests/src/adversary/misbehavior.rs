@@ -1,4 +1,4 @@
-//! The misbehaviours of a [liar](super::liar). This file defines them, and implements those that ignore or drop messages.
+//! The misbehaviors of a [liar](super::liar). This file defines them, and implements those that ignore or drop messages.
 //! [`extra_messages`](super::extra_messages) adds messages, and [`edit`](super::edit) changes those of the correct core.
 
 use bts_core::ids::ReplicaId;
@@ -8,9 +8,9 @@ use bts_core::replica::Outgoing;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 
-/// One kind of misbehaviour.
+/// One kind of misbehavior.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Misbehaviour {
+pub enum Misbehavior {
     /// Votes for every Take and proposal, and repeats the votes of others.
     Agree,
     /// Sends random messages.
@@ -59,8 +59,8 @@ pub enum Misbehaviour {
     Withhold(u64),
 }
 
-impl Misbehaviour {
-    /// Draws a misbehaviour that has an effect in runs without keys, expiry and watches.
+impl Misbehavior {
+    /// Draws a misbehavior that has an effect in runs without keys, expiry and watches.
     pub fn draw(rng: &mut Rng) -> Self {
         match rng.below(22) {
             0 => Self::Agree,
@@ -87,11 +87,11 @@ impl Misbehaviour {
     }
 }
 
-/// Returns whether a misbehaviour hides a received message from the correct core.
-pub fn is_deaf(misbehaviour: &Misbehaviour, heard: Option<&Message>) -> bool {
-    match (misbehaviour, heard) {
-        (Misbehaviour::Deaf(salt), Some(message)) => picks(*salt, message.kind()),
-        (Misbehaviour::Boast, Some(Message::Request(request))) => matches!(
+/// Returns whether a misbehavior hides a received message from the correct core.
+pub fn is_deaf(misbehavior: &Misbehavior, heard: Option<&Message>) -> bool {
+    match (misbehavior, heard) {
+        (Misbehavior::Deaf(salt), Some(message)) => picks(*salt, message.kind()),
+        (Misbehavior::Boast, Some(Message::Request(request))) => matches!(
             request.body,
             ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::Take(_)
         ),
@@ -105,13 +105,13 @@ fn picks(salt: u64, kind: &str) -> bool {
     kind.bytes().fold(salt, mix).is_multiple_of(3)
 }
 
-/// Returns whether [`Misbehaviour::Withhold`] drops a message.
+/// Returns whether [`Misbehavior::Withhold`] drops a message.
 pub(super) fn withholds(salt: u64, outgoing: &Outgoing) -> bool {
     let (kind, to) = address(outgoing);
     picks(salt, kind) || Rng::new(salt ^ to).number().is_multiple_of(3)
 }
 
-/// Returns whether [`Misbehaviour::Favour`] drops a message. `peers` are all other replicas.
+/// Returns whether [`Misbehavior::Favour`] drops a message. `peers` are all other replicas.
 pub(super) fn disfavours(salt: u64, peers: &[ReplicaId], outgoing: &Outgoing) -> bool {
     let (kind, to) = address(outgoing);
     if !["applied", "decide", "voted", "votes", "won"].contains(&kind) {
