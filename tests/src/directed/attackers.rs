@@ -12,7 +12,7 @@ use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeRequest};
 use bts_core::time::{Span, Time};
 
 use crate::adversary::forge::{ClientForge, take_hash_of};
-use crate::adversary::misbehaviour::Misbehaviour;
+use crate::adversary::misbehavior::Misbehavior;
 use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Flight, Message, Node, replica};
@@ -112,7 +112,7 @@ impl MaliciousClient {
 }
 
 /// Creates four replicas. The faulty one always misbehaves in these ways.
-pub fn beside(misbehaviours: &[Misbehaviour]) -> Cluster {
+pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
     let setup = Setup {
         // Longer than replicas wait for missing votes, as it is by default.
         ballot_timeout: Span::from_millis(200),
@@ -120,7 +120,7 @@ pub fn beside(misbehaviours: &[Misbehaviour]) -> Cluster {
     };
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, FAULTY);
-    let always = misbehaviours.iter().map(|one| (one.clone(), 1000));
+    let always = misbehaviors.iter().map(|one| (one.clone(), 1000));
     let liar = FaultKind::Liar(always.collect());
     let machine = liar.machine(options, Adversaries::new(configuration), Rng::new(7));
     Cluster::with(setup, vec![(FAULTY, machine)])

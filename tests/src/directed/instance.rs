@@ -418,10 +418,10 @@ fn a2_only_one_take_of_two_contents_wins() {
     for swaps in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);
         let (one, other) = (c.client(), c.client());
-        let [mut villain] = MaliciousClient::join(&mut c);
+        let [mut attacker] = MaliciousClient::join(&mut c);
         for content in ["left 1", "right 1"] {
-            let entry = villain.item(1, content);
-            villain.write(&mut c, &entry, &[0, 1, 2, 3]);
+            let entry = attacker.item(1, content);
+            attacker.write(&mut c, &entry, &[0, 1, 2, 3]);
         }
         c.run_ms(20);
         let take = |words| match swaps {

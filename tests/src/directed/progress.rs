@@ -25,7 +25,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     a6_forgotten_by_one,
     hole_nobody_tells_of,
     removal_nobody_tells_of,
-    given_unverified,
+    fetch_reply_with_a_forged_entry,
     skipped_version_is_forgotten,
     rd_beside_swaps,
     reads_postpone_no_commit_vote,
@@ -243,7 +243,7 @@ fn removal_nobody_tells_of() {
 }
 
 /// The faulty replica answers comparisons with an entry that its writer never signed.
-fn given_unverified() {
+fn fetch_reply_with_a_forged_entry() {
     let mut c = Cluster::new(4, 1, &[3]);
     let reader = c.client();
     let stranger = c.client_forge(0);
@@ -263,10 +263,10 @@ fn given_unverified() {
                 upto: asked.to,
                 items: Some(items),
             };
-            let given = FetchReply::Content(id.clone(), Content::Signed(entry.clone()));
+            let fetched = FetchReply::Content(id.clone(), Content::Signed(entry.clone()));
             let says = [
                 PeerMessage::RangeContents(answer),
-                PeerMessage::FetchReply(given),
+                PeerMessage::FetchReply(fetched),
             ];
             for message in says {
                 say(&mut c, &[to.0], &message);

@@ -11,7 +11,7 @@ use super::Schedule;
 use super::attackers::beside;
 use super::colluder::{self, COLLUDER};
 use super::steps::play;
-use crate::adversary::misbehaviour::Misbehaviour::{Agree, Boast, Empty};
+use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, swap, take, template, tuple};

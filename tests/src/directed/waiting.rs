@@ -8,7 +8,7 @@ use super::Schedule;
 use super::attackers::{FAULTY, MaliciousClient, beside, overhear, promise, send_promise};
 use super::stage::take_all;
 use super::steps::play;
-use crate::adversary::misbehaviour::Misbehaviour;
+use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::kit::tuples::anything;
 use crate::sim::Interception;
@@ -68,12 +68,12 @@ fn b1_ballot_of_one() {
     for (ahead, is_contested) in [(u32::MAX, false), (u32::MAX, true), (60, true), (2, true)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
         let taker = c.client();
-        let [mut villain] = MaliciousClient::join(&mut c);
-        let item = villain.item(1, "x 1");
-        villain.write(&mut c, &item, &[0, 1, 2]);
-        let rival = villain.take(1, &item, None);
+        let [mut attacker] = MaliciousClient::join(&mut c);
+        let item = attacker.item(1, "x 1");
+        attacker.write(&mut c, &item, &[0, 1, 2]);
+        let rival = attacker.take(1, &item, None);
         let taking = is_contested.then(|| {
-            villain.send_take(&mut c, &item, &rival, &[0]);
+            attacker.send_take(&mut c, &item, &rival, &[0]);
             c.start(taker, take(template("x *"), false))
         });
         for round in 0..20 {
@@ -91,15 +91,15 @@ fn b1_ballot_of_one() {
 /// B2: a faulty client sends a Take to s0 only, and crashes. s3 claims that it has voted for this Take too. Others can still read
 /// and take the entry.
 fn b2_take_of_a_crashed_client_does_not_block_others() {
-    let mut c = beside(&[Misbehaviour::FalseStatus, Misbehaviour::Agree]);
+    let mut c = beside(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
     let (reader, taker) = (c.client(), c.client());
-    let [mut villain] = MaliciousClient::join(&mut c);
-    let entry = villain.item(1, "x 1");
-    villain.write(&mut c, &entry, &[0, 1, 2]);
-    let rival = villain.take(1, &entry, None);
-    villain.send_take(&mut c, &entry, &rival, &[0]);
+    let [mut attacker] = MaliciousClient::join(&mut c);
+    let entry = attacker.item(1, "x 1");
+    attacker.write(&mut c, &entry, &[0, 1, 2]);
+    let rival = attacker.take(1, &entry, None);
+    attacker.send_take(&mut c, &entry, &rival, &[0]);
     c.run_ms(30);
-    c.world.crash_client(villain.node);
+    c.world.crash_client(attacker.node);
     let read = c.start(reader, read(template("x *"), false));
     let taken = c.start(taker, take(template("x *"), false));
     c.run_ms(SOON_MS);
@@ -110,7 +110,7 @@ fn b2_take_of_a_crashed_client_does_not_block_others() {
 
 /// R-4.2c: s3 always reports an entry that was taken long ago. The client still returns None.
 fn r42c_none_although_one_replica_reports_an_old_entry() {
-    let mut c = beside(&[Misbehaviour::Full]);
+    let mut c = beside(&[Misbehavior::Full]);
     let client = c.client();
     for number in 0..5 {
         c.out(client, tuple(&format!("x {number}")));
@@ -160,7 +160,7 @@ fn r42c_none_after_lost_connections() {
 fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     let mut c = Cluster::new(4, 1, &[]);
     let (writer, worker) = (c.client(), c.client());
-    let [mut villain] = MaliciousClient::join(&mut c);
+    let [mut attacker] = MaliciousClient::join(&mut c);
     for start in 0..50 {
         let read = ReadRequest {
             space: space(),
@@ -170,7 +170,7 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
             candidates: 4,
             full: ReplicaId(0),
         };
-        villain.ask(&mut c, &[0, 1, 2, 3], &ClientBody::Read(read));
+        attacker.ask(&mut c, &[0, 1, 2, 3], &ClientBody::Read(read));
     }
     for number in 0..6 {
         let waiting = c.start(worker, take(template("x *"), true));
@@ -297,7 +297,7 @@ fn e5_missed_decision_is_found_through_readers() {
 
 /// Runs [`take_without_s2`] with a faulty replica, which is silent afterwards.
 fn missed_by_s2() -> (Cluster, usize, Interception) {
-    let mut c = beside(&[Misbehaviour::Agree, Misbehaviour::Boast]);
+    let mut c = beside(&[Misbehavior::Agree, Misbehavior::Boast]);
     // s3 does not announce the decision. Otherwise the others could forget it.
     c.world
         .lose(|f| f.is("applied") && f.from == replica(FAULTY));
