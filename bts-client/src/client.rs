@@ -123,7 +123,7 @@ impl Client {
         let session = new_session();
         tracing::info!(
             identity = %config.identity(), %session, cluster = %config.cluster.id(),
-            n = size.replicas(), f = size.faults(), q = size.ack_quorum(), "client started"
+            n = size.replicas(), f = size.faults(), q = size.quorum(), "client started"
         );
         let machine = machine::Client::new(Options {
             configuration: Arc::clone(configuration),

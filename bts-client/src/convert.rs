@@ -4,7 +4,7 @@ use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bts_core::client::With;
+use bts_core::client::TakeCallback;
 
 use serde::Serialize;
 
@@ -63,18 +63,22 @@ fn read<Q: Query>(tuple: &Tuple, declined: &Declined) -> Option<Q::Found> {
 }
 
 /// Returns a function that declines tuples which cannot be converted to the caller's type.
-pub(crate) fn check_readable<Q: Query>(declined: Declined) -> With {
-    With::Check(Box::new(move |tuple| read::<Q>(tuple, &declined).is_some()))
+pub(crate) fn check_readable<Q: Query>(declined: Declined) -> TakeCallback {
+    TakeCallback::Check(Box::new(move |tuple| read::<Q>(tuple, &declined).is_some()))
 }
 
 /// Returns a function that chooses the new tuple of a swap. It runs on the driver's thread as well.
-pub(crate) fn swap_with<Q, P, F>(mut choose: F, options: WriteOptions, declined: Declined) -> With
+pub(crate) fn swap_with<Q, P, F>(
+    mut choose: F,
+    options: WriteOptions,
+    declined: Declined,
+) -> TakeCallback
 where
     Q: Query,
     P: Serialize,
     F: FnMut(Q::Found) -> P + Send + 'static,
 {
-    With::Swap(Box::new(move |taken: &Tuple| {
+    TakeCallback::Swap(Box::new(move |taken: &Tuple| {
         let found = read::<Q>(taken, &declined)?;
         let tuple = catch_unwind(AssertUnwindSafe(|| to_tuple(&choose(found))))
             .map_err(|panic| declined.note(Failure::Panicked(panic)))
@@ -100,7 +104,7 @@ mod tests {
     ) -> (Option<NewTuple>, Declined) {
         let declined = Declined::default();
         let taken = Tuple(vec!["task".into(), 17u64.into()]);
-        let With::Swap(mut swap) =
+        let TakeCallback::Swap(mut swap) =
             swap_with::<Q, P, _>(with, WriteOptions::default(), declined.clone())
         else {
             panic!("it is a swap");

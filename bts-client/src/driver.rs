@@ -199,7 +199,7 @@ impl Driver {
         match event {
             Event::Connected(replica, writer) => {
                 self.writers.insert(replica, writer);
-                self.track_quorum();
+                self.trquorum();
                 self.input(Input::Connected(replica));
                 self.answer_quorum_waiters();
             }
@@ -210,7 +210,7 @@ impl Driver {
             }
             Event::Disconnected(replica) => {
                 if self.writers.remove(&replica).is_some() {
-                    self.track_quorum();
+                    self.trquorum();
                     self.input(Input::Disconnected(replica));
                 }
                 self.answer_quorum_waiters();
@@ -280,7 +280,7 @@ impl Driver {
     /// store for the session. Does nothing without a quorum.
     fn end_session(&mut self) {
         let now = self.now();
-        let is_wanted = !self.ending && self.machine.has_engaged();
+        let is_wanted = !self.ending && self.machine.has_sent_take();
         if !is_wanted || !self.is_idle() || !self.has_quorum() {
             return;
         }

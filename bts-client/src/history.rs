@@ -67,7 +67,7 @@ pub struct OperationLine {
     pub new_ids: Vec<EntryId>,
     pub listed: Vec<Entry>,
     /// The possible effects of an operation with an unknown outcome. At most one of them happened.
-    pub may: Vec<Effect>,
+    pub may: Vec<PossibleEffect>,
     /// Matching entries that the client may not read or, if the operation takes, may not take.
     pub hidden: Vec<Entry>,
 }
@@ -131,7 +131,7 @@ pub struct Entry {
 
 /// A possible effect of an operation, as one atomic step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Effect {
+pub struct PossibleEffect {
     /// The entry that was removed, if any.
     pub takes: Option<Entry>,
     /// The entries that were written.
@@ -200,10 +200,10 @@ mod tests {
         (any_id(), any_tuple()).prop_map(|(id, tuple)| Entry { id, tuple })
     }
 
-    fn any_effect() -> impl Strategy<Value = Effect> {
+    fn any_effect() -> impl Strategy<Value = PossibleEffect> {
         let takes = prop::option::of(any_entry());
         let puts = prop::collection::vec(any_entry(), 0..3);
-        (takes, puts).prop_map(|(takes, puts)| Effect { takes, puts })
+        (takes, puts).prop_map(|(takes, puts)| PossibleEffect { takes, puts })
     }
 
     fn any_template() -> impl Strategy<Value = Template> {

@@ -120,7 +120,7 @@ impl ConnectionTable {
         let silent = cluster.members().zip(self.states());
         let silent = silent.filter(|((replica, _), _)| !answered.contains(replica));
         ReplicaAnswers {
-            needed: cluster.configuration().size().ack_quorum(),
+            needed: cluster.configuration().size().quorum(),
             silent: silent
                 .map(|((replica, member), link)| MissingAnswer {
                     replica,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{Op, Outcome, With};
+use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::ids::{BadSpaceName, ContentHash, EntryId, SpaceName};
 
@@ -270,7 +270,7 @@ impl Space {
         &self,
         query: &Q,
         wait: bool,
-        with: With,
+        with: TakeCallback,
         declined: Declined,
     ) -> Result<Ended, Error> {
         let op = Op::Take {

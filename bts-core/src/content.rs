@@ -12,8 +12,8 @@ use crate::consensus::certificate::{Certificate, CertificateKind, ValidCertifica
 use crate::consensus::promise::ValidPromise;
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::forgery::{Forgery, IllFormed};
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, Session, TakeHash, TakeNumber};
+use crate::invalid::{IllFormed, InvalidMessage};
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
@@ -241,10 +241,10 @@ impl PreparedTake {
     pub fn new(
         certificate: ValidCertificate,
         take: Verified<TakePayload>,
-    ) -> Result<Self, Forgery> {
+    ) -> Result<Self, InvalidMessage> {
         match certificate.kind() {
-            VoteKind::Commit => Err(Forgery::NotPrepared),
-            _ if !take.is_named_by(&certificate) => Err(Forgery::TakeMismatch),
+            VoteKind::Commit => Err(InvalidMessage::NotPrepared),
+            _ if !take.is_named_by(&certificate) => Err(InvalidMessage::TakeMismatch),
             VoteKind::First | VoteKind::Prepare => Ok(Self { certificate, take }),
         }
     }
@@ -278,11 +278,11 @@ impl DecidedTake {
     pub fn new(
         certificate: ValidCertificate,
         take: Verified<TakePayload>,
-    ) -> Result<Self, Forgery> {
+    ) -> Result<Self, InvalidMessage> {
         match certificate.meaning() {
-            CertificateKind::Prepared => Err(Forgery::NotADecision),
+            CertificateKind::Prepared => Err(InvalidMessage::NotADecision),
             CertificateKind::Decision if !take.is_named_by(&certificate) => {
-                Err(Forgery::TakeMismatch)
+                Err(InvalidMessage::TakeMismatch)
             }
             CertificateKind::Decision => Ok(Self { certificate, take }),
         }
@@ -329,23 +329,23 @@ impl DecidedTake {
 
 impl Verifier {
     /// Verifies a signed entry: its signature and form, and that the signer is the writer in its id.
-    pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, Forgery> {
+    pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, InvalidMessage> {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
         entry
             .well_formed(&entry.signer())
-            .map_err(Forgery::IllFormed)?;
+            .map_err(InvalidMessage::IllFormed)?;
         Ok(entry)
     }
 
     /// Verifies a signed Take: its signature and form, and that the signer is the client that it names.
     /// Also accepts an unsigned expiry Take, without checking that the content has expired.
-    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, Forgery> {
+    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
         }
         let take: Verified<TakePayload> = self.payload(Kind::Take, signed)?;
         take.well_formed(&take.signer())
-            .map_err(Forgery::IllFormed)?;
+            .map_err(InvalidMessage::IllFormed)?;
         Ok(take)
     }
 
@@ -362,9 +362,12 @@ impl Verifier {
 
     /// Checks that a Take without a signature has exactly the form of an expiry. Anybody can make such a Take, so replicas vote for
     /// it only after they have agreed that the content has expired.
-    fn unsigned_take(&self, received: &SignedBytes) -> Result<Verified<TakePayload>, Forgery> {
+    fn unsigned_take(
+        &self,
+        received: &SignedBytes,
+    ) -> Result<Verified<TakePayload>, InvalidMessage> {
         let take: TakePayload =
-            codec::decode_payload(&received.payload).map_err(Forgery::Undecodable)?;
+            codec::decode_payload(&received.payload).map_err(InvalidMessage::Undecodable)?;
         take.check_replacement()?;
         let tuple = take.replacement.as_ref().map(|new| &new.tuple);
         let expected = self.unsigned(TakePayload::expiry(
@@ -385,31 +388,32 @@ impl Verifier {
     }
 
     /// Verifies the end of a session: its signature, and that the signer is the client key of the session.
-    pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, Forgery> {
+    pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, InvalidMessage> {
         let end: Verified<EndPayload> = self.payload(Kind::EndSession, signed)?;
-        end.well_formed(&end.signer()).map_err(Forgery::IllFormed)?;
+        end.well_formed(&end.signer())
+            .map_err(InvalidMessage::IllFormed)?;
         Ok(end)
     }
 
     /// Verifies a decision: its votes, its Take, and that the votes name the Take.
-    pub fn decision(&self, decision: Decision) -> Result<Arc<DecidedTake>, Forgery> {
+    pub fn decision(&self, decision: Decision) -> Result<Arc<DecidedTake>, InvalidMessage> {
         let certificate = self.decision_certificate(decision.certificate)?;
         let decided = DecidedTake::new(certificate, self.take(decision.take)?)?;
         Ok(Arc::new(decided))
     }
 
     /// Verifies a content, and that it belongs to the entry `id`.
-    pub fn content(&self, content: Content, id: &EntryId) -> Result<HeldContent, Forgery> {
+    pub fn content(&self, content: Content, id: &EntryId) -> Result<HeldContent, InvalidMessage> {
         let held = match content {
             Content::Signed(signed) => HeldContent::from_entry(self.entry(signed)?),
             Content::Replacement(decision) => {
                 let replacement = self.decision(*decision)?.replacement();
-                replacement.ok_or(Forgery::WrongInstance)?
+                replacement.ok_or(InvalidMessage::WrongInstance)?
             }
         };
         match held.id == *id {
             true => Ok(held),
-            false => Err(Forgery::WrongInstance),
+            false => Err(InvalidMessage::WrongInstance),
         }
     }
 }

@@ -2,9 +2,9 @@
 //! it, and every write is a swap. So the first write needs consensus, like all later ones.
 
 use crate::configuration::Attributes;
-use crate::forgery::IllFormed;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ContentHash, EntryId, EntryKind, KeyId, SpaceName};
+use crate::invalid::IllFormed;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
 

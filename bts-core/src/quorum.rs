@@ -8,7 +8,7 @@ use crate::limits::REPLICAS_MAX;
 ///
 /// | name | symbol | value |
 /// |---|---|---|
-/// | [`ack_quorum`](Self::ack_quorum) | q | ceil((n+f+1)/2) |
+/// | [`quorum`](Self::quorum) | q | ceil((n+f+1)/2) |
 /// | [`fast_quorum`](Self::fast_quorum) | F | floor((n+3f)/2)+1 |
 /// | [`promise_quorum`](Self::promise_quorum) | P | n-f |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl ClusterSize {
 
     /// Returns `q`, the number of acknowledgements, reports or votes that form a quorum. Two quorums share at least `f+1`
     /// replicas, so at least one correct one.
-    pub fn ack_quorum(self) -> usize {
+    pub fn quorum(self) -> usize {
         (self.n + self.f + 1).div_ceil(2)
     }
 
@@ -89,7 +89,7 @@ impl ClusterSize {
     /// replicas hold the entry, and at most `n - finished` of them have not finished. The result is at least 1 for `q` listings,
     /// and at least `f+1` for `n`.
     pub fn listed_by(self, finished: usize) -> usize {
-        (self.ack_quorum() + finished).saturating_sub(self.n + self.f)
+        (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
     /// Returns the number of replicas that own the higher ballots in turn, `f+1`. At least one of them is correct.
@@ -106,7 +106,7 @@ mod tests {
     fn quorum_sizes_table() {
         let row = |n, f| {
             let c = ClusterSize::new(n, f).expect("a legal cluster");
-            (c.ack_quorum(), c.fast_quorum(), c.promise_quorum())
+            (c.quorum(), c.fast_quorum(), c.promise_quorum())
         };
         assert_eq!(row(4, 1), (3, 4, 3));
         assert_eq!(row(6, 1), (4, 5, 5));
@@ -120,7 +120,7 @@ mod tests {
         for n in 1..=REPLICAS_MAX {
             for f in 0..=(n - 1) / 3 {
                 let c = ClusterSize::new(n, f).expect("a legal cluster");
-                let (q, fast, p) = (c.ack_quorum(), c.fast_quorum(), c.promise_quorum());
+                let (q, fast, p) = (c.quorum(), c.fast_quorum(), c.promise_quorum());
                 let may_be = |votes, heard| c.may_be_decided(votes, heard);
                 assert!(q <= n - f && 2 * q > n + f, "q of {n},{f}");
                 assert!(q <= fast && fast <= n, "F of {n},{f}");

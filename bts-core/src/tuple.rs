@@ -7,7 +7,7 @@ use std::num::TryFromIntError;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::forgery::IllFormed;
+use crate::invalid::IllFormed;
 use crate::limits::{FIELDS_MAX, TUPLE_BYTES_MAX};
 
 /// A floating-point number, compared by its bits: NaN equals itself, and 0.0 differs from -0.0.

@@ -14,8 +14,8 @@ use crate::configuration::Configuration;
 use crate::crypto::batch;
 pub use crate::crypto::roots::VerifiedRoots;
 use crate::crypto::sign::{Kind, Seal, SignedBytes, root_message};
-use crate::forgery::Forgery;
 use crate::ids::{PublicKey, ReplicaId};
+use crate::invalid::InvalidMessage;
 
 /// A payload that the [`Verifier`] has accepted, and the message that it was decoded from.
 ///
@@ -158,7 +158,7 @@ impl Verifier {
     pub fn promise<T: codec::Payload>(
         &self,
         signed: SignedBytes,
-    ) -> Result<(ReplicaId, Verified<T>), Forgery> {
+    ) -> Result<(ReplicaId, Verified<T>), InvalidMessage> {
         self.of_replica(Kind::Promise, signed)
     }
 
@@ -166,7 +166,7 @@ impl Verifier {
     pub fn snapshot<T: codec::Payload>(
         &self,
         signed: SignedBytes,
-    ) -> Result<(ReplicaId, Verified<T>), Forgery> {
+    ) -> Result<(ReplicaId, Verified<T>), InvalidMessage> {
         self.of_replica(Kind::Snapshot, signed)
     }
 
@@ -174,9 +174,9 @@ impl Verifier {
         &self,
         kind: Kind,
         signed: SignedBytes,
-    ) -> Result<(ReplicaId, Verified<T>), Forgery> {
+    ) -> Result<(ReplicaId, Verified<T>), InvalidMessage> {
         let replica = self.configuration.replica_of(&signed.signer);
-        let replica = replica.ok_or(Forgery::NotAReplica(signed.signer))?;
+        let replica = replica.ok_or(InvalidMessage::NotAReplica(signed.signer))?;
         Ok((replica, self.payload(kind, signed)?))
     }
 
@@ -185,9 +185,9 @@ impl Verifier {
         &self,
         kind: Kind,
         signed: SignedBytes,
-    ) -> Result<Verified<T>, Forgery> {
+    ) -> Result<Verified<T>, InvalidMessage> {
         let leaf = self.check(kind, &signed.signer, &signed.payload, &signed.seal)?;
-        let value = codec::decode_payload(&signed.payload).map_err(Forgery::Undecodable)?;
+        let value = codec::decode_payload(&signed.payload).map_err(InvalidMessage::Undecodable)?;
         Ok(Verified(Arc::new(VerifiedInner {
             value,
             signed,
@@ -201,7 +201,7 @@ impl Verifier {
         signer: &PublicKey,
         messages: &[(Kind, &[u8])],
         signature: &[u8; 64],
-    ) -> Result<Vec<Seal>, Forgery> {
+    ) -> Result<Vec<Seal>, InvalidMessage> {
         if messages.is_empty() {
             return Ok(Vec::new());
         }
@@ -224,7 +224,7 @@ impl Verifier {
         signer: &PublicKey,
         payload: &[u8],
         seal: &Seal,
-    ) -> Result<Digest, Forgery> {
+    ) -> Result<Digest, InvalidMessage> {
         let leaf = self
             .configuration
             .signing_context()
@@ -232,7 +232,7 @@ impl Verifier {
         if self.trust == Trust::OwnLog {
             return Ok(leaf);
         }
-        let root = batch::root(leaf, &seal.path).ok_or(Forgery::PathTooLong)?;
+        let root = batch::root(leaf, &seal.path).ok_or(InvalidMessage::PathTooLong)?;
         self.check_root(signer, root, &seal.signature)?;
         Ok(leaf)
     }
@@ -242,7 +242,7 @@ impl Verifier {
         signer: &PublicKey,
         root: Digest,
         signature: &[u8; 64],
-    ) -> Result<(), Forgery> {
+    ) -> Result<(), InvalidMessage> {
         let signed = (root, *signer, *signature);
         if !self.roots.contains(&signed) {
             self.checks.set(self.checks.get() + 1);
@@ -254,8 +254,9 @@ impl Verifier {
 }
 
 /// Verifies one signature. The result depends only on the arguments, so all correct processes agree.
-fn strict(signer: &PublicKey, root: &Digest, signature: &[u8; 64]) -> Result<(), Forgery> {
-    let key = VerifyingKey::from_bytes(&signer.0).map_err(|_| Forgery::BadSignature(*signer))?;
+fn strict(signer: &PublicKey, root: &Digest, signature: &[u8; 64]) -> Result<(), InvalidMessage> {
+    let key =
+        VerifyingKey::from_bytes(&signer.0).map_err(|_| InvalidMessage::BadSignature(*signer))?;
     key.verify_strict(&root_message(root), &Signature::from_bytes(signature))
-        .map_err(|_| Forgery::BadSignature(*signer))
+        .map_err(|_| InvalidMessage::BadSignature(*signer))
 }

@@ -49,7 +49,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreEr
     store.replay(&mut |log| {
         let log = log.inspect(|(_, record)| kinds[kind(record)] += 1);
         match options.clone() {
-            Some(options) => made = Some(Replica::recover(options, Time::ZERO, log, &mut out)),
+            Some(options) => made = Some(Replica::restore(options, Time::ZERO, log, &mut out)),
             None => log.for_each(drop),
         }
     })?;

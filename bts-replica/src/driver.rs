@@ -243,7 +243,7 @@ where
 
     fn note_peer(&self, kind: EventKind, peer: ReplicaId) {
         let size = self.shared.configuration().size();
-        let (n, quorum) = (size.replicas(), size.ack_quorum());
+        let (n, quorum) = (size.replicas(), size.quorum());
         let connected = self.peers.len() + 1;
         let state = match connected >= quorum {
             true => "a quorum",

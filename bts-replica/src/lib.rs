@@ -32,7 +32,7 @@ mod inbox;
 mod operator_link;
 mod peers;
 mod reconfiguration;
-mod recover;
+mod restore;
 mod run;
 mod run_error;
 mod session_registry;
@@ -43,7 +43,7 @@ mod store;
 mod writer;
 
 pub use check::{Checked, check};
-pub use recover::replica;
+pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;
 pub use settings::{ConnectionLimits, Durability, MemberError, Settings, StorageLimits};

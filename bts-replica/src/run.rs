@@ -241,7 +241,7 @@ fn introduce(shared: &Shared, listener: &Listener, incarnation: Incarnation) {
         identity.identity(),
         size.replicas(),
         size.faults(),
-        size.ack_quorum(),
+        size.quorum(),
         size.fast_quorum(),
     );
     if shared.settings.durability == Durability::Memory {

@@ -40,7 +40,7 @@ fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Repl
     let mut made = None;
     let kept = per_entry(|| {
         let mut out = Outputs::default();
-        made = Some(Replica::recover(options, Time::ZERO, log, &mut out));
+        made = Some(Replica::restore(options, Time::ZERO, log, &mut out));
     });
     let replica = made.expect("it was made").expect("a good log");
     (replica, kept)

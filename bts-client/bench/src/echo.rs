@@ -82,7 +82,7 @@ impl Echo {
         let clients = (0..load.clients).map(|_| EchoClient {
             local: self.client.clone(),
             addresses: addresses.clone(),
-            quorum: self.size.ack_quorum(),
+            quorum: self.size.quorum(),
             in_flight: load.in_flight,
             counts: Arc::clone(&counts),
         });

@@ -84,7 +84,7 @@ impl Floors {
 
     /// Returns the minimum latency of an operation, and an estimate of its number of messages.
     fn cost(&self, workload: Workload) -> Option<(Duration, usize)> {
-        let (n, q) = (self.size.replicas(), self.size.ack_quorum());
+        let (n, q) = (self.size.replicas(), self.size.quorum());
         let sync = self.sync.unwrap_or_default();
         // The writer signs the entry. A replica checks the signature, and stores the entry.
         let out = self.echo + self.sign + self.verify + sync;
@@ -131,7 +131,7 @@ impl Floors {
         format!(
             "floors: echo to {} servers, {} answers {}; sign {}; verify {}{}{}",
             self.size.replicas(),
-            self.size.ack_quorum(),
+            self.size.quorum(),
             us(self.echo),
             us(self.sign),
             us(self.verify),

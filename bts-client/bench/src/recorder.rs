@@ -10,7 +10,9 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use bts_client::history::{Argument, Effect, Entry, HistoryLine, Op, OperationLine, Outcome};
+use bts_client::history::{
+    Argument, Entry, HistoryLine, Op, OperationLine, Outcome, PossibleEffect,
+};
 use bts_client::{EntryId, PublicKey, SpaceName, Tuple};
 use bts_core::ids::{Seq, Session};
 
@@ -193,19 +195,19 @@ impl<'a> Index<'a> {
     }
 
     /// Returns the possible effects of an operation with this argument and an unknown outcome.
-    fn effects(&self, arg: &Argument) -> Vec<Effect> {
+    fn effects(&self, arg: &Argument) -> Vec<PossibleEffect> {
         let entry = |tuple: &Tuple| Entry {
             id: self.id_of(tuple),
             tuple: tuple.clone(),
         };
         match arg {
-            Argument::Tuple(tuple) => vec![Effect {
+            Argument::Tuple(tuple) => vec![PossibleEffect {
                 takes: None,
                 puts: vec![entry(tuple)],
             }],
             Argument::Template(template) => {
                 let matching = self.left.iter().filter(|tuple| template.matches(tuple));
-                let effect = |tuple: &&Tuple| Effect {
+                let effect = |tuple: &&Tuple| PossibleEffect {
                     takes: Some(entry(tuple)),
                     puts: Vec::new(),
                 };

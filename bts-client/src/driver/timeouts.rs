@@ -27,7 +27,7 @@ impl Driver {
     }
 
     /// Records when the client lost its connections to a quorum.
-    pub(super) fn track_quorum(&mut self) {
+    pub(super) fn trquorum(&mut self) {
         self.no_quorum_since = match self.has_quorum() {
             true => None,
             false => self.no_quorum_since.or(Some(self.now())),
@@ -36,14 +36,14 @@ impl Driver {
 
     pub(super) fn has_quorum(&self) -> bool {
         let size = self.config.cluster.configuration().size();
-        self.writers.len() >= size.ack_quorum()
+        self.writers.len() >= size.quorum()
     }
 
     /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not
     /// answer the operation, or could not be reached for the whole timeout.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         let size = self.config.cluster.configuration().size();
-        let is_answered = self.machine.answered(handle).len() >= size.ack_quorum();
+        let is_answered = self.machine.answered(handle).len() >= size.quorum();
         let now = self.now();
         let Some(waiting) = self.calls.get_mut(&handle) else {
             return false;
@@ -107,7 +107,7 @@ impl Driver {
         let open = size
             .replicas()
             .saturating_sub(self.connections.firm_refusals());
-        let refused = open < size.ack_quorum();
+        let refused = open < size.quorum();
         let (over, waiting) = std::mem::take(&mut self.quorum_waiters)
             .into_iter()
             .partition(|(at, _)| connected || refused || *at <= now);

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{
-    Argument, Effect, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, parse_id,
-    show_id,
+    Argument, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, PossibleEffect,
+    parse_id, show_id,
 };
 use crate::text;
 use crate::tuple::Tuple;
@@ -143,7 +143,7 @@ fn line(members: Members) -> Result<OperationLine, InvalidLine> {
         new_ids: all(members.new_ids, |id| Ok(parse_id(&id)?))?,
         listed: all(members.listed, entry)?,
         may: all(members.may, |step| {
-            Ok(Effect {
+            Ok(PossibleEffect {
                 takes: step.takes.map(entry).transpose()?,
                 puts: all(step.puts, entry)?,
             })

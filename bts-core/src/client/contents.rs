@@ -8,8 +8,8 @@ use crate::content::{
     Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload,
 };
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
-use crate::forgery::Forgery;
 use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::invalid::InvalidMessage;
 use crate::tuple::Tuple;
 use crate::verified::Verifier;
 
@@ -89,12 +89,12 @@ impl UnverifiedContent {
         &mut self,
         verifier: &Verifier,
         id: &EntryId,
-    ) -> Option<Result<&HeldContent, Forgery>> {
+    ) -> Option<Result<&HeldContent, InvalidMessage>> {
         let held = match self.held.take() {
             Some(held) => held,
             None => match verifier.content(self.proof.clone()?, id) {
                 Ok(held) => held,
-                Err(forgery) => return Some(Err(forgery)),
+                Err(invalid) => return Some(Err(invalid)),
             },
         };
         Some(Ok(self.held.insert(held)))

@@ -141,7 +141,7 @@ impl EntryView {
     /// Returns whether the client may return the entry with this content: `q` replicas hold it, and report the entry as
     /// uncontested (R-4.2a).
     pub(super) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
-        self.free_holders(hash).count() >= size.ack_quorum()
+        self.free_holders(hash).count() >= size.quorum()
     }
 
     /// Returns the replicas that hold this content, and report the entry as uncontested.
@@ -206,11 +206,11 @@ impl EntryView {
         let content = self.contents.get_mut(&hash)?;
         match content.verified(&step.shared.verifier, &self.id)? {
             Ok(held) => Some(held.clone()),
-            Err(forgery) => {
+            Err(invalid) => {
                 let from = content.from;
                 step.accuse(
                     from,
-                    format_args!("sent a content of {}: {forgery}", self.id),
+                    format_args!("sent a content of {}: {invalid}", self.id),
                 );
                 self.invalid_proofs.insert((hash, from));
                 if content.use_next_proof() {

@@ -33,7 +33,7 @@ use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
-pub use op::{KeyVersion, Op, Outcome, Replace, WatchEvent, With};
+pub use op::{KeyVersion, Op, Outcome, Replace, TakeCallback, WatchEvent};
 
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;
@@ -199,7 +199,7 @@ impl Client {
     }
 
     /// Returns whether the session has sent a Take. If so, replicas may keep decisions for the session until it ends.
-    pub fn has_engaged(&self) -> bool {
+    pub fn has_sent_take(&self) -> bool {
         self.shared.takes.any_drawn()
     }
 

@@ -14,14 +14,14 @@ pub type Replace = Box<dyn FnMut(&Tuple) -> Option<NewTuple> + Send>;
 
 /// A function that sees a tuple before it is taken. It may be called several times, once per attempt.
 /// If it declines the tuple, the operation ends with [`Outcome::Declined`] and takes nothing.
-pub enum With {
+pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
     Check(Box<dyn FnMut(&Tuple) -> bool + Send>),
     /// Makes the operation a swap.
     Swap(Replace),
 }
 
-impl fmt::Debug for With {
+impl fmt::Debug for TakeCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Check(_) => "check",
@@ -39,13 +39,13 @@ pub enum Op {
         template: Template,
         wait: bool,
     },
-    /// Takes a matching tuple: `inp`, or with `wait` `in`; with [`With::Swap`] a swap.
+    /// Takes a matching tuple: `inp`, or with `wait` `in`; with [`TakeCallback::Swap`] a swap.
     Take {
         space: SpaceName,
         template: Template,
         wait: bool,
         /// The function that sees the tuple first.
-        with: Option<With>,
+        with: Option<TakeCallback>,
     },
     /// Lists all matching tuples. The list is not a snapshot.
     List {

@@ -38,7 +38,7 @@ impl Replies {
 
     /// Returns whether a quorum has answered.
     pub(super) fn are_enough(&self, size: ClusterSize) -> bool {
-        self.newest.len() >= size.ack_quorum()
+        self.newest.len() >= size.quorum()
     }
 
     pub(super) fn all(&self) -> &BTreeMap<ReplicaId, Answer> {

@@ -15,8 +15,8 @@ use super::{Options, Outputs};
 use crate::codec;
 use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::forgery::{Forgery, IllFormed};
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
+use crate::invalid::{IllFormed, InvalidMessage};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
 use crate::stragglers::StragglerDetector;
@@ -72,13 +72,13 @@ impl Shared {
 
     /// Returns the time within which a quorum usually answers.
     pub(super) fn timeout(&self) -> Span {
-        let quorum = self.options.configuration.size().ack_quorum();
+        let quorum = self.options.configuration.size().quorum();
         self.rtt.timeout(quorum)
     }
 
     /// Returns how long a request waits in the queues until a quorum has answered.
     pub(super) fn queueing(&self) -> Span {
-        let quorum = self.options.configuration.size().ack_quorum();
+        let quorum = self.options.configuration.size().quorum();
         self.rtt.queueing(quorum)
     }
 
@@ -90,7 +90,7 @@ impl Shared {
             self.requests.on_sent(request, now);
         }
         let queues = batcher::delay(self.queueing()).is_some();
-        let quorum = self.options.configuration.size().ack_quorum();
+        let quorum = self.options.configuration.size().quorum();
         let busy = queues.then(|| self.requests.owners_waiting(quorum));
         self.batcher.clear(busy.unwrap_or_default());
     }
@@ -260,11 +260,15 @@ impl Step<'_> {
     }
 
     /// Returns a verified value, or accuses the replica that sent it.
-    pub(super) fn checked<T>(&mut self, from: ReplicaId, result: Result<T, Forgery>) -> Option<T> {
+    pub(super) fn checked<T>(
+        &mut self,
+        from: ReplicaId,
+        result: Result<T, InvalidMessage>,
+    ) -> Option<T> {
         match result {
             Ok(valid) => Some(valid),
-            Err(forgery) => {
-                self.accuse(from, forgery);
+            Err(invalid) => {
+                self.accuse(from, invalid);
                 None
             }
         }

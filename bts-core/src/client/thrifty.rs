@@ -30,7 +30,7 @@ impl ThriftyQuorum {
         if mode != ReadMode::Rdp || !is_busy {
             return Self::default();
         }
-        let (all, quorum) = (step.everyone().collect(), step.size().ack_quorum());
+        let (all, quorum) = (step.everyone().collect(), step.size().quorum());
         Self {
             left_out: step.shared.rtt.leave_out(all, quorum, step.now),
             until: step.now + timeout(step),

@@ -12,8 +12,8 @@ use crate::codec;
 use crate::codec::DecodeError;
 use crate::crypto::batch::{self, PathStep};
 use crate::crypto::sign::{Kind, Seal, Signer};
-use crate::forgery::{Forgery, IllFormed};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::invalid::{IllFormed, InvalidMessage};
 use crate::limits::MERKLE_PATH_MAX;
 use crate::quorum::ClusterSize;
 use crate::verified::Verifier;
@@ -211,7 +211,7 @@ impl Certificate {
         let decides = match self.kind {
             VoteKind::First => self.votes.len() >= size.fast_quorum(),
             VoteKind::Prepare => false,
-            VoteKind::Commit => self.votes.len() >= size.ack_quorum(),
+            VoteKind::Commit => self.votes.len() >= size.quorum(),
         };
         match decides {
             true => CertificateKind::Decision,
@@ -237,7 +237,7 @@ impl ValidCertificate {
         let first = votes.first().expect("a certificate has votes");
         let voters: BTreeSet<_> = votes.iter().map(VerifiedVote::replica).collect();
         assert!(
-            voters.len() == votes.len() && votes.len() >= size.ack_quorum(),
+            voters.len() == votes.len() && votes.len() >= size.quorum(),
             "a certificate has votes of at least q different replicas"
         );
         let certificate = Certificate::of(votes);
@@ -302,9 +302,9 @@ impl Verifier {
         &self,
         replica: ReplicaId,
         batch: VoteBatch,
-    ) -> Result<Vec<VerifiedVote>, Forgery> {
+    ) -> Result<Vec<VerifiedVote>, InvalidMessage> {
         let key = self.configuration().key_of(replica);
-        let key = key.ok_or(Forgery::NoSuchReplica(replica))?;
+        let key = key.ok_or(InvalidMessage::NoSuchReplica(replica))?;
         let signed = batch.votes.iter();
         let signed = signed.map(|(kind, payload)| (kind.signed_kind(), payload.as_slice()));
         let signed: Vec<_> = signed.collect();
@@ -324,7 +324,7 @@ impl Verifier {
         votes.collect()
     }
 
-    pub fn vote(&self, vote: SealedVote) -> Result<VerifiedVote, Forgery> {
+    pub fn vote(&self, vote: SealedVote) -> Result<VerifiedVote, InvalidMessage> {
         let statement = self.statement(vote.kind, &vote.payload)?;
         self.vote_seal(vote.kind, &vote.payload, vote.replica, &vote.seal)?;
         Ok(VerifiedVote {
@@ -334,7 +334,10 @@ impl Verifier {
     }
 
     /// Verifies a certificate: each vote, and that at least `q` different replicas have voted.
-    pub fn certificate(&self, certificate: Certificate) -> Result<ValidCertificate, Forgery> {
+    pub fn certificate(
+        &self,
+        certificate: Certificate,
+    ) -> Result<ValidCertificate, InvalidMessage> {
         let statement = self.statement(certificate.kind, &certificate.payload)?;
         if certificate.carried.is_some() {
             return self.carried(certificate, statement);
@@ -342,12 +345,12 @@ impl Verifier {
         let mut voters = BTreeSet::new();
         for (replica, seal) in &certificate.votes {
             if !voters.insert(*replica) {
-                return Err(Forgery::VoterTwice(*replica));
+                return Err(InvalidMessage::VoterTwice(*replica));
             }
             self.vote_seal(certificate.kind, &certificate.payload, *replica, seal)?;
         }
-        if voters.len() < self.configuration().size().ack_quorum() {
-            return Err(Forgery::TooFewVotes(voters.len()));
+        if voters.len() < self.configuration().size().quorum() {
+            return Err(InvalidMessage::TooFewVotes(voters.len()));
         }
         Ok(self.valid(certificate, statement))
     }
@@ -358,16 +361,16 @@ impl Verifier {
         &self,
         certificate: Certificate,
         statement: Statement,
-    ) -> Result<ValidCertificate, Forgery> {
+    ) -> Result<ValidCertificate, InvalidMessage> {
         let leaf = self.configuration().signing_context();
         let leaf = leaf.carried_leaf(&certificate.payload);
         let path = certificate.carried.as_deref().unwrap_or_default();
-        let root = batch::root(leaf, path).ok_or(Forgery::PathTooLong)?;
+        let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
         let has_our_root = self.configuration().decisions_root() == Some(root);
         let has_form = certificate.votes.is_empty() && certificate.kind == VoteKind::Commit;
         match has_our_root && has_form {
             true => Ok(self.valid(certificate, statement)),
-            false => Err(Forgery::NotCarried),
+            false => Err(InvalidMessage::NotCarried),
         }
     }
 
@@ -384,17 +387,19 @@ impl Verifier {
     pub fn decision_certificate(
         &self,
         certificate: Certificate,
-    ) -> Result<ValidCertificate, Forgery> {
+    ) -> Result<ValidCertificate, InvalidMessage> {
         let valid = self.certificate(certificate)?;
         match valid.meaning() {
             CertificateKind::Decision => Ok(valid),
-            CertificateKind::Prepared => Err(Forgery::NotADecision),
+            CertificateKind::Prepared => Err(InvalidMessage::NotADecision),
         }
     }
 
-    fn statement(&self, kind: VoteKind, payload: &[u8]) -> Result<Statement, Forgery> {
+    fn statement(&self, kind: VoteKind, payload: &[u8]) -> Result<Statement, InvalidMessage> {
         let statement: Statement = decode_canonical(payload)?;
-        statement.well_formed(kind).map_err(Forgery::IllFormed)?;
+        statement
+            .well_formed(kind)
+            .map_err(InvalidMessage::IllFormed)?;
         Ok(statement)
     }
 
@@ -404,11 +409,11 @@ impl Verifier {
         payload: &[u8],
         replica: ReplicaId,
         seal: &Seal,
-    ) -> Result<(), Forgery> {
+    ) -> Result<(), InvalidMessage> {
         let key = self
             .configuration()
             .key_of(replica)
-            .ok_or(Forgery::NoSuchReplica(replica))?;
+            .ok_or(InvalidMessage::NoSuchReplica(replica))?;
         self.check(kind.signed_kind(), &key, payload, seal)
             .map(|_| ())
     }
@@ -416,10 +421,11 @@ impl Verifier {
 
 /// Decodes a vote, and refuses all but its canonical encoding. So equal votes have the same payload, and fit into one
 /// certificate.
-fn decode_canonical(payload: &[u8]) -> Result<Statement, Forgery> {
-    let statement: Statement = codec::decode_payload(payload).map_err(Forgery::Undecodable)?;
+fn decode_canonical(payload: &[u8]) -> Result<Statement, InvalidMessage> {
+    let statement: Statement =
+        codec::decode_payload(payload).map_err(InvalidMessage::Undecodable)?;
     match codec::encode(&statement) == payload {
         true => Ok(statement),
-        false => Err(Forgery::Undecodable(DecodeError::NotCanonical)),
+        false => Err(InvalidMessage::Undecodable(DecodeError::NotCanonical)),
     }
 }

@@ -9,8 +9,8 @@ use super::certificate::{Certificate, ValidCertificate, VoteKind};
 use super::value::Value;
 use crate::codec;
 use crate::crypto::sign::SignedBytes;
-use crate::forgery::{Forgery, IllFormed};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::invalid::{IllFormed, InvalidMessage};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::verified::{Verified, Verifier};
 
@@ -60,7 +60,7 @@ pub struct SignedPromise {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PromiseFault {
     /// Its prepared certificate is invalid, or does not belong to a lower ballot of this instance.
-    BadCertificate(Forgery),
+    BadCertificate(InvalidMessage),
     /// The value of its first vote is not known, so the promise cannot be checked yet.
     FirstUnknown(TakeHash),
     /// None of its values is known and allowed.
@@ -149,7 +149,7 @@ impl<V: Value> ValidPromise<V> {
 
 impl Verifier {
     /// Verifies the signature and form of a promise.
-    pub fn signed_promise(&self, signed: SignedBytes) -> Result<SignedPromise, Forgery> {
+    pub fn signed_promise(&self, signed: SignedBytes) -> Result<SignedPromise, InvalidMessage> {
         let (replica, promise) = self.promise::<PromisePayload>(signed)?;
         promise.well_formed()?;
         Ok(SignedPromise { replica, promise })
@@ -160,14 +160,14 @@ impl Verifier {
         &self,
         certificate: Certificate,
         id: &EntryId,
-    ) -> Result<ValidCertificate, Forgery> {
+    ) -> Result<ValidCertificate, InvalidMessage> {
         let valid = self.certificate(certificate)?;
         if valid.kind() == VoteKind::Commit {
-            return Err(Forgery::NotPrepared);
+            return Err(InvalidMessage::NotPrepared);
         }
         match valid.statement().id == *id {
             true => Ok(valid),
-            false => Err(Forgery::WrongInstance),
+            false => Err(InvalidMessage::WrongInstance),
         }
     }
 }
@@ -175,13 +175,13 @@ impl Verifier {
 fn prepared_certificate_below(
     verifier: &Verifier,
     promise: &PromisePayload,
-) -> Result<Option<ValidCertificate>, Forgery> {
+) -> Result<Option<ValidCertificate>, InvalidMessage> {
     let Some(certificate) = &promise.prepared else {
         return Ok(None);
     };
     let prepared = verifier.prepared_certificate(certificate.clone(), &promise.id)?;
     match prepared.statement().ballot < promise.ballot {
         true => Ok(Some(prepared)),
-        false => Err(Forgery::WrongInstance),
+        false => Err(InvalidMessage::WrongInstance),
     }
 }

@@ -7,15 +7,15 @@ use super::choose::{Choice, choose};
 use super::promise::{PromiseFault, ValidPromise};
 use super::value::Value;
 use crate::crypto::sign::SignedBytes;
-use crate::forgery::Forgery;
 use crate::ids::TakeHash;
+use crate::invalid::InvalidMessage;
 use crate::verified::Verifier;
 
 /// The reason why a replica does not vote for a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unjustified {
     /// The owner is at fault.
-    Forged(Forgery),
+    Forged(InvalidMessage),
     /// The policy allows none of the values that a promise names, as far as this replica knows them.
     NothingAllowed,
     /// The owner knows other values than this replica. Neither need be at fault.
@@ -32,9 +32,9 @@ impl JustifiedProposal {
     }
 }
 
-impl From<Forgery> for Unjustified {
-    fn from(forgery: Forgery) -> Self {
-        Self::Forged(forgery)
+impl From<InvalidMessage> for Unjustified {
+    fn from(invalid: InvalidMessage) -> Self {
+        Self::Forged(invalid)
     }
 }
 
@@ -49,27 +49,27 @@ pub fn justify<V: Value>(
 ) -> Result<(JustifiedProposal, Choice<V>), Unjustified> {
     let size = verifier.configuration().size();
     if promises.len() != size.promise_quorum() {
-        return Err(Forgery::WrongPromises.into());
+        return Err(InvalidMessage::WrongPromises.into());
     }
     let mut valid = Vec::new();
     for signed in promises {
         let signed = verifier.signed_promise(signed.clone())?;
         let payload = &signed.promise;
         if (&payload.id, payload.ballot) != (&proposed.id, proposed.ballot) {
-            return Err(Forgery::WrongInstance.into());
+            return Err(InvalidMessage::WrongInstance.into());
         }
         let known = |hash: &TakeHash| values.get(hash).cloned();
         match ValidPromise::new(verifier, signed, known, &allows) {
             Ok(promise) => valid.push(promise),
-            Err(PromiseFault::BadCertificate(forgery)) => return Err(forgery.into()),
-            Err(PromiseFault::FirstUnknown(_)) => return Err(Forgery::TakeMissing.into()),
+            Err(PromiseFault::BadCertificate(invalid)) => return Err(invalid.into()),
+            Err(PromiseFault::FirstUnknown(_)) => return Err(InvalidMessage::TakeMissing.into()),
             Err(PromiseFault::NoAllowedValue) => return Err(Unjustified::NothingAllowed),
         }
     }
-    let choice = choose(size, &valid).map_err(|_| Forgery::WrongPromises)?;
+    let choice = choose(size, &valid).map_err(|_| InvalidMessage::WrongPromises)?;
     match &choice {
         _ if choice.permits(proposed.hash) => Ok((JustifiedProposal(proposed), choice)),
-        Choice::Forced(_) => Err(Forgery::NotPermitted.into()),
+        Choice::Forced(_) => Err(InvalidMessage::NotPermitted.into()),
         Choice::Free(_) => Err(Unjustified::OtherValues),
     }
 }

@@ -45,13 +45,13 @@ impl Votes {
     /// Returns the votes that decide, if there are enough: `F` first votes, or `q` commit votes.
     pub fn decision(&self, size: ClusterSize) -> Option<ValidCertificate> {
         let first = self.most(VoteKind::First, size.fast_quorum(), size);
-        first.or_else(|| self.most(VoteKind::Commit, size.ack_quorum(), size))
+        first.or_else(|| self.most(VoteKind::Commit, size.quorum(), size))
     }
 
     /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal first or prepare votes.
     pub fn prepared(&self, size: ClusterSize) -> Option<ValidCertificate> {
-        let prepared = self.most(VoteKind::Prepare, size.ack_quorum(), size);
-        prepared.or_else(|| self.most(VoteKind::First, size.ack_quorum(), size))
+        let prepared = self.most(VoteKind::Prepare, size.quorum(), size);
+        prepared.or_else(|| self.most(VoteKind::First, size.quorum(), size))
     }
 
     /// Returns how many first votes the value with the most of them has, and whether there are votes for another one.
@@ -85,7 +85,7 @@ impl Votes {
         let (most, has_rivals) = self.leading();
         own.promised() == Ballot::ZERO
             && has_rivals
-            && most + missing < size.ack_quorum()
+            && most + missing < size.quorum()
             && own.prepared().is_none()
             && !self.has_prepared(size)
     }
@@ -104,7 +104,7 @@ impl Votes {
     pub fn has_prepared(&self, size: ClusterSize) -> bool {
         let kinds = [VoteKind::Prepare, VoteKind::First].into_iter();
         let mut votes = kinds.flat_map(|kind| self.of(kind));
-        votes.any(|vote| self.equal_to(vote).count() >= size.ack_quorum())
+        votes.any(|vote| self.equal_to(vote).count() >= size.quorum())
     }
 
     /// Returns at least `enough` equal votes of this kind, from the highest ballot that has them.

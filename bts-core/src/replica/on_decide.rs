@@ -43,7 +43,7 @@ impl Replica {
                         .on_peer_applied(&mut self.ctx, decided.id(), from);
                 }
             }
-            Err(forgery) => self.ctx.blame(by, forgery),
+            Err(invalid) => self.ctx.report_invalid(by, invalid),
         }
     }
 

@@ -18,7 +18,7 @@ impl Replica {
     pub(super) fn on_end_session(&mut self, from: ClientRef, request: RequestId, end: SignedBytes) {
         let end = match self.ctx.verifier.end(end) {
             Ok(end) => end,
-            Err(forgery) => return self.ctx.blame_client(from, request, forgery),
+            Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if self.end_session(&end) {
             let signed = end.signed().clone();
@@ -34,7 +34,7 @@ impl Replica {
             Ok(end) => {
                 self.end_session(&end);
             }
-            Err(forgery) => self.ctx.blame(Principal::Replica(from), forgery),
+            Err(invalid) => self.ctx.report_invalid(Principal::Replica(from), invalid),
         }
     }
 

@@ -81,7 +81,7 @@ impl Replica {
         let count = expiry.announced_by.len();
         if count >= size.weak_quorum() && !expiry.announced_by.contains(me) {
             self.announce_expired(id, hash);
-        } else if count >= size.ack_quorum() && !expiry.is_agreed {
+        } else if count >= size.quorum() && !expiry.is_agreed {
             expiry.is_agreed = true;
             self.vote_for_expiry(id, hash);
         }

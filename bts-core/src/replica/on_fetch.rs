@@ -70,7 +70,7 @@ impl Replica {
             }
             FetchReply::Take(take) => match self.ctx.verifier.take(take) {
                 Ok(take) => self.on_take_fetched(from, take),
-                Err(forgery) => self.ctx.blame(by, forgery),
+                Err(invalid) => self.ctx.report_invalid(by, invalid),
             },
         }
     }

@@ -19,7 +19,7 @@ impl Replica {
     pub(super) fn on_out(&mut self, from: ClientRef, request: RequestId, entry: SignedBytes) {
         let entry = match self.ctx.verifier.entry(entry) {
             Ok(entry) => entry,
-            Err(forgery) => return self.ctx.blame_client(from, request, forgery),
+            Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if entry.signer() != from.key {
             let why = "a client can only write entries that it signed".to_owned();
@@ -61,7 +61,7 @@ impl Replica {
     ) {
         let held = match self.ctx.verifier.content(content, id) {
             Ok(held) => held,
-            Err(forgery) => return self.ctx.blame_client(from, request, forgery),
+            Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if let ContentProof::Entry(entry) = &held.proof
             && !self.may_insert(entry)
@@ -111,7 +111,7 @@ impl Replica {
                 let _ = self.insert_copy(Principal::Replica(from), content);
             }
             Ok(_) => {}
-            Err(forgery) => self.ctx.blame(Principal::Replica(from), forgery),
+            Err(invalid) => self.ctx.report_invalid(Principal::Replica(from), invalid),
         }
     }
 
@@ -124,8 +124,8 @@ impl Replica {
     ) -> Result<(), Refused> {
         let held = match self.ctx.verifier.content(content, id) {
             Ok(held) => held,
-            Err(forgery) => {
-                self.ctx.blame(by, forgery);
+            Err(invalid) => {
+                self.ctx.report_invalid(by, invalid);
                 return Ok(());
             }
         };

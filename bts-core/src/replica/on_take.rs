@@ -23,7 +23,7 @@ impl Replica {
         let settled_below = settled_below.max(self.collector.settled_by(&from));
         let take = match self.ctx.verifier.take(message.take) {
             Ok(take) => take,
-            Err(forgery) => return self.ctx.blame_client(from, request, forgery),
+            Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if self.ctx.hides_key(&from, &take.id) {
             return self.ctx.refuse_key(from, request, &take.id);
@@ -78,8 +78,8 @@ impl Replica {
         {
             let content = match self.ctx.verifier.content(content, &take.id) {
                 Ok(content) => content,
-                Err(forgery) => {
-                    self.ctx.blame_client(from, request, forgery);
+                Err(invalid) => {
+                    self.ctx.refuse_invalid(from, request, invalid);
                     return None;
                 }
             };

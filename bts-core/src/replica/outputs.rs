@@ -7,8 +7,8 @@ use super::record::{Change, Record};
 use super::timers::{Timer, Timers};
 use crate::consensus::certificate::{Statement, VerifiedVote, VoteBatch, VoteKind};
 use crate::crypto::sign::Signer;
-use crate::forgery::Forgery;
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
+use crate::invalid::InvalidMessage;
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::time::Time;
@@ -58,7 +58,7 @@ pub enum Event {
     /// A client or replica sent something forged, which was refused.
     Forged {
         by: Principal,
-        what: Forgery,
+        what: InvalidMessage,
     },
     /// There is evidence that a signer is faulty.
     Equivocation(Box<Evidence>),

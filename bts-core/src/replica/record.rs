@@ -12,9 +12,9 @@ use crate::content::{
     ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
 };
 use crate::crypto::sign::SignedBytes;
-use crate::forgery::Forgery;
 use crate::hash::Digest;
 use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
+use crate::invalid::InvalidMessage;
 use crate::verified::{Verified, Verifier};
 
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
@@ -83,7 +83,7 @@ pub(super) enum Change {
 
 impl Change {
     /// Converts a record, if this verifier accepts it.
-    pub(super) fn from_record(own: &Verifier, record: Record) -> Result<Self, Forgery> {
+    pub(super) fn from_record(own: &Verifier, record: Record) -> Result<Self, InvalidMessage> {
         let takes = |takes: Vec<SignedBytes>| takes.into_iter().map(|take| own.take(take));
         Ok(match record {
             Record::Entry(signed, copied_for) => {

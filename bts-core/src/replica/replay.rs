@@ -12,8 +12,8 @@ use super::record::{Change, Record};
 use super::store::{Admitted, PackedWritten};
 use super::{Options, Outputs, Replica};
 use crate::configuration::Configuration;
-use crate::forgery::Forgery;
 use crate::ids::{Lsn, PublicKey};
+use crate::invalid::InvalidMessage;
 use crate::time::Time;
 use crate::verified::Verifier;
 
@@ -30,7 +30,7 @@ pub struct Unreplayable {
 pub enum BadRecord {
     /// It is not a valid record of this configuration.
     #[error(transparent)]
-    Forged(#[from] Forgery),
+    Forged(#[from] InvalidMessage),
     /// Its number is not higher than that of the record before it.
     #[error("it comes after record {0}")]
     OutOfOrder(Lsn),
@@ -50,7 +50,7 @@ pub struct LogReader {
 
 /// A record that was read, or what is wrong with it.
 #[derive(Debug)]
-pub struct Logged(Result<Step, Forgery>);
+pub struct Logged(Result<Step, InvalidMessage>);
 
 /// The step that a record describes.
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl LogReader {
         Logged(self.step(record))
     }
 
-    fn step(&mut self, record: Record) -> Result<Step, Forgery> {
+    fn step(&mut self, record: Record) -> Result<Step, InvalidMessage> {
         let Record::Entry(signed, copied_for) = record else {
             return Change::from_record(&self.verifier, record).map(Step::Other);
         };
@@ -94,7 +94,7 @@ impl LogReader {
 
 impl Replica {
     /// Restores a replica from the records of its write-ahead log. All of them must be durable.
-    pub fn recover(
+    pub fn restore(
         options: Options,
         now: Time,
         log: impl IntoIterator<Item = (Lsn, Record)>,
@@ -103,11 +103,11 @@ impl Replica {
         let mut reader = LogReader::new(options.configuration.clone());
         let log = log.into_iter();
         let read = log.map(|(lsn, record)| (lsn, reader.read(record)));
-        Self::recover_read(options, now, read, out)
+        Self::restore_read(options, now, read, out)
     }
 
     /// Restores a replica from records that a [`LogReader`] has read, in the order of the log.
-    pub fn recover_read(
+    pub fn restore_read(
         options: Options,
         now: Time,
         log: impl IntoIterator<Item = (Lsn, Logged)>,

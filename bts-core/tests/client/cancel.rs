@@ -9,7 +9,7 @@ use bts_core::message::{ClientBody, ReplyBody};
 use crate::harness::{Entry, Harness, tuple};
 use crate::reports::{empty, in_full, named, removed};
 
-fn engaged(harness: &mut Harness, swap: bool) -> (Handle, Entry, RequestId) {
+fn sent_take(harness: &mut Harness, swap: bool) -> (Handle, Entry, RequestId) {
     let with: Option<Replace> = swap.then(|| Box::new(|_: &_| Some(NewTuple::from(tuple(2)))) as _);
     let handle = harness.take(true, with);
     let (request, _) = harness.read_request();
@@ -32,7 +32,7 @@ fn outs(harness: &mut Harness) -> Vec<(RequestId, EntryPayload)> {
 }
 
 #[test]
-fn cancel_read_and_unengaged_take_have_no_effect() {
+fn cancel_read_and_unsent_take_have_no_effect() {
     let mut harness = Harness::new(4, 1);
     let read = harness.rdp();
     harness.input(Input::Cancel(read));
@@ -71,7 +71,7 @@ fn cancel_out_may_have_had_an_effect() {
 #[test]
 fn cancel_in_that_wins_puts_the_tuple_back() {
     let mut harness = Harness::new(4, 1);
-    let (handle, entry, request) = engaged(&mut harness, false);
+    let (handle, entry, request) = sent_take(&mut harness, false);
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
     assert!(!harness.client.is_idle(), "the Take is finished");
@@ -93,7 +93,7 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
 #[test]
 fn cancel_in_that_loses_takes_nothing_else() {
     let mut harness = Harness::new(4, 1);
-    let (handle, entry, request) = engaged(&mut harness, false);
+    let (handle, entry, request) = sent_take(&mut harness, false);
     harness.input(Input::Cancel(handle));
     harness.replies(0..2, request, &removed(&entry));
     assert!(harness.client.is_idle());
@@ -109,7 +109,7 @@ fn cancel_in_that_loses_takes_nothing_else() {
 #[test]
 fn cancel_swap_that_wins_takes_effect() {
     let mut harness = Harness::new(4, 1);
-    let (handle, _, request) = engaged(&mut harness, true);
+    let (handle, _, request) = sent_take(&mut harness, true);
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
     harness.replies(0..4, request, &ReplyBody::Voted);
@@ -119,9 +119,9 @@ fn cancel_swap_that_wins_takes_effect() {
 
 /// The client repeats the Take of a cancelled operation until it knows the outcome, however long this takes.
 #[test]
-fn cancel_engaged_take_is_repeated_until_it_ends() {
+fn cancel_sent_take_is_repeated_until_it_ends() {
     let mut harness = Harness::new(4, 1);
-    let (handle, _, _) = engaged(&mut harness, false);
+    let (handle, _, _) = sent_take(&mut harness, false);
     harness.input(Input::Cancel(handle));
     let _ = harness.sent();
     harness.pass_ms(60_000);

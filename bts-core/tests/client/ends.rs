@@ -80,7 +80,7 @@ fn ends_f2_no_session_that_one_replica_calls_gone() {
 #[test]
 fn ends_r612_own_session_without_delay() {
     let mut harness = Harness::new(4, 1);
-    assert!(!harness.client.has_engaged());
+    assert!(!harness.client.has_sent_take());
     harness.invoke(Op::End { own: true });
     let (question, ends) = asked(&mut harness);
     let (request, session) = ends[0];
@@ -102,7 +102,7 @@ fn ends_r612_own_session_without_delay() {
 #[test]
 fn ends_r612_refused_take_ends_dead_sessions_and_is_repeated() {
     let mut harness = Harness::new(4, 1);
-    let request = engaged(&mut harness);
+    let request = sent_take(&mut harness);
     let refused = || ReplyBody::Refused(Refused::TooManySessions);
     harness.replies(0..4, request, &refused());
     let (question, _) = asked(&mut harness);
@@ -123,7 +123,7 @@ fn ends_r612_refused_take_ends_dead_sessions_and_is_repeated() {
 #[test]
 fn ends_f5_an_ended_session_takes_nothing() {
     let mut harness = Harness::new(4, 1);
-    let request = engaged(&mut harness);
+    let request = sent_take(&mut harness);
     let ended = || ReplyBody::Refused(Refused::SessionEnded);
     harness.reply(3, request, ended());
     let no = Refused::Forbidden("no".to_owned());
@@ -134,12 +134,12 @@ fn ends_f5_an_ended_session_takes_nothing() {
 }
 
 /// Begins an `inp` that has found one entry and sent its Take.
-fn engaged(harness: &mut Harness) -> RequestId {
+fn sent_take(harness: &mut Harness) -> RequestId {
     harness.take(false, None);
     let (request, _) = harness.read_request();
     let entry = harness.entry(1);
     harness.replies(0..3, request, &named(vec![in_full(&entry)]));
     let (request, _, _) = harness.take_request();
-    assert!(harness.client.has_engaged());
+    assert!(harness.client.has_sent_take());
     request
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bts_core::client::{
-    Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, WatchEvent, With,
+    Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, TakeCallback, WatchEvent,
 };
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -169,7 +169,7 @@ impl Harness {
             space: space(),
             template: any(),
             wait,
-            with: with.map(With::Swap),
+            with: with.map(TakeCallback::Swap),
         })
     }
 

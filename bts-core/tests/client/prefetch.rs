@@ -191,14 +191,14 @@ fn take_r43_operations_of_one_client_do_not_compete() {
     harness.take(false, None);
     let (request, _) = harness.read_request();
     harness.replies(0..4, request, &named(vec![in_full(&one)]));
-    let (engaged, _, _) = harness.take_request();
+    let (sent_take, _, _) = harness.take_request();
     harness.take(false, None);
     let (request, _) = harness.read_request();
     harness.replies(0..4, request, &named(vec![in_full(&one)]));
     harness.pass_ms(40);
     let takes = harness.sent_of(|body| matches!(body, ClientBody::Take(_)).then_some(()));
     assert_eq!(takes, []);
-    harness.replies(0..4, engaged, &ReplyBody::Voted);
+    harness.replies(0..4, sent_take, &ReplyBody::Voted);
     assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == one.id));
     // A replica that does not know this yet names the entry again. The client does not try it again.
     let named_both = || named(vec![in_full(&one), in_full(&two)]);
@@ -217,14 +217,14 @@ fn take_r43_operation_continues_when_another_take_is_refused() {
     harness.take(false, Some(Box::new(|_| Some(tuple(2).into()))));
     let (request, _) = harness.read_request();
     harness.replies(0..4, request, &named(vec![in_full(&one)]));
-    let (engaged, _, _) = harness.take_request();
+    let (sent_take, _, _) = harness.take_request();
     harness.take(false, None);
     let (request, _) = harness.read_request();
     harness.replies(0..4, request, &named(vec![in_full(&one)]));
     assert!(harness.sent().is_empty(), "it waits");
     for replica in 0..2 {
         let no = Refused::Forbidden("no right to write".to_owned());
-        harness.reply(replica, engaged, ReplyBody::Refused(no));
+        harness.reply(replica, sent_take, ReplyBody::Refused(no));
     }
     let (_, take, _) = harness.take_request();
     assert_eq!((take.id, take.replacement), (one.id, None));

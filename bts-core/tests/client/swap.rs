@@ -1,6 +1,6 @@
 //! Tests of swaps. A swap ends when its Take has won, or when it has declined the tuple and read it again.
 
-use bts_core::client::{Op, Outcome, With};
+use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::RequestId;
 use bts_core::limits::FIELDS_MAX;
@@ -65,7 +65,9 @@ fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
         space: space(),
         template: any(),
         wait: false,
-        with: Some(With::Swap(Box::new(move |_| Some(replacement.clone())))),
+        with: Some(TakeCallback::Swap(Box::new(move |_| {
+            Some(replacement.clone())
+        }))),
     });
     let (request, _) = harness.read_request();
     let entry = harness.entry(1);
@@ -121,7 +123,7 @@ fn take_declined_takes_nothing() {
         space: space(),
         template: any(),
         wait: true,
-        with: Some(With::Check(Box::new(|_| false))),
+        with: Some(TakeCallback::Check(Box::new(|_| false))),
     });
     let entry = harness.entry(1);
     for _ in 0..2 {

@@ -9,7 +9,7 @@ use crate::harness::{Entry, Harness, payload_of, tuple};
 use crate::reports::{by_hash, empty, in_full, named, no_room, not_held, removed, reserved};
 
 /// Begins an `inp` that sends its Take for the only candidate, which `q` replicas report.
-fn engaged(harness: &mut Harness) -> (Entry, RequestId) {
+fn sent_take(harness: &mut Harness) -> (Entry, RequestId) {
     harness.take(false, None);
     let (request, read) = harness.read_request();
     assert_eq!(read.mode, ReadMode::Inp);
@@ -21,7 +21,7 @@ fn engaged(harness: &mut Harness) -> (Entry, RequestId) {
 }
 
 /// Begins an `inp` that sends its Take for one of two candidates. Returns the other one as well.
-fn engaged_in_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
+fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
     harness.take(false, None);
     let (request, _) = harness.read_request();
     let (one, other) = (harness.entry(1), harness.entry(2));
@@ -48,7 +48,7 @@ fn takes(harness: &mut Harness) -> Vec<(u16, TakePayload, Option<Content>)> {
 #[test]
 fn take_is_won_with_f_votes_and_not_with_one_less() {
     let mut harness = Harness::new(4, 1);
-    let (entry, request) = engaged(&mut harness);
+    let (entry, request) = sent_take(&mut harness);
     harness.replies([0, 1, 2, 2], request, &ReplyBody::Voted);
     harness.assert_pending();
     harness.reply(3, request, ReplyBody::Voted);
@@ -61,7 +61,7 @@ fn take_is_won_with_f_votes_and_not_with_one_less() {
 #[test]
 fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
     let mut harness = Harness::new(4, 1);
-    let (entry, request) = engaged(&mut harness);
+    let (entry, request) = sent_take(&mut harness);
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.replies([3, 3], request, &ReplyBody::Won);
     harness.assert_pending();
@@ -73,7 +73,7 @@ fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
 #[test]
 fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
     let mut harness = Harness::new(4, 1);
-    let (request, lost, next) = engaged_in_one_of_two(&mut harness);
+    let (request, lost, next) = sent_take_of_one_of_two(&mut harness);
     harness.replies([3, 3], request, &removed(&lost));
     harness.reply(0, request, removed(&next));
     assert!(harness.sent().is_empty());
@@ -99,7 +99,7 @@ fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
 #[test]
 fn take_a9_content_is_sent_to_replicas_that_lost_it() {
     let mut harness = Harness::new(4, 1);
-    let (entry, request) = engaged(&mut harness);
+    let (entry, request) = sent_take(&mut harness);
     for replica in 0..3 {
         harness.reply(replica, request, not_held(&entry));
         let sent = takes(&mut harness);
@@ -129,7 +129,7 @@ fn take_a9_content_is_sent_to_replicas_that_lost_it() {
 #[test]
 fn take_is_repeated_while_replicas_do_not_answer() {
     let mut harness = Harness::new(4, 1);
-    let (entry, request) = engaged(&mut harness);
+    let (entry, request) = sent_take(&mut harness);
     harness.reply(0, request, ReplyBody::Voted);
     harness.pass_ms(199);
     assert!(takes(&mut harness).is_empty());
@@ -149,7 +149,7 @@ fn take_is_repeated_while_replicas_do_not_answer() {
 #[test]
 fn take_is_repeated_soon_after_q_votes() {
     let mut harness = Harness::new(4, 1);
-    let (_, request) = engaged(&mut harness);
+    let (_, request) = sent_take(&mut harness);
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.pass_ms(9);
     assert!(takes(&mut harness).is_empty());
@@ -167,7 +167,7 @@ fn take_is_repeated_soon_after_q_votes() {
 #[test]
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
     let mut harness = Harness::new(4, 1);
-    let (_, request) = engaged(&mut harness);
+    let (_, request) = sent_take(&mut harness);
     let no = ReplyBody::Refused(Refused::Forbidden("not yours".to_owned()));
     harness.reply(3, request, no.clone());
     harness.reply(3, request, no.clone());
@@ -184,7 +184,7 @@ fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
 #[test]
 fn take_e6_forbidden_entry_is_skipped() {
     let mut harness = Harness::new(4, 1);
-    let (request, _, next) = engaged_in_one_of_two(&mut harness);
+    let (request, _, next) = sent_take_of_one_of_two(&mut harness);
     let no = Refused::Forbidden("not yours".to_owned());
     harness.replies(0..2, request, &ReplyBody::Refused(no));
     assert_eq!(harness.take_request().1.id, next.id);
@@ -242,7 +242,7 @@ fn take_b6_only_candidate_is_taken_after_its_reservation() {
 #[test]
 fn take_e4_requests_contain_the_settled_watermark() {
     let mut harness = Harness::new(4, 1);
-    let (_, request) = engaged(&mut harness);
+    let (_, request) = sent_take(&mut harness);
     assert_eq!(harness.settled_below(), TakeNumber(0));
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.rdp();
@@ -255,7 +255,7 @@ fn take_e4_requests_contain_the_settled_watermark() {
 fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
     for (away_ms, is_lost) in [(1_000, true), (40_000, false)] {
         let mut harness = Harness::new(4, 1);
-        let (entry, request) = engaged(&mut harness);
+        let (entry, request) = sent_take(&mut harness);
         harness.pass_ms(away_ms);
         harness.replies(0..2, request, &removed(&entry));
         match is_lost {

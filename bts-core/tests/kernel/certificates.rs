@@ -4,8 +4,8 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{Certificate, CertificateKind, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
 use bts_core::crypto::sign::Kind;
-use bts_core::forgery::Forgery;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
+use bts_core::invalid::InvalidMessage;
 use bts_test_signing::{Keys, statement};
 
 use crate::support::{id_in, signed, some_hash, take_payload};
@@ -27,12 +27,15 @@ fn certificate_needs_q_distinct_replicas() {
         };
         assert_eq!(refusal(&[0, 1, 2]), Ok(()));
         assert_eq!(refusal(&[3, 1, 0]), Ok(()), "in any order");
-        assert_eq!(refusal(&[]), Err(Forgery::TooFewVotes(0)));
-        assert_eq!(refusal(&[0, 1]), Err(Forgery::TooFewVotes(2)));
-        assert_eq!(refusal(&[0, 1, 1]), Err(Forgery::VoterTwice(ReplicaId(1))));
+        assert_eq!(refusal(&[]), Err(InvalidMessage::TooFewVotes(0)));
+        assert_eq!(refusal(&[0, 1]), Err(InvalidMessage::TooFewVotes(2)));
+        assert_eq!(
+            refusal(&[0, 1, 1]),
+            Err(InvalidMessage::VoterTwice(ReplicaId(1)))
+        );
         assert_eq!(
             refusal(&[0, 1, 2, 3, 0]),
-            Err(Forgery::VoterTwice(ReplicaId(0)))
+            Err(InvalidMessage::VoterTwice(ReplicaId(0)))
         );
     }
 }
@@ -44,7 +47,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
         let good = cluster.certificate(kind, &said, 0..4);
         for index in 0..4_u16 {
             let at = usize::from(index);
-            let bad = Err(Forgery::BadSignature(cluster.key(index)));
+            let bad = Err(InvalidMessage::BadSignature(cluster.key(index)));
             let check = |certificate| cluster.verifier.certificate(certificate);
 
             let mut swapped = good.clone();
@@ -55,7 +58,10 @@ fn certificate_with_one_invalid_vote_is_refused() {
             assert_eq!(check(flipped), bad, "an altered signature");
             let mut foreign = good.clone();
             foreign.votes[at].0 = ReplicaId(99);
-            assert_eq!(check(foreign), Err(Forgery::NoSuchReplica(ReplicaId(99))));
+            assert_eq!(
+                check(foreign),
+                Err(InvalidMessage::NoSuchReplica(ReplicaId(99)))
+            );
         }
         for other in altered(&said) {
             let payload = codec::encode(&other);
@@ -65,7 +71,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
             };
             assert_eq!(
                 cluster.verifier.certificate(replayed),
-                Err(Forgery::BadSignature(cluster.key(0))),
+                Err(InvalidMessage::BadSignature(cluster.key(0))),
                 "votes for {said} as votes for {other}"
             );
         }
@@ -87,7 +93,7 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
         assert_eq!(prepared.is_ok(), kind != VoteKind::Commit);
         match valid.meaning() {
             CertificateKind::Decision => assert!(decision.is_ok()),
-            CertificateKind::Prepared => assert_eq!(decision, Err(Forgery::NotADecision)),
+            CertificateKind::Prepared => assert_eq!(decision, Err(InvalidMessage::NotADecision)),
         }
         valid.meaning() == CertificateKind::Decision
     };
@@ -98,7 +104,7 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
     for cluster in [&four, &six] {
         let (n, q) = (
             cluster.replicas.len() as u16,
-            cluster.configuration.size().ack_quorum(),
+            cluster.configuration.size().quorum(),
         );
         for voters in q as u16..=n {
             assert!(!decides(cluster, VoteKind::Prepare, voters));
@@ -121,9 +127,9 @@ fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() 
     assert_eq!(prepared(VoteKind::Prepare, &entry()), Ok(()));
     assert_eq!(
         prepared(VoteKind::Commit, &entry()),
-        Err(Forgery::NotPrepared)
+        Err(InvalidMessage::NotPrepared)
     );
-    let wrong = Err(Forgery::WrongInstance);
+    let wrong = Err(InvalidMessage::WrongInstance);
     assert_eq!(
         prepared(VoteKind::Prepare, &id_in("jobs", WRITER, 2)),
         wrong
@@ -151,13 +157,13 @@ fn decision_with_another_take_is_refused() {
     let decided = decide(&entry(), hash, bytes.clone());
     assert_eq!(decided.map(|decided| decided.hash()), Ok(hash));
 
-    let mismatch = Err(Forgery::TakeMismatch);
+    let mismatch = Err(InvalidMessage::TakeMismatch);
     let other = id_in("other", WRITER, 1);
     assert_eq!(decide(&other, hash, bytes.clone()), mismatch);
     assert_eq!(decide(&entry(), some_hash(1), bytes.clone()), mismatch);
     let mut forged = bytes;
     forged.seal.signature[0] ^= 1;
-    let bad = Err(Forgery::BadSignature(client.public()));
+    let bad = Err(InvalidMessage::BadSignature(client.public()));
     assert_eq!(decide(&entry(), hash, forged), bad);
 }
 
@@ -182,7 +188,7 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
     let take = two.signed().clone();
     assert_eq!(
         cluster.verifier.decision(Decision { certificate, take }),
-        Err(Forgery::TakeMismatch)
+        Err(InvalidMessage::TakeMismatch)
     );
 }
 
@@ -194,7 +200,7 @@ fn decision_from_a_prepared_certificate_is_refused() {
     let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));
     let take = cluster.verifier.take(take).unwrap();
     let said = statement(&entry(), 0, take.hash());
-    for (voters, fits) in [(3, Err(Forgery::NotADecision)), (4, Ok(()))] {
+    for (voters, fits) in [(3, Err(InvalidMessage::NotADecision)), (4, Ok(()))] {
         let certificate = cluster.certificate(VoteKind::First, &said, 0..voters);
         let valid = cluster.verifier.certificate(certificate).unwrap();
         assert_eq!(DecidedTake::new(valid, take.clone()).map(drop), fits);

@@ -4,22 +4,22 @@ use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{EntryId, Seq, Session, SpaceName};
+use bts_core::invalid::{IllFormed, InvalidMessage};
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
 use bts_core::tuple::{Tuple, TupleError};
 use bts_test_signing::{Keys, statement};
 
 use crate::support::{entry_payload, id_in, keys_of, signed, take_payload};
 
-fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<Forgery> {
+fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<InvalidMessage> {
     cluster
         .verifier
         .entry(signed(writer, Kind::Entry, entry))
         .err()
 }
 
-fn take_refusal(cluster: &Keys, client: &Signer, take: &TakePayload) -> Option<Forgery> {
+fn take_refusal(cluster: &Keys, client: &Signer, take: &TakePayload) -> Option<InvalidMessage> {
     cluster
         .verifier
         .take(signed(client, Kind::Take, take))
@@ -32,11 +32,11 @@ fn entry_of_another_writer_is_refused() {
     let (writer, thief) = (cluster.client(40), cluster.client(41));
     let entry = entry_payload(&writer, 1);
     assert_eq!(refusal(&cluster, &writer, &entry), None);
-    let foreign = Some(Forgery::IllFormed(IllFormed::ForeignSigner));
+    let foreign = Some(InvalidMessage::IllFormed(IllFormed::ForeignSigner));
     assert_eq!(refusal(&cluster, &thief, &entry), foreign);
     let mut claimed = signed(&thief, Kind::Entry, &entry);
     claimed.signer = writer.public();
-    let bad = Forgery::BadSignature(writer.public());
+    let bad = InvalidMessage::BadSignature(writer.public());
     assert_eq!(cluster.verifier.entry(claimed).err(), Some(bad));
 }
 
@@ -44,7 +44,7 @@ fn entry_of_another_writer_is_refused() {
 fn signed_kinds_are_not_interchangeable() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
-    let bad = Some(Forgery::BadSignature(client.public()));
+    let bad = Some(InvalidMessage::BadSignature(client.public()));
     let entry = codec::encode(&entry_payload(&client, 1));
     let take = codec::encode(&take_payload(&client, &id_in("a", client.public(), 1)));
     let others = [
@@ -84,7 +84,7 @@ fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
     assert!(grown.verifier.entry(entry.clone()).is_ok());
     assert_eq!(grown.verifier.take(take.clone()).unwrap().hash(), hash);
     let other = keys_of(4, 1, 1, [8; 32]);
-    let bad = Some(Forgery::BadSignature(writer.public()));
+    let bad = Some(InvalidMessage::BadSignature(writer.public()));
     assert_eq!(other.verifier.entry(entry).err(), bad);
     assert_eq!(other.verifier.take(take).err(), bad);
 }
@@ -97,7 +97,7 @@ fn entry_ill_formed_is_refused() {
     let check = |entry: EntryPayload, why| {
         assert_eq!(
             refusal(&cluster, &writer, &entry),
-            Some(Forgery::IllFormed(why))
+            Some(InvalidMessage::IllFormed(why))
         );
     };
     let later = good.id.at(3);
@@ -163,7 +163,7 @@ fn entry_and_take_lists_are_bounded_while_decoding() {
         ..entry_payload(&writer, 1)
     };
     assert_eq!(refusal(&cluster, &writer, &fields(FIELDS_MAX)), None);
-    let undecodable = |refused| matches!(refused, Some(Forgery::Undecodable(_)));
+    let undecodable = |refused| matches!(refused, Some(InvalidMessage::Undecodable(_)));
     assert!(undecodable(refusal(
         &cluster,
         &writer,
@@ -187,12 +187,12 @@ fn take_ill_formed_is_refused() {
     let client = cluster.client(40);
     let good = take_payload(&client, &id_in("a", client.public(), 1));
     assert_eq!(take_refusal(&cluster, &client, &good), None);
-    let foreign = Some(Forgery::IllFormed(IllFormed::ForeignSigner));
+    let foreign = Some(InvalidMessage::IllFormed(IllFormed::ForeignSigner));
     assert_eq!(take_refusal(&cluster, &cluster.client(41), &good), foreign);
     let check = |take: TakePayload, why| {
         assert_eq!(
             take_refusal(&cluster, &client, &take),
-            Some(Forgery::IllFormed(why))
+            Some(InvalidMessage::IllFormed(why))
         );
     };
     let swap = |length, attributes| {
@@ -246,7 +246,7 @@ fn content_for_another_id_is_refused() {
     let entry = entry_payload(&client, 1);
     let content = Content::Signed(signed(&client, Kind::Entry, &entry));
     let check = |content: &Content, id: &EntryId| cluster.verifier.content(content.clone(), id);
-    let wrong = Err(Forgery::WrongInstance);
+    let wrong = Err(InvalidMessage::WrongInstance);
     assert_eq!(check(&content, &entry.id).unwrap().tuple, entry.tuple);
     assert_eq!(check(&content, &id_in("jobs", client.public(), 2)), wrong);
     let next = entry.id.next();

@@ -7,8 +7,8 @@ use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{SealedVote, Statement, VoteKind};
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Seal};
-use bts_core::forgery::Forgery;
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
+use bts_core::invalid::InvalidMessage;
 use bts_core::verified::Verifier;
 use bts_test_signing::{Keys, public, statement};
 use ed25519_dalek::{Signature, SigningKey, Verifier as _, VerifyingKey};
@@ -87,7 +87,7 @@ fn signature_a12_with_a_small_order_point_is_refused() {
     );
     assert_eq!(
         cluster.verifier.vote(vote_with(signature, 3)),
-        Err(Forgery::BadSignature(cluster.key(3)))
+        Err(InvalidMessage::BadSignature(cluster.key(3)))
     );
 }
 
@@ -116,7 +116,7 @@ fn signature_a12_by_a_small_order_key_is_refused() {
     let verifier = Verifier::new(Arc::new(configuration));
     assert_eq!(
         verifier.vote(vote_with(signature, 3)),
-        Err(Forgery::BadSignature(weak))
+        Err(InvalidMessage::BadSignature(weak))
     );
 }
 
@@ -137,7 +137,7 @@ fn signature_a12_is_not_malleable() {
     }
     assert_eq!(
         cluster.verifier.vote(vote_with(signature, 0)),
-        Err(Forgery::BadSignature(cluster.key(0)))
+        Err(InvalidMessage::BadSignature(cluster.key(0)))
     );
 }
 
@@ -150,7 +150,7 @@ fn signature_a12_is_checked_even_if_the_root_is_known() {
     assert!(cluster.verifier.vote(vote.clone()).is_ok());
     let mut forged = vote;
     forged.seal.signature = [0; 64];
-    let bad = Forgery::BadSignature(cluster.key(2));
+    let bad = InvalidMessage::BadSignature(cluster.key(2));
     assert_eq!(cluster.verifier.vote(forged.clone()), Err(bad.clone()));
 
     let mut certificate = cluster.certificate(VoteKind::First, &said(), 0..4);

@@ -4,8 +4,8 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
-use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{EntryId, Lsn, Session, SpaceName, TakeNumber};
+use bts_core::invalid::{IllFormed, InvalidMessage};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
     ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
@@ -109,7 +109,7 @@ fn write(
     cluster: &Keys,
     id: &EntryId,
     replacement: Option<NewTuple>,
-) -> Result<Verified<TakePayload>, Forgery> {
+) -> Result<Verified<TakePayload>, InvalidMessage> {
     let client = cluster.client(41);
     let take = TakePayload {
         content: key::UNWRITTEN,

@@ -5,8 +5,8 @@ use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload, ValidPromise};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Kind;
-use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
+use bts_core::invalid::{IllFormed, InvalidMessage};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
@@ -54,7 +54,7 @@ impl Scene {
         self.cluster.certificate(kind, said, 0..3)
     }
 
-    fn refusal(&self, promise: &PromisePayload) -> Option<Forgery> {
+    fn refusal(&self, promise: &PromisePayload) -> Option<InvalidMessage> {
         let bytes = self.cluster.promise(0, promise);
         self.cluster.verifier.signed_promise(bytes).err()
     }
@@ -83,15 +83,15 @@ fn promise_of_another_signer_is_refused() {
     assert_eq!(signed.replica.0, 2);
 
     let client = scene.cluster.client(40);
-    let stranger = Some(Forgery::NotAReplica(client.public()));
+    let stranger = Some(InvalidMessage::NotAReplica(client.public()));
     let by_client = client.sign(Kind::Promise, payload.clone());
     assert_eq!(verifier.signed_promise(by_client).err(), stranger);
     let mut claimed = by_replica;
     claimed.signer = scene.cluster.key(1);
-    let bad = Forgery::BadSignature(scene.cluster.key(1));
+    let bad = InvalidMessage::BadSignature(scene.cluster.key(1));
     assert_eq!(verifier.signed_promise(claimed).err(), Some(bad));
     let as_vote = scene.cluster.replicas[2].sign(Kind::Commit, payload.clone());
-    let bad = Forgery::BadSignature(scene.cluster.key(2));
+    let bad = InvalidMessage::BadSignature(scene.cluster.key(2));
     assert_eq!(verifier.signed_promise(as_vote).err(), Some(bad.clone()));
     let elsewhere = keys_of(4, 1, 2, [9; 32]);
     let elsewhere = elsewhere.replicas[2].sign(Kind::Promise, payload);
@@ -109,7 +109,7 @@ fn promise_ill_formed_is_refused() {
     };
     assert_eq!(
         scene.refusal(&ballot),
-        Some(Forgery::IllFormed(IllFormed::BadPromise))
+        Some(InvalidMessage::IllFormed(IllFormed::BadPromise))
     );
     let takes = PromisePayload {
         takes: vec![some_hash(1); 3],
@@ -117,7 +117,7 @@ fn promise_ill_formed_is_refused() {
     };
     assert!(matches!(
         scene.refusal(&takes),
-        Some(Forgery::Undecodable(_))
+        Some(InvalidMessage::Undecodable(_))
     ));
 }
 
@@ -134,7 +134,7 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     let take = some_hash(9);
     assert_eq!(scene.fault(&scene.promise()), None);
     assert_eq!(with(VoteKind::First, &statement(&entry(), 0, take)), None);
-    let wrong = Some(PromiseFault::BadCertificate(Forgery::WrongInstance));
+    let wrong = Some(PromiseFault::BadCertificate(InvalidMessage::WrongInstance));
     let prepare = VoteKind::Prepare;
     assert_eq!(
         with(prepare, &statement(&entry(), 3, take)),
@@ -155,16 +155,16 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     let commits = with(VoteKind::Commit, &statement(&entry(), 2, take));
     assert_eq!(
         commits,
-        Some(PromiseFault::BadCertificate(Forgery::NotPrepared))
+        Some(PromiseFault::BadCertificate(InvalidMessage::NotPrepared))
     );
 
     let mut few = scene.promise();
     few.prepared.as_mut().unwrap().votes.pop();
-    let fault = PromiseFault::BadCertificate(Forgery::TooFewVotes(2));
+    let fault = PromiseFault::BadCertificate(InvalidMessage::TooFewVotes(2));
     assert_eq!(scene.fault(&few), Some(fault));
     let mut forged = scene.promise();
     forged.prepared.as_mut().unwrap().votes[1].1.signature[0] ^= 1;
-    let fault = PromiseFault::BadCertificate(Forgery::BadSignature(scene.cluster.key(1)));
+    let fault = PromiseFault::BadCertificate(InvalidMessage::BadSignature(scene.cluster.key(1)));
     assert_eq!(scene.fault(&forged), Some(fault));
 }
 

@@ -88,7 +88,7 @@ impl Statements {
                 _ => VoteKind::Prepare,
             };
             let said = statement(&self.id, ballot, self.hash(pick));
-            let q = self.cluster.configuration.size().ack_quorum() as u16;
+            let q = self.cluster.configuration.size().quorum() as u16;
             let certificate = self.cluster.certificate(kind, &said, 0..q);
             let prepared = self
                 .cluster

@@ -56,8 +56,8 @@ fn tally_makes_valid_decisions() {
     let size = cluster.configuration.size();
     for (kind, ballot, enough) in [
         (VoteKind::First, 0, size.fast_quorum()),
-        (VoteKind::Commit, 0, size.ack_quorum()),
-        (VoteKind::Commit, 4, size.ack_quorum()),
+        (VoteKind::Commit, 0, size.quorum()),
+        (VoteKind::Commit, 4, size.quorum()),
     ] {
         let voters: Vec<_> = (0..enough as u16).collect();
         let votes = votes_of(&cluster, &voters, kind, &said(ballot, 1));

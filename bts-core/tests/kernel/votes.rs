@@ -4,9 +4,9 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::{SealedVote, Statement, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::crypto::sign::Kind;
-use bts_core::forgery::{Forgery, IllFormed};
 use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
+use bts_core::invalid::{IllFormed, InvalidMessage};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
 
@@ -57,7 +57,7 @@ fn vote_every_change_is_refused() {
     let cluster = Keys::of_four();
     for (kind, said) in statements() {
         let vote = cluster.vote(1, kind, &said);
-        let bad = Err(Forgery::BadSignature(cluster.key(1)));
+        let bad = Err(InvalidMessage::BadSignature(cluster.key(1)));
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         for other in altered(&said) {
             let payload = codec::encode(&other);
@@ -73,7 +73,7 @@ fn vote_every_change_is_refused() {
                 replica,
                 ..vote.clone()
             }),
-            Err(Forgery::BadSignature(cluster.key(2))),
+            Err(InvalidMessage::BadSignature(cluster.key(2))),
         );
         let replica = ReplicaId(4);
         assert_eq!(
@@ -81,7 +81,7 @@ fn vote_every_change_is_refused() {
                 replica,
                 ..vote.clone()
             }),
-            Err(Forgery::NoSuchReplica(replica)),
+            Err(InvalidMessage::NoSuchReplica(replica)),
         );
     }
 }
@@ -89,14 +89,14 @@ fn vote_every_change_is_refused() {
 #[test]
 fn vote_with_another_kind_is_refused() {
     let cluster = Keys::of_four();
-    let bad = Err(Forgery::BadSignature(cluster.key(0)));
+    let bad = Err(InvalidMessage::BadSignature(cluster.key(0)));
     let as_kind = |vote: &SealedVote, kind| {
         cluster.verifier.vote(SealedVote {
             kind,
             ..vote.clone()
         })
     };
-    let ill_formed = Err(Forgery::IllFormed(IllFormed::BadVote));
+    let ill_formed = Err(InvalidMessage::IllFormed(IllFormed::BadVote));
 
     let first = cluster.vote(0, VoteKind::First, &statements()[0].1);
     assert_eq!(as_kind(&first, VoteKind::Commit), bad);
@@ -123,7 +123,7 @@ fn vote_of_another_cluster_or_configuration_is_refused() {
             assert!(there.verifier.vote(vote.clone()).is_ok());
             assert_eq!(
                 here.verifier.vote(vote),
-                Err(Forgery::BadSignature(here.key(0)))
+                Err(InvalidMessage::BadSignature(here.key(0)))
             );
         }
     }
@@ -137,7 +137,7 @@ fn vote_that_correct_replicas_never_give_is_ill_formed() {
         let vote = cluster.vote(0, kind, said);
         assert_eq!(
             cluster.verifier.vote(vote),
-            Err(Forgery::IllFormed(why)),
+            Err(InvalidMessage::IllFormed(why)),
             "{kind:?} {said}"
         );
     };
@@ -175,12 +175,15 @@ fn vote_a12_has_one_encoding() {
     let mut wasteful = canonical.clone();
     let length = canonical.len() - 33;
     wasteful.splice(length..=length, [251, 32, 0]);
-    let undecodable = |error| Err(Forgery::Undecodable(error));
+    let undecodable = |error| Err(InvalidMessage::Undecodable(error));
     assert_eq!(seal(wasteful), undecodable(DecodeError::NotCanonical));
     let mut longer = canonical;
     longer.push(0);
     assert_eq!(seal(longer), undecodable(DecodeError::Trailing(1)));
-    assert!(matches!(seal(Vec::new()), Err(Forgery::Undecodable(_))));
+    assert!(matches!(
+        seal(Vec::new()),
+        Err(InvalidMessage::Undecodable(_))
+    ));
 }
 
 #[test]
@@ -194,12 +197,12 @@ fn vote_with_an_endless_merkle_path_is_refused() {
     vote.seal.path = vec![step; MERKLE_PATH_MAX + 1];
     assert_eq!(
         cluster.verifier.vote(vote.clone()),
-        Err(Forgery::PathTooLong)
+        Err(InvalidMessage::PathTooLong)
     );
     vote.seal.path.truncate(MERKLE_PATH_MAX);
     assert_eq!(
         cluster.verifier.vote(vote),
-        Err(Forgery::BadSignature(cluster.key(0)))
+        Err(InvalidMessage::BadSignature(cluster.key(0)))
     );
 }
 

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use bts_core::codec;
 use bts_core::consensus::certificate::{Certificate, VoteKind};
 use bts_core::content::Decision;
-use bts_core::forgery::Forgery;
 use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, SpaceName, TakeNumber};
+use bts_core::invalid::InvalidMessage;
 use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody};
 use bts_core::replica::Record;
@@ -154,7 +154,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
         |certificate: &Certificate| second.keys.verifier.certificate(certificate.clone()).err();
     assert!(matches!(
         check(&old.certificate),
-        Some(Forgery::BadSignature(_))
+        Some(InvalidMessage::BadSignature(_))
     ));
     let carried = second.decided(0, &swapped).expect("a carried decision");
     let check =
@@ -163,11 +163,15 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     assert_eq!(check(good), None);
     let elsewhere = next(&world, &MergedState::default(), &[]);
     let there = elsewhere.keys.verifier.certificate(good.clone()).err();
-    assert_eq!(there, Some(Forgery::NotCarried), "another initial state");
+    assert_eq!(
+        there,
+        Some(InvalidMessage::NotCarried),
+        "another initial state"
+    );
     let first = world.keys.verifier.certificate(good.clone()).err();
     assert_eq!(
         first,
-        Some(Forgery::NotCarried),
+        Some(InvalidMessage::NotCarried),
         "the first configuration has none"
     );
     let other = statement(&entry, 1, second.hash(&carried.take));
@@ -204,7 +208,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
         .next()
         .copied();
     long.carried = Some(vec![step.expect("more than one fact"); 33].into());
-    assert_eq!(check(&long), Some(Forgery::PathTooLong));
+    assert_eq!(check(&long), Some(InvalidMessage::PathTooLong));
     drop(client);
 }
 

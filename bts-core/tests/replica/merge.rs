@@ -4,9 +4,9 @@
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::forgery::Forgery;
 use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, ReplicaId};
+use bts_core::invalid::InvalidMessage;
 use bts_core::message::ClientBody;
 use bts_core::replica::Record;
 use bts_core::replica::reconfiguration::{
@@ -349,14 +349,14 @@ fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
         RECONFIGURATION_ID,
         bytes.iter().map(Vec::as_slice),
     );
-    let stranger = Forgery::NotAReplica(client.at.key);
+    let stranger = InvalidMessage::NotAReplica(client.at.key);
     assert_eq!(
         verify(&by_client, RECONFIGURATION_ID, &bytes),
         Some(InvalidSnapshot::BadSignature(stranger))
     );
     let mut claimed = header;
     claimed.signer = world.keys.replicas[2].public();
-    let forged = Forgery::BadSignature(claimed.signer);
+    let forged = InvalidMessage::BadSignature(claimed.signer);
     assert_eq!(
         verify(&claimed, RECONFIGURATION_ID, &bytes),
         Some(InvalidSnapshot::BadSignature(forged))
@@ -383,20 +383,20 @@ fn merge_a12_forged_records_are_detected() {
     };
     let prepared = |take| record(VoteKind::First, &[0, 1, 2], take);
     assert!(snapshot(&world, 0, &[prepared(&take)]).is_ok());
-    assert_eq!(forged(prepared(&other)), Forgery::TakeMismatch);
+    assert_eq!(forged(prepared(&other)), InvalidMessage::TakeMismatch);
     let few = record(VoteKind::First, &[0, 1], &take);
-    assert_eq!(forged(few), Forgery::TooFewVotes(2));
+    assert_eq!(forged(few), InvalidMessage::TooFewVotes(2));
     let commits = record(VoteKind::Commit, &[0, 1, 2], &take);
-    assert_eq!(forged(commits), Forgery::NotPrepared);
+    assert_eq!(forged(commits), InvalidMessage::NotPrepared);
     let mut decision = world.decision(&take);
     decision.certificate.votes.pop();
     let few = forged(Record::Decided(decision));
-    assert_eq!(few, Forgery::TooFewVotes(2));
+    assert_eq!(few, InvalidMessage::TooFewVotes(2));
     let mut entry = client.entry(5, task(5));
     entry.payload[40] ^= 1;
     assert_eq!(
         forged(Record::Entry(entry, None)),
-        Forgery::BadSignature(client.at.key)
+        InvalidMessage::BadSignature(client.at.key)
     );
     let twice = [Record::FirstVote(take), Record::FirstVote(other)];
     let result = snapshot(&world, 0, &twice);

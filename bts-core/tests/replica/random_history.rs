@@ -159,7 +159,7 @@ impl RandomHistory {
     fn proof_of(&self, attempt: &Attempt) -> Option<Decision> {
         let size = self.world.keys.configuration.size();
         let ballots = (0..40).map(Ballot);
-        let kinds = ballots.map(|ballot| (VoteKind::Commit, ballot, size.ack_quorum()));
+        let kinds = ballots.map(|ballot| (VoteKind::Commit, ballot, size.quorum()));
         let fast = (VoteKind::First, Ballot::ZERO, size.fast_quorum());
         let mut kinds = [fast].into_iter().chain(kinds);
         kinds.find_map(|(kind, ballot, enough)| {
@@ -280,13 +280,13 @@ impl Truth {
         truth.won.extend(fast.map(|(won, _)| won));
         for (said, _) in commits
             .into_iter()
-            .filter(|(_, v)| enough(v, size.ack_quorum()))
+            .filter(|(_, v)| enough(v, size.quorum()))
         {
             truth.won.insert((said.id, said.hash));
         }
         let acked = holders
             .into_iter()
-            .filter(|(_, v)| enough(v, size.ack_quorum()));
+            .filter(|(_, v)| enough(v, size.quorum()));
         truth.acknowledged = acked.map(|(id, _)| id).collect();
         truth
     }

@@ -239,7 +239,7 @@ fn restart_contradicting_log_is_refused() {
     let recover = |records: Vec<Record>| {
         let log = (1..).map(Lsn).zip(records);
         let options = world.options_of(0);
-        Replica::recover(options, world.now, log, &mut Outputs::default())
+        Replica::restore(options, world.now, log, &mut Outputs::default())
     };
     recover(vec![entry.clone(), votes[0].clone()]).expect("this is possible");
     let refused = recover(vec![entry, votes[0].clone(), votes[1].clone()]);

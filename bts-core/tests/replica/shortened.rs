@@ -136,7 +136,7 @@ fn forget_obsolete_records_are_reported_again_after_a_restart() {
     let (world, _, _) = live(3);
     let mut out = Outputs::default();
     let log: Vec<(Lsn, Record)> = world.log_of(0).to_vec();
-    let replica = Replica::recover(world.options_of(0), world.now, log, &mut out);
+    let replica = Replica::restore(world.options_of(0), world.now, log, &mut out);
     let replica = replica.expect("a log of our own");
     let kept: BTreeSet<_> = replica.kept().map(|(id, _)| id).collect();
     let mut told: Vec<_> = world.obsolete_of(0).to_vec();

@@ -115,7 +115,7 @@ impl World {
         let start = |(options, log): (&Options, &Vec<_>)| {
             let options = Some(options).filter(is_real)?.clone();
             let (log, out) = (log.iter().cloned(), &mut Outputs::default());
-            Some(Replica::recover(options, Time::from_micros(1), log, out).expect("a log"))
+            Some(Replica::restore(options, Time::from_micros(1), log, out).expect("a log"))
         };
         let synced = |log: Vec<_>| (log.clone(), log.len());
         let mut world = Self {
@@ -183,7 +183,7 @@ impl World {
         let (records, synced) = &mut self.disks[usize::from(i)];
         records.truncate(*synced);
         let mut out = Outputs::default();
-        let replica = Replica::recover(options.clone(), self.now, records.clone(), &mut out);
+        let replica = Replica::restore(options.clone(), self.now, records.clone(), &mut out);
         self.replicas[usize::from(i)] = Some(replica.expect("a log of our own"));
         self.logged[usize::from(i)] = records.last().map_or(0, |(lsn, _)| lsn.0);
         self.gather(i, out);
@@ -409,7 +409,7 @@ impl World {
         let verified = self.keys.verifier.take(take.clone()).expect("a good Take");
         let statement = statement(&verified.id, 1, verified.hash());
         let size = self.keys.configuration.size();
-        let voters = (0..size.replicas() as u16).rev().take(size.ack_quorum());
+        let voters = (0..size.replicas() as u16).rev().take(size.quorum());
         Decision {
             certificate: self.keys.certificate(VoteKind::Commit, &statement, voters),
             take: take.clone(),

@@ -10,9 +10,9 @@ use bts_certs::deployment::settings_path;
 use bts_certs::directory::load_member;
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::forgery::Forgery;
 use bts_core::hash::Digest;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber};
+use bts_core::invalid::InvalidMessage;
 use bts_core::limits::PEER_FRAME_BYTES_MAX;
 use bts_core::message::{
     ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, Report,
@@ -74,7 +74,7 @@ impl StateMachine for Echo {
                 ClientBody::Inspect => (1, ReplyBody::Report(Box::default())),
                 ClientBody::StillEmpty { nonce: FORGED, .. } => {
                     let by = Principal::Client(client);
-                    let what = Forgery::PathTooLong;
+                    let what = InvalidMessage::PathTooLong;
                     out.events.push(Event::Forged { by, what });
                     (1, ReplyBody::Ack)
                 }

@@ -377,7 +377,7 @@ mod tests {
         let file = TomlFile::given("c.toml", &text[..end]);
         let cluster = Cluster::parse(&file).expect("a cluster");
         assert_eq!(cluster.configuration().policy(), &Policy::default());
-        assert_eq!(cluster.configuration().size().ack_quorum(), 3);
+        assert_eq!(cluster.configuration().size().quorum(), 3);
     }
 
     fn expect_wrong(text: &str, line: usize, reason: &str) {

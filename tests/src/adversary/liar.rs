@@ -4,6 +4,7 @@
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};
 use bts_core::time::{Span, Time};
+use bts_replica::StateMachine;
 
 use super::edit::edit;
 use super::extra_messages::volunteer;
@@ -105,7 +106,9 @@ impl Liar {
     }
 }
 
-impl ReplicaMachine for Liar {
+impl ReplicaMachine for Liar {}
+
+impl StateMachine for Liar {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.context.adversaries.hear(&input);
         let heard = message_of(&input);

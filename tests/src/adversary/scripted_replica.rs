@@ -8,6 +8,7 @@ use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::replica::{Input, Outputs};
 use bts_core::time::Time;
+use bts_replica::StateMachine;
 
 use crate::kit::machine::ReplicaMachine;
 
@@ -53,7 +54,9 @@ impl ScriptedReplica {
     }
 }
 
-impl ReplicaMachine for ScriptedReplica {
+impl ReplicaMachine for ScriptedReplica {}
+
+impl StateMachine for ScriptedReplica {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         let heard = match input {
             Input::Client(from, request) => Heard::Client(from, request),

@@ -4,6 +4,7 @@
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
 use bts_core::time::Time;
+use bts_replica::StateMachine;
 
 use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
@@ -66,7 +67,9 @@ impl TwoFaced {
     }
 }
 
-impl ReplicaMachine for TwoFaced {
+impl ReplicaMachine for TwoFaced {}
+
+impl StateMachine for TwoFaced {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.adversaries.hear(&input);
         let hearing = self.hearing(&input);

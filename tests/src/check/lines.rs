@@ -4,7 +4,7 @@
 use std::fmt::Write;
 
 use bts_client::history::{
-    Argument, Effect, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome,
+    Argument, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, PossibleEffect,
 };
 use bts_core::ids::SpaceName;
 use bts_core::message::FoundEntry;
@@ -130,12 +130,12 @@ fn entry(found: &FoundEntry) -> Entry {
     }
 }
 
-fn effect(effect: &history::Effect) -> Effect {
+fn effect(effect: &history::Effect) -> PossibleEffect {
     let (takes, puts) = match effect {
         history::Effect::Write(found) => (None, std::slice::from_ref(found)),
         history::Effect::Replace(taken, puts) => (Some(entry(taken)), puts.as_slice()),
     };
-    Effect {
+    PossibleEffect {
         takes,
         puts: puts.iter().map(entry).collect(),
     }
@@ -197,7 +197,7 @@ fn answer(line: &OperationLine) -> Result<Answer, String> {
     Ok(answer)
 }
 
-fn possible(effect: &Effect) -> Result<history::Effect, String> {
+fn possible(effect: &PossibleEffect) -> Result<history::Effect, String> {
     let puts: Vec<_> = effect.puts.iter().map(content).collect();
     match (&effect.takes, puts.as_slice()) {
         (Some(taken), _) => Ok(history::Effect::Replace(content(taken), puts)),

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bts_core::client::{Op, Outcome, With};
+use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
@@ -40,7 +40,9 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
         space: space(),
         template: template("old *"),
         wait: false,
-        with: Some(With::Swap(Box::new(move |_| Some(replacement.clone())))),
+        with: Some(TakeCallback::Swap(Box::new(move |_| {
+            Some(replacement.clone())
+        }))),
     }
 }
 

@@ -18,6 +18,7 @@ use bts_core::replica::reconfiguration::{
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::time::Time;
 use bts_core::verified::Verifier;
+use bts_replica::StateMachine;
 
 use super::decode::same_again;
 use super::faulty::{Faulty, HAS_KEYS};
@@ -226,7 +227,7 @@ impl Fixture {
             .expect("the same members");
         let options = self.setup.replica_options(&next, 0);
         let log = (1..).map(Lsn).zip(initial.records);
-        let replica = Replica::recover(options, Time::ZERO, log, &mut Outputs::default());
+        let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());
         let replica = replica.expect("it is a log");
         assert_eq!(replica.live().count(), merged.present());
     }
@@ -363,7 +364,9 @@ struct RecordingReplica {
     log: Arc<Mutex<Vec<Record>>>,
 }
 
-impl ReplicaMachine for RecordingReplica {
+impl ReplicaMachine for RecordingReplica {}
+
+impl StateMachine for RecordingReplica {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.replica.handle(now, input, out);
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);

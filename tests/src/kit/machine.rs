@@ -4,17 +4,13 @@
 use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientRef, ContentHash, EntryId, ReplicaId};
-use bts_core::replica::{self, Replica};
+use bts_core::ids::{ClientRef, ContentHash, EntryId};
+use bts_core::replica::Replica;
 use bts_core::time::Time;
+use bts_replica::StateMachine;
 
-/// The interface of a replica's state machine.
-pub trait ReplicaMachine: Debug + Send {
-    fn handle(&mut self, now: Time, input: replica::Input, out: &mut replica::Outputs);
-    /// Returns when the replica wants a `Tick`, and what for.
-    fn deadline(&self) -> Option<(Time, &'static str)>;
-    /// Returns the number after the last decision in this peer's stream that the replica knows.
-    fn stream_next(&self, peer: ReplicaId) -> u64;
+/// A state machine that a server can run, and whose contents the simulator can examine.
+pub trait ReplicaMachine: StateMachine + Debug + Send {
     /// Returns the contents that the replica holds. Faulty replicas return nothing.
     fn live(&self) -> Vec<(EntryId, ContentHash)> {
         Vec::new()
@@ -26,18 +22,6 @@ pub trait ReplicaMachine: Debug + Send {
 }
 
 impl ReplicaMachine for Replica {
-    fn handle(&mut self, now: Time, input: replica::Input, out: &mut replica::Outputs) {
-        Self::handle(self, now, input, out);
-    }
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        Self::deadline(self)
-    }
-
-    fn stream_next(&self, peer: ReplicaId) -> u64 {
-        Self::stream_next(self, peer)
-    }
-
     fn live(&self) -> Vec<(EntryId, ContentHash)> {
         let live = Self::live(self);
         live.collect()

@@ -37,7 +37,7 @@ impl ScriptedClient {
             entry: target.entry.clone(),
         };
         let request = self.send(&self.replicas(), out);
-        let quorum = self.configuration().size().ack_quorum();
+        let quorum = self.configuration().size().quorum();
         let ack = |body| (body == ReplyBody::Ack).then_some(());
         self.answers(request, quorum, ack).await;
         target
@@ -54,7 +54,7 @@ impl ScriptedClient {
             full: ReplicaId(0),
         };
         let request = self.send(&self.replicas(), ClientBody::Read(read));
-        let quorum = self.configuration().size().ack_quorum();
+        let quorum = self.configuration().size().quorum();
         let found = |body| matches!(body, ReplyBody::Found { .. }).then_some(());
         self.answers(request, quorum, found).await;
     }

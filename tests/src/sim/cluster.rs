@@ -27,7 +27,7 @@
 //!   received, and [`Cluster::forge`] signs with their keys. [`Cluster::with`] takes any other machine.
 //! * `c.show()` prints all events from then on. To see them, run `cargo test NAME -- --nocapture`.
 
-use bts_core::client::{Handle, Op, Outcome, With};
+use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::ids::{EntryId, ReplicaId, Session, SpaceName};
 use bts_core::message::FoundEntry;
@@ -314,7 +314,9 @@ pub fn swap(template: Template, wait: bool, replacement: Tuple) -> Op {
         space: space(),
         template,
         wait,
-        with: Some(With::Swap(Box::new(move |_| Some(replacement.clone())))),
+        with: Some(TakeCallback::Swap(Box::new(move |_| {
+            Some(replacement.clone())
+        }))),
     }
 }
 

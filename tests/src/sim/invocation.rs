@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use bts_core::client::{Handle, Op, Outcome, With};
+use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::{NewTuple, TakePayload};
 use bts_core::ids::{EntryId, SpaceName};
 use bts_core::message::FoundEntry;
@@ -149,8 +149,8 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
             with,
         } => {
             let call = match &with {
-                Some(With::Swap(_)) => Call::Swap(template.clone()),
-                Some(With::Check(_)) | None => Call::Take(template.clone()),
+                Some(TakeCallback::Swap(_)) => Call::Swap(template.clone()),
+                Some(TakeCallback::Check(_)) | None => Call::Take(template.clone()),
             };
             let op = Op::Take {
                 space: space.clone(),
@@ -177,12 +177,12 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
     }
 }
 
-fn overheard(with: With, offers: &Offers) -> With {
-    let With::Swap(mut swap) = with else {
+fn overheard(with: TakeCallback, offers: &Offers) -> TakeCallback {
+    let TakeCallback::Swap(mut swap) = with else {
         return with;
     };
     let offers = Arc::clone(offers);
-    With::Swap(Box::new(move |tuple: &Tuple| {
+    TakeCallback::Swap(Box::new(move |tuple: &Tuple| {
         let replacement = swap(tuple);
         let mut offers = offers.lock().expect("nobody panics while holding it");
         offers.insert(tuple.clone(), replacement.clone());

@@ -84,7 +84,7 @@ impl Run {
             .map(replica)
             .collect();
         rng.shuffle(&mut correct);
-        let least = size.ack_quorum().saturating_sub(faulty.len()) as u64;
+        let least = size.quorum().saturating_sub(faulty.len()) as u64;
         let most = if rng.chance(700) {
             least
         } else {

@@ -94,7 +94,7 @@ impl World {
             format!("{id} restarts with {} records", records.len())
         });
         let mut out = replica::Outputs::default();
-        match Replica::recover(options, now, records, &mut out) {
+        match Replica::restore(options, now, records, &mut out) {
             Ok(machine) => node.machine = Box::new(machine),
             Err(why) => {
                 self.violation(format!("{id} cannot restart: {why}"));

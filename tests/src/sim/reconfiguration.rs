@@ -296,7 +296,7 @@ impl World {
         disk.lose_unsynced(log.len());
         let node = self.replicas.get_mut(&id).ok_or("no such replica")?;
         let now = node.timing.restart(now_us);
-        let machine = Replica::recover(options, now, log, &mut out);
+        let machine = Replica::restore(options, now, log, &mut out);
         let machine: Replica = machine.map_err(|why: replica::Unreplayable| why.to_string())?;
         node.machine = Box::new(machine);
         let log_check = LogCheck::settled(self.configuration.size(), &disk);

@@ -1,7 +1,7 @@
 //! The operations of clients in random runs. Tuples consist of a key and a number, and in some runs of more fields. With few
 //! keys, operations compete. In most runs, the number identifies the operation that wrote a tuple.
 
-use bts_core::client::{Op, With};
+use bts_core::client::{Op, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
@@ -155,7 +155,7 @@ impl Workload {
                 wait,
             };
         }
-        let with = With::Swap(Box::new(move |old| {
+        let with = TakeCallback::Swap(Box::new(move |old| {
             let here = old.fields().first() == Some(&place(0));
             Some(tuple(place(u64::from(here)), number, fields).into())
         }));
@@ -234,12 +234,12 @@ impl Workload {
     }
 
     /// Returns the function of a swap. It puts a new tuple. In some swaps it declines tuples with odd numbers.
-    fn swap(&self, rng: &mut Rng, number: u64) -> With {
+    fn swap(&self, rng: &mut Rng, number: u64) -> TakeCallback {
         let tuple = self.tuple(rng, number + 1_000_000);
         let declines = rng.chance(150);
         let attributes = self.attributes(rng);
         let new = NewTuple { tuple, attributes };
-        With::Swap(Box::new(move |tuple| {
+        TakeCallback::Swap(Box::new(move |tuple| {
             let odd = matches!(tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);
             (!(declines && odd)).then(|| new.clone())
         }))

@@ -4,7 +4,7 @@
 mod count;
 mod signatures;
 
-use bts_core::client::{Op, Outcome, With};
+use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
@@ -71,7 +71,9 @@ fn swapp(number: u64) -> Op {
         space: space(),
         template: any(),
         wait: false,
-        with: Some(With::Swap(Box::new(move |_| Some(tuple(number).into())))),
+        with: Some(TakeCallback::Swap(Box::new(move |_| {
+            Some(tuple(number).into())
+        }))),
     }
 }
 

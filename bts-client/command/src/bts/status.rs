@@ -20,16 +20,11 @@ pub(crate) async fn run(
     let replicas = client.inspect(timeout).await?;
     let size = client.config().cluster().configuration().size();
     let accusations = accusations(&replicas);
-    let health = health(
-        &replicas,
-        &accusations,
-        size.ack_quorum(),
-        size.weak_quorum(),
-    );
+    let health = health(&replicas, &accusations, size.quorum(), size.weak_quorum());
     if output.json {
-        output.line(&as_json(&replicas, health, size.ack_quorum()).to_string())?;
+        output.line(&as_json(&replicas, health, size.quorum()).to_string())?;
     } else {
-        output.line(&as_text(&replicas, &accusations, size.ack_quorum()))?;
+        output.line(&as_text(&replicas, &accusations, size.quorum()))?;
     }
     Ok(health)
 }

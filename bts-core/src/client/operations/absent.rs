@@ -48,7 +48,7 @@ impl Absence {
         replies: &Replies,
         wake: &mut Wake,
     ) -> bool {
-        let enough = step.size().ack_quorum();
+        let enough = step.size().quorum();
         if self.is_proven(enough) {
             return true;
         }

@@ -122,7 +122,7 @@ impl Attempt {
                 if is_new && !self.is_repeated {
                     step.shared.stragglers.on_time(from);
                 }
-                if is_new && self.voted.len() == size.ack_quorum() {
+                if is_new && self.voted.len() == size.quorum() {
                     self.expect_others(step);
                 }
                 let is_decided = self.voted.len() >= size.fast_quorum();
@@ -165,13 +165,13 @@ impl Attempt {
     fn may_have_lost_session(&self, step: &Step<'_>) -> bool {
         let is_recent = |at: &&Time| step.now.since(**at) < SESSION_SUSPECT_AFTER;
         let recent = self.heard.values().filter(is_recent).count();
-        step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().ack_quorum()
+        step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().quorum()
     }
 
     /// Repeats the Take if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         if self.retry.fires(step.now, step.timeout()) {
-            if !self.is_repeated && self.voted.len() >= step.size().ack_quorum() {
+            if !self.is_repeated && self.voted.len() >= step.size().quorum() {
                 for late in self.missing(step) {
                     step.shared.stragglers.on_late(late, step.now);
                 }

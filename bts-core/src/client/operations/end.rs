@@ -78,7 +78,7 @@ impl EndSessions {
 
     /// Returns the outcome when `q` replicas have acknowledged each end.
     pub(super) fn advance(&mut self, step: &mut Step<'_>) -> Option<Outcome> {
-        let needed = step.size().ack_quorum();
+        let needed = step.size().quorum();
         let mut sent = self.sent.values();
         let all_acknowledged = sent.all(|acks| acks.len() >= needed);
         let is_over = self.query.is_none() && self.unsigned == 0 && all_acknowledged;
@@ -86,7 +86,7 @@ impl EndSessions {
     }
 
     fn end_crashed(&mut self, step: &mut Step<'_>) {
-        if self.query.is_none() || self.reports.len() < step.size().ack_quorum() {
+        if self.query.is_none() || self.reports.len() < step.size().quorum() {
             return;
         }
         let crashed = self.crashed(step);
@@ -102,7 +102,7 @@ impl EndSessions {
         let has_crashed = |session: &Session| {
             let keeping = reports.clone().filter(|r| r.gone.contains(session));
             let unseen = reports.clone().filter(|r| !r.present.contains(session));
-            keeping.count() >= size.weak_quorum() && unseen.count() >= size.ack_quorum()
+            keeping.count() >= size.weak_quorum() && unseen.count() >= size.quorum()
         };
         let gone: BTreeSet<_> = reports.clone().flat_map(|r| &r.gone).copied().collect();
         let crashed = gone.into_iter().filter(|id| *id != me && has_crashed(id));

@@ -60,7 +60,7 @@ impl Get {
                 ),
             }
         }
-        let is_done = self.answered.len() >= step.size().ack_quorum();
+        let is_done = self.answered.len() >= step.size().quorum();
         is_done.then(|| Outcome::Current(self.highest(step)))
     }
 

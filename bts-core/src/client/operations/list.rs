@@ -146,7 +146,7 @@ impl List {
         let page = next.map_or(Page::Done, Page::Upto);
         self.pages.insert(from, page);
         let done = self.pages.values().filter(|page| **page == Page::Done);
-        if done.count() >= step.size().ack_quorum() && self.wait_until.is_none() {
+        if done.count() >= step.size().quorum() && self.wait_until.is_none() {
             self.wait_until = Some(step.now + straggler_wait(step.now.since(self.began)));
         }
         self.begin_round(step);
@@ -157,7 +157,7 @@ impl List {
     fn begin_round(&mut self, step: &mut Step<'_>) {
         let pages = self.pages.values();
         let answered = pages.filter(|page| !matches!(page, Page::Asked(..)));
-        if answered.count() < step.size().ack_quorum() {
+        if answered.count() < step.size().quorum() {
             return;
         }
         for (replica, page) in self.pages.clone() {

@@ -6,8 +6,8 @@ use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::forgery::IllFormed;
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, SpaceName};
+use crate::invalid::IllFormed;
 use crate::message::{ClientBody, ReplyBody};
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Out {
         match body {
             ReplyBody::Ack => {
                 self.acknowledged.insert(from);
-                let is_done = self.acknowledged.len() >= size.ack_quorum();
+                let is_done = self.acknowledged.len() >= size.quorum();
                 self.hash
                     .filter(|_| is_done)
                     .map(|hash| Outcome::Written(self.id.clone(), hash))

@@ -9,7 +9,7 @@ use super::pending_take::PendingTake;
 use super::read::{Reading, Verdict};
 use super::take_prefetch::TakePrefetch;
 use crate::client::candidates::ChosenEntry;
-use crate::client::op::{Op, Outcome, With};
+use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::NewTuple;
@@ -20,7 +20,7 @@ use crate::template::Template;
 
 pub(in crate::client) struct Take {
     reading: Reading,
-    with: Option<With>,
+    with: Option<TakeCallback>,
     stage: Stage,
     refused: BTreeMap<EntryId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
@@ -54,7 +54,7 @@ impl Take {
         space: SpaceName,
         template: Template,
         wait: bool,
-        with: Option<With>,
+        with: Option<TakeCallback>,
     ) -> Self {
         let mode = if wait { ReadMode::In } else { ReadMode::Inp };
         let (reading, prefetch) = TakePrefetch::begin_reading(step, space, template, mode);
@@ -142,7 +142,7 @@ impl Take {
     }
 
     fn is_swap(&self) -> bool {
-        matches!(self.with, Some(With::Swap(_)))
+        matches!(self.with, Some(TakeCallback::Swap(_)))
     }
 
     fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<ChosenEntry> {
@@ -166,8 +166,8 @@ impl Take {
         }
         let accepted = match &mut self.with {
             None => Some(None),
-            Some(With::Check(accepts)) => accepts(&choice.tuple).then_some(None),
-            Some(With::Swap(swap)) => swap(&choice.tuple).map(Some),
+            Some(TakeCallback::Check(accepts)) => accepts(&choice.tuple).then_some(None),
+            Some(TakeCallback::Swap(swap)) => swap(&choice.tuple).map(Some),
         };
         match accepted {
             Some(replacement) => self.begin_take(step, choice, replacement),

@@ -141,7 +141,7 @@ impl Watch {
         self.journals.insert(from, progress);
         if self.has_started {
             self.tally.on_gap(from);
-        } else if self.journals.len() >= step.size().ack_quorum() {
+        } else if self.journals.len() >= step.size().quorum() {
             self.starts_at.get_or_insert(step.now + START_WAIT);
         }
     }
@@ -203,7 +203,7 @@ impl Watch {
         times.sort_unstable();
         times
             .into_iter()
-            .nth_back(step.size().ack_quorum() - 1)
+            .nth_back(step.size().quorum() - 1)
             .unwrap_or_default()
     }
 }

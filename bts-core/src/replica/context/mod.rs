@@ -15,8 +15,8 @@ use super::store::Store;
 use super::{Event, Options, Outgoing, Principal};
 use crate::content::HeldContent;
 use crate::crypto::sign::Signer;
-use crate::forgery::Forgery;
 use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, ReplicaSet, RequestId, TakeHash};
+use crate::invalid::InvalidMessage;
 use crate::message::{PeerMessage, Refused, Reply, ReplyBody};
 use crate::misbehavior::Evidence;
 use crate::quorum::ClusterSize;
@@ -131,21 +131,26 @@ impl Context {
         }
     }
 
-    /// Counts and reports a forgery, and the client or replica that sent it.
-    pub(super) fn blame(&mut self, by: Principal, what: Forgery) {
+    /// Counts and reports an invalid message, and the client or replica that sent it.
+    pub(super) fn report_invalid(&mut self, by: Principal, what: InvalidMessage) {
         if let Some(key) = self.key_of(by) {
             *self.forged.entry(key).or_default() += 1;
         }
         self.effects.tell(Event::Forged { by, what });
     }
 
-    /// Counts and reports a forgery that a client sent, and refuses the request.
-    pub(super) fn blame_client(&mut self, client: ClientRef, request: RequestId, what: Forgery) {
+    /// Counts and reports an invalid message of a client, and refuses the request.
+    pub(super) fn refuse_invalid(
+        &mut self,
+        client: ClientRef,
+        request: RequestId,
+        what: InvalidMessage,
+    ) {
         let refused = match &what {
-            Forgery::IllFormed(why) => Refused::IllFormed(why.to_string()),
+            InvalidMessage::IllFormed(why) => Refused::IllFormed(why.to_string()),
             other => Refused::Forged(other.to_string()),
         };
-        self.blame(Principal::Client(client), what);
+        self.report_invalid(Principal::Client(client), what);
         self.reply(client, request, ReplyBody::Refused(refused));
     }
 

@@ -10,8 +10,8 @@ use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
 use crate::crypto::sign::SignedBytes;
-use crate::forgery::Forgery;
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::misbehavior::Evidence;
@@ -80,9 +80,10 @@ impl Instances {
         let signed = match ctx.verifier.signed_promise(promise.clone()) {
             Ok(signed) if signed.replica == from => signed,
             Ok(signed) => {
-                return ctx.blame(by, Forgery::BadSignature(signed.promise.signer()));
+                return ctx
+                    .report_invalid(by, InvalidMessage::BadSignature(signed.promise.signer()));
             }
-            Err(forgery) => return ctx.blame(by, forgery),
+            Err(invalid) => return ctx.report_invalid(by, invalid),
         };
         let id = signed.promise.id.clone();
         if ctx.store.is_removed(&id) {
@@ -128,8 +129,8 @@ impl Instances {
             Ok(promise) => promise,
             Err(fault) => {
                 ctx.count("promise not valid");
-                if let PromiseFault::BadCertificate(forgery) = fault {
-                    ctx.blame(Principal::Replica(replica), forgery);
+                if let PromiseFault::BadCertificate(invalid) = fault {
+                    ctx.report_invalid(Principal::Replica(replica), invalid);
                 }
                 return false;
             }
@@ -257,8 +258,8 @@ impl Context {
         for take in takes.iter().take(limit) {
             match self.verifier.take(take.clone()) {
                 Ok(take) if take.id == *id => verified.push(take),
-                Ok(_) => self.blame(by, Forgery::WrongInstance),
-                Err(forgery) => self.blame(by, forgery),
+                Ok(_) => self.report_invalid(by, InvalidMessage::WrongInstance),
+                Err(invalid) => self.report_invalid(by, invalid),
             }
         }
         verified

@@ -110,7 +110,7 @@ impl Pending {
     /// Otherwise they have time until ballot 0 times out.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_rivals) = self.votes.leading();
-        let is_waiting = most >= size.ack_quorum() || has_rivals;
+        let is_waiting = most >= size.quorum() || has_rivals;
         if is_waiting && self.is_awaited() && !self.are_votes_late {
             let took = now.since(self.opened_at);
             let after = took.max(MISSING_AFTER).min(timeout);

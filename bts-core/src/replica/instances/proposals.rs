@@ -9,8 +9,8 @@ use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
 use crate::consensus::proposal::{JustifiedProposal, Unjustified, justify};
 use crate::content::TakePayload;
-use crate::forgery::Forgery;
 use crate::ids::{ReplicaId, TakeHash};
+use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::replica::Principal;
@@ -48,10 +48,10 @@ impl Instances {
             hash: proposal.hash,
         };
         if let Err(why) = statement.well_formed(VoteKind::Prepare) {
-            return ctx.blame(by, why.into());
+            return ctx.report_invalid(by, why.into());
         }
         if owner(ctx.size, id, ballot) != from {
-            return ctx.blame(by, Forgery::NotTheOwner);
+            return ctx.report_invalid(by, InvalidMessage::NotTheOwner);
         }
         if ctx.store.is_removed(id) {
             return ctx.tell_removed(from, id);
@@ -75,12 +75,12 @@ impl Instances {
             (Ok((justified, _)), Some(take)) => {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
             }
-            (Err(Unjustified::Forged(forgery)), _) => return ctx.blame(by, forgery),
+            (Err(Unjustified::Forged(invalid)), _) => return ctx.report_invalid(by, invalid),
             // The policy can judge a Take only if its entry is held.
             _ if !lacks.is_empty() => {}
             (Err(Unjustified::OtherValues), _) => return ctx.count("free choice differs"),
             (Ok(_) | Err(Unjustified::NothingAllowed), _) => {
-                return ctx.blame(by, Forgery::TakeMissing);
+                return ctx.report_invalid(by, InvalidMessage::TakeMissing);
             }
         }
         let id = id.clone();

@@ -85,7 +85,7 @@ impl Instances {
     ) {
         match ctx.verifier.votes(from, batch) {
             Ok(votes) => self.count_votes(ctx, from, votes),
-            Err(forgery) => ctx.blame(Principal::Replica(from), forgery),
+            Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),
         }
     }
 

@@ -11,9 +11,9 @@ use crate::codec::{self, DecodeError};
 use crate::consensus::choose::ReportedVotes;
 use crate::content::{DecidedTake, HeldContent, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::forgery::Forgery;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, TakeHash, TakeNumber};
+use crate::invalid::InvalidMessage;
 use crate::replica::outputs::LoggedChange;
 use crate::replica::ranges::RemovedRanges;
 use crate::replica::record::{Change, Record};
@@ -49,7 +49,7 @@ pub fn sign_snapshot<'a>(
 pub enum InvalidSnapshot {
     /// The signature or the signer is invalid.
     #[error("its signature is invalid: {0}")]
-    BadSignature(Forgery),
+    BadSignature(InvalidMessage),
     /// Another replica signed it.
     #[error("replica {} signed it", .0.0)]
     OtherSigner(ReplicaId),
@@ -67,7 +67,7 @@ pub enum InvalidSnapshot {
     NotStopped,
     /// A record contains something forged.
     #[error("record {0} is forged: {1}")]
-    Forged(Lsn, Forgery),
+    Forged(Lsn, InvalidMessage),
     /// A record contradicts the records before it.
     #[error("record {0} contradicts those before it: {1}")]
     Contradicts(Lsn, &'static str),
@@ -137,7 +137,7 @@ impl Snapshot {
         let record: Record =
             codec::decode_peer(bytes).map_err(|error| InvalidSnapshot::Undecodable(lsn, error))?;
         let change = Change::from_record(verifier, record)
-            .map_err(|forgery| InvalidSnapshot::Forged(lsn, forgery))?;
+            .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
         let admitted = self.store.admits(&change);
         match admitted.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))? {
             Admitted::Fits => self.store.apply(&LoggedChange::from_log(lsn, change)),

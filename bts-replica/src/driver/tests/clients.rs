@@ -5,13 +5,13 @@ use std::time::Duration;
 use bts_core::ids::{ClientRef, PublicKey, Session};
 use bts_link::{Dialer, LinkLimits, Listener};
 
-use super::{Failing, driver};
+use super::{StoreFault, driver};
 use crate::shared::{Arrival, Connection};
 
 /// A restored machine has lost the blocked operations, and clients repeat these only on a new connection.
 #[tokio::test]
 async fn driver_disconnects_clients_when_it_restores_the_machine() {
-    let (mut driver, _) = driver(Failing::Full);
+    let (mut driver, _) = driver(StoreFault::Full);
     let (address, identity) = (
         driver.shared.settings.listen,
         &driver.shared.settings.identity,

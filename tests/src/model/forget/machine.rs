@@ -253,7 +253,7 @@ impl RealReplica {
         let mut out = Outputs::default();
         let log = self.log.clone();
         self.obsolete.clear();
-        let recovered = Replica::recover(options, self.now, log, &mut out);
+        let recovered = Replica::restore(options, self.now, log, &mut out);
         self.replica = recovered.unwrap_or_else(|bad| panic!("its own log: {bad:?}"));
         sync(&mut self.replica, self.now, &mut out);
         self.gather(out);

@@ -149,7 +149,7 @@ impl Material {
                 _ => VoteKind::Prepare,
             };
             let said = self.statement(ballot, pick);
-            let voters = 0..self.size().ack_quorum() as u16;
+            let voters = 0..self.size().quorum() as u16;
             let certificate = self.cluster.keys.certificate(kind, &said, voters);
             let prepared = self
                 .verifier

@@ -190,7 +190,7 @@ impl Restarted<'_> {
         let own = usize::from(ballot == 0 && before.first == Some(pick));
         let others = (0..size.replicas() as u16).map(ReplicaId);
         let others: Vec<_> = others.filter(|replica| *replica != self.me).collect();
-        let voters = &others[..size.ack_quorum() - own];
+        let voters = &others[..size.quorum() - own];
         let vote = |from: &ReplicaId, kind| {
             let said = self.material.statement(ballot, pick);
             let vote = self.material.cluster.keys.batch(from.0, kind, said);
@@ -239,7 +239,7 @@ impl Restarted<'_> {
             ..self.material.cluster.options(self.me.0, ballot_timeout)
         };
         let mut out = Outputs::default();
-        let replica = Replica::recover(options, BEGIN, self.log.iter().cloned(), &mut out);
+        let replica = Replica::restore(options, BEGIN, self.log.iter().cloned(), &mut out);
         let mut replica = replica.expect("a log that this acceptor wrote");
         for input in inputs {
             handle(&mut replica, BEGIN, input, &mut out);

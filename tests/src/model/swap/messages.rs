@@ -107,7 +107,7 @@ impl Messages {
             InitialProgress::HasCommittedAfterOther => vec![x, voted_otherwise, commit],
         };
         let log = (1..).map(Lsn).zip(log);
-        let replica = Replica::recover(options, BEGIN, log, &mut replica::Outputs::default());
+        let replica = Replica::restore(options, BEGIN, log, &mut replica::Outputs::default());
         let mut replica = RealReplica {
             replica: replica.expect("a log that this replica wrote"),
             reader: self.reader,

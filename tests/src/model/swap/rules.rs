@@ -183,7 +183,7 @@ impl Model for Rules {
                 starts.extend(before.iter().map(|state| holding(state, has_x, has_z)));
             }
         }
-        let enough = self.size.ack_quorum();
+        let enough = self.size.quorum();
         let seeks_z = self.bounds.reads.contains(&ReadTemplate::YOrZ);
         starts.retain(|state| {
             let holders_of_z = self.count(state, |replica| replica.has_z);
@@ -275,7 +275,7 @@ impl Rules {
     fn is_decided(&self, state: &State) -> bool {
         let firsts = self.count(state, |replica| replica.vote == Vote::Swap);
         let commits = self.count(state, |replica| replica.has_commit_vote);
-        firsts >= self.size.fast_quorum() || commits >= self.size.ack_quorum()
+        firsts >= self.size.fast_quorum() || commits >= self.size.quorum()
     }
 
     /// Returns whether the client of the swap may have its result.
@@ -389,9 +389,8 @@ impl Rules {
             });
         };
         let fewer = usize::from(self.breaks(BrokenSwapRule::FewerReplies));
-        let enough = |is_so: fn(&Replica) -> bool| {
-            self.count(state, is_so) >= self.size.ack_quorum() - fewer
-        };
+        let enough =
+            |is_so: fn(&Replica) -> bool| self.count(state, is_so) >= self.size.quorum() - fewer;
         let is_empty = enough(|replica| replica.is_empty);
         match step {
             Step::Ends(true) => {

@@ -38,7 +38,7 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
         let read = (0..readers)
             .cycle()
             .map_while(move |lane| read.get(lane)?.recv().ok());
-        let applier = scope.spawn(move || Replica::recover_read(options, now, read.flatten(), out));
+        let applier = scope.spawn(move || Replica::restore_read(options, now, read.flatten(), out));
         for lane in lanes.iter().cycle() {
             let batch: Batch<_> = (&mut *log).take(BATCH).collect();
             // Sending fails if the replay has failed. `applier` has the error.
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn recover_applies_all_records_in_their_order() {
+    fn restore_applies_all_records_in_their_order() {
         let obsolete = start(1..=RECORDS).expect("a good log");
         // This includes the last record, because no decision of this client is kept.
         assert_eq!(obsolete, (1..=RECORDS).collect::<Vec<_>>());
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn recover_ends_at_the_first_record_that_is_wrong() {
+    fn restore_ends_at_the_first_record_that_is_wrong() {
         let bad = |lsn: u64| if lsn >= 700 { lsn - 100 } else { lsn };
         let wrong = start((1..=RECORDS).map(bad)).expect_err("a number comes twice");
         assert_eq!(wrong.lsn, Lsn(600));

@@ -9,7 +9,7 @@ use crate::limits::ACCESS_KEYS_MAX;
 
 /// The reason why a received message does not verify.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Forgery {
+pub enum InvalidMessage {
     #[error("the signature is not by {0}")]
     BadSignature(PublicKey),
     /// The signature is valid, but the message is ill-formed.
