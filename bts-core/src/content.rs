@@ -37,7 +37,9 @@ impl Policy {
     /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a writer could remove its tuple
     /// at any time, by signing a second content that expires.
     pub fn allows_entry(&self, entry: &EntryPayload) -> bool {
-        let (writer, space) = (entry.id.writer(), entry.id.space());
+        let (Some(writer), space) = (entry.id.writer(), entry.id.space()) else {
+            return false;
+        };
         let expires = Attributes::expires(entry.attributes.as_ref());
         self.may_insert(writer, space) && (!expires || self.may_take(writer, space, None))
     }
@@ -71,7 +73,7 @@ impl EntryPayload {
         if self.id.version() != 0 {
             return Err(IllFormed::NotTheFirstVersion(self.id.version()));
         }
-        if self.id.writer() != signer {
+        if self.id.origin() != signer {
             return Err(IllFormed::ForeignSigner);
         }
         if self.id.is_key() {

@@ -12,7 +12,7 @@ pub struct BadId(String);
 /// Returns an id as text. Two ids are equal if and only if their texts are.
 pub fn show_id(id: &EntryId) -> String {
     let key: String = id
-        .writer()
+        .origin()
         .0
         .iter()
         .map(|byte| format!("{byte:02x}"))

@@ -103,7 +103,13 @@ impl EntryId {
         &self.space
     }
 
-    pub fn writer(&self) -> &PublicKey {
+    /// Returns the client that wrote version 0, or `None` for a key.
+    pub fn writer(&self) -> Option<&PublicKey> {
+        (!self.is_key()).then_some(&self.writer)
+    }
+
+    /// Returns the part by which ids are grouped within a space: the writer of a tuple, or the hash of the name of a key.
+    pub fn origin(&self) -> &PublicKey {
         &self.writer
     }
 

@@ -165,7 +165,7 @@ impl Replica {
         if !self.ctx.store.lacks(&content.id, &content.hash) {
             return Ok(());
         }
-        let writer = *content.id.writer();
+        let writer = content.author();
         let bytes = self.ctx.store.charge_of_new(&content);
         let mut copied_for = None;
         if self.ctx.refuse_bytes(Quota::Own(writer), bytes).is_some() {

@@ -20,7 +20,7 @@ impl WriterSession {
     pub(crate) fn of(id: &EntryId) -> (Self, Seq) {
         let session = Self {
             space: id.space().clone(),
-            writer: *id.writer(),
+            writer: *id.origin(),
             session: id.session(),
         };
         (session, id.seq())
@@ -29,7 +29,7 @@ impl WriterSession {
     /// Returns the counter of an entry, or `None` if another session wrote it.
     pub(crate) fn seq_of(&self, id: &EntryId) -> Option<Seq> {
         let is_ours =
-            (id.space(), id.writer(), id.session()) == (&self.space, &self.writer, self.session);
+            (id.space(), id.origin(), id.session()) == (&self.space, &self.writer, self.session);
         is_ours.then_some(id.seq())
     }
 

@@ -140,7 +140,7 @@ fn key_r81_only_a_swap_with_its_name_writes_a_key() {
     ] {
         assert_eq!(write(&cluster, &id, replacement).err(), why.map(Into::into));
     }
-    let other_session = id_in("jobs#keys", *id.writer(), 0);
+    let other_session = id_in("jobs#keys", *id.origin(), 0);
     let refusal = write(&cluster, &other_session, value(None)).err();
     assert_eq!(refusal, Some(IllFormed::NotThisKey.into()));
 

@@ -43,7 +43,7 @@ fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
     };
     let session = WriterSession {
         space: id.space().clone(),
-        writer: *id.writer(),
+        writer: *id.origin(),
         session: id.session(),
     };
     let Seq(seq) = id.seq();

@@ -6,6 +6,7 @@ use bts_core::replica::Input;
 use bts_core::time::Span;
 
 use crate::crowds::{named, pushes};
+use crate::keys::unwritten;
 use crate::signed_messages::{Client, any, read, task};
 use crate::support::{RESERVATION, World};
 
@@ -41,6 +42,27 @@ fn reservation_h7_late_take_of_an_own_entry_is_not_penalized() {
     let decision = world.decision(&worker.take(&own, 1));
     world.peer(1, 0, PeerMessage::Decide(decision));
     assert_can_reserve(&mut world, &worker, &writer);
+}
+
+/// A key has no writer, so a penalized client must not get reservations again by writing a key of its own.
+#[test]
+fn reservation_h4_penalty_does_not_end_with_the_write_of_a_key() {
+    let mut world = World::with_real(&[0]);
+    let (greedy, worker) = (world.client(1), world.client(2));
+    let reserved = world.out(&worker, 1, task(1), &[0]);
+    named(&mut world, &greedy, ReadMode::Inp);
+    world.pass(RESERVATION);
+    for take in [
+        worker.take(&reserved, 1),
+        greedy.put(&unwritten(0), 1, None),
+    ] {
+        let decision = world.decision(&take);
+        world.peer(1, 0, PeerMessage::Decide(decision));
+    }
+    world.out(&worker, 2, task(2), &[0]);
+    named(&mut world, &greedy, ReadMode::Inp);
+    let seen = named(&mut world, &worker, ReadMode::Inp);
+    assert!(!seen[0].status.is_reserved, "the penalty continues");
 }
 
 /// A client cannot keep an entry reserved by changing its session.

@@ -126,12 +126,12 @@ fn invent(context: &mut LiarContext) -> Option<(EntryId, SignedBytes)> {
     let model: EntryPayload = codec::decode_payload(&model.payload).ok()?;
     let seq = Seq(context.rng.between(1, 200));
     let (space, session) = (model.id.space().clone(), model.id.session());
-    let id = EntryId::written(space, *model.id.writer(), session, seq);
+    let id = EntryId::written(space, *model.id.origin(), session, seq);
     let payload = EntryPayload {
         id: id.clone(),
         ..model.clone()
     };
-    Some((id, context.forge.entry_of(*model.id.writer(), &payload)))
+    Some((id, context.forge.entry_of(*model.id.origin(), &payload)))
 }
 
 fn invented_candidate(context: &mut LiarContext) -> Option<Candidate> {

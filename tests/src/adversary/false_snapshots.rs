@@ -217,7 +217,7 @@ fn entry_of(record: &Record) -> Option<EntryId> {
 fn forgotten(id: &EntryId) -> Record {
     let session = WriterSession {
         space: id.space().clone(),
-        writer: *id.writer(),
+        writer: *id.origin(),
         session: id.session(),
     };
     Record::Forgot(session, vec![(id.seq().0, id.seq().0)])

@@ -147,7 +147,7 @@ fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> 
         .iter()
         .filter(|(id, _)| id.version() == 0);
     let entries =
-        entries.filter_map(|(id, all)| Some((*id.writer(), id.clone(), all.first()?.0, None)));
+        entries.filter_map(|(id, all)| Some((*id.origin(), id.clone(), all.first()?.0, None)));
     let replacements = knowledge.takes.iter().filter_map(|(hash, (_, take))| {
         let key = key::parse(
             &take

@@ -110,7 +110,7 @@ pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage>
     let votes = (0..UNKNOWN).map(|_| {
         let seq = Seq(context.rng.number());
         let said = Statement {
-            id: EntryId::written(like.space().clone(), *like.writer(), like.session(), seq),
+            id: EntryId::written(like.space().clone(), *like.origin(), like.session(), seq),
             ballot: Ballot::ZERO,
             hash: TakeHash(Digest(context.rng.bytes())),
         };

@@ -257,7 +257,7 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
 fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
     let session = WriterSession {
         space: id.space().clone(),
-        writer: *id.writer(),
+        writer: *id.origin(),
         session: id.session(),
     };
     let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));

@@ -141,7 +141,7 @@ fn proven_version(invocation: &Invocation) -> Option<(Moment, EntryId)> {
 
 /// Returns whether `old` is gone once `new` exists. A value in a log proves that all earlier indexes are written.
 fn supersedes(new: &EntryId, old: &EntryId) -> bool {
-    let name = |id: &EntryId| (id.space().clone(), *id.writer(), id.session());
+    let name = |id: &EntryId| (id.space().clone(), *id.origin(), id.session());
     let covers = new.seq() == old.seq() || (is_in_log(new) && new.seq() > old.seq());
     name(new) == name(old) && covers && new.version() > old.version()
 }

@@ -219,7 +219,7 @@ impl World {
         let mut foreign: Vec<&FoundEntry> = Vec::new();
         for content in history.iter().flat_map(Operation::seen).chain(taken) {
             let is_foreign =
-                content.id.version() == 0 && !self.observer.trusts(content.id.writer());
+                content.id.version() == 0 && !self.observer.trusts(content.id.origin());
             if is_foreign && !foreign.contains(&content) {
                 foreign.push(content);
             }

@@ -334,5 +334,5 @@ impl MaybeRemoved {
 /// Returns the client whose quota may have no room for an entry: its writer, or `None` for a replacement, which is never refused
 /// here.
 fn charged_to(id: &EntryId) -> Option<&PublicKey> {
-    (id.version() == 0).then(|| id.writer())
+    id.writer().filter(|_| id.version() == 0)
 }
