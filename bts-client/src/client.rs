@@ -209,7 +209,7 @@ impl Client {
             .collect())
     }
 
-    /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::GivenUp`], and new
+    /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::ClosedDuringOperation`], and new
     /// ones fail.
     ///
     /// Returns when the background work is done, after at most about 8 seconds. The client releases dropped leases, and puts back
@@ -290,7 +290,7 @@ impl Shared {
                 }
             }
             Ended::Closed(Effect::None) => Error::Closed,
-            Ended::Closed(effect) => Error::GivenUp(effect),
+            Ended::Closed(effect) => Error::ClosedDuringOperation(effect),
             Ended::Forked(forked) => forked.into(),
             Ended::Outcome(outcome) => error_of_outcome(outcome),
         }
@@ -313,8 +313,8 @@ fn error_of_outcome(outcome: Outcome) -> Error {
             reason: printable(&refused.to_string()),
         },
         Outcome::Malformed(reason) => Error::Malformed(reason),
-        Outcome::Cancelled => Error::GivenUp(Effect::None),
-        Outcome::Unknown => Error::GivenUp(Effect::Possible),
+        Outcome::Cancelled => Error::ClosedDuringOperation(Effect::None),
+        Outcome::Unknown => Error::ClosedDuringOperation(Effect::Possible),
         other => unreachable!("{other:?} is not an outcome of this operation"),
     }
 }

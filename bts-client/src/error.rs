@@ -97,7 +97,7 @@ pub enum Error {
     LeaseLost,
     /// The client was closed before the operation had ended.
     #[error("the client was closed before the operation ended; {0}")]
-    GivenUp(Effect),
+    ClosedDuringOperation(Effect),
     /// The client is closed. The operation had no effect.
     #[error("the client is closed")]
     Closed,

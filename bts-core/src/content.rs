@@ -45,7 +45,7 @@ impl Policy {
     }
 
     /// Returns whether the policy allows the Take of an entry with these attributes. The client needs the right to take and,
-    /// for a swap, the right to insert (C6). An expiry ignores the access lists.
+    /// for a swap, the right to insert. An expiry ignores the access lists.
     pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes)

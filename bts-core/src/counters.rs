@@ -4,7 +4,7 @@
 pub const DECIDED: &str = "decided";
 
 /// Counts commit votes that the replica has given.
-pub const LOCKED: &str = "locked";
+pub const COMMIT_VOTES: &str = "locked";
 
 /// Counts reads and listings that wait for the end of an instance.
 pub const READ_DEFERRED: &str = "read deferred";

@@ -49,7 +49,7 @@ pub enum InvalidMessage {
 }
 
 /// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
-/// valid (C6).
+/// valid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum IllFormed {
     #[error("the signer is not the client that the message names")]

@@ -1,4 +1,4 @@
-//! Why a replica stopped, or did not start.
+//! The error type of the server.
 
 use std::io;
 use std::net::SocketAddr;

@@ -11,7 +11,7 @@ use bts_certs::deployment::settings_path;
 use bts_client::{Client, Config, template};
 use bts_core::replica::Replica;
 use bts_replica::Durability;
-use common::{Rig, Running};
+use common::{Fixture, Running};
 
 fn check(arguments: &[&Path]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bts-replica"));
@@ -34,7 +34,7 @@ fn the_log(data: &Path) -> std::path::PathBuf {
 
 #[tokio::test]
 async fn check_counts_what_a_replica_stored_and_notices_damage() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let data = rig.path().join("data");
     let mut settings = rig.settings(0);
     settings.durability = Durability::Sync(data.clone());
@@ -66,7 +66,7 @@ async fn check_counts_what_a_replica_stored_and_notices_damage() {
     assert!(said.contains("4 entries present"), "{said}");
     assert_eq!(fs::read(&log).expect("it is there"), before);
 
-    let other = Rig::new(1);
+    let other = Fixture::new(1);
     let config = settings_path(other.path(), "replica-0");
     let (code, said) = check(&[&data, "--config".as_ref(), &config]);
     assert_eq!(code, Some(1));

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bts_certs::deployment::settings_path;
 use bts_client::{Client, Config, template};
 use bts_core::replica::Replica;
-use common::{Rig, Running};
+use common::{Fixture, Running};
 
 #[tokio::test]
 async fn cluster_serves_tuples_and_survives_a_replica() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let mut running: Vec<Running> = (0..4).map(|index| start(&rig, index)).collect();
     let (one, two) = (client(&rig, "w1").await, client(&rig, "w2").await);
     let (mine, theirs) = (jobs(&one), jobs(&two));
@@ -57,12 +57,12 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
     two.close().await;
 }
 
-fn start(rig: &Rig, index: u16) -> Running {
+fn start(rig: &Fixture, index: u16) -> Running {
     let settings = rig.settings(index);
     Running::start_with(settings, Arc::default(), Replica::new)
 }
 
-async fn client(rig: &Rig, name: &str) -> Client {
+async fn client(rig: &Fixture, name: &str) -> Client {
     let config = Config::load(settings_path(rig.path(), name)).expect("good settings");
     Client::connect(config).await.expect("a quorum welcomes us")
 }

@@ -11,12 +11,12 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId};
 use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, ReplyBody};
 use bts_link::{LinkLimits, Listener};
-use common::{Rig, Running, TIMEOUT, ask, end_of, ping};
+use common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
 use tokio::time::timeout;
 
 #[tokio::test]
 async fn handshake_replicas_find_one_another_and_clients_are_served() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let replicas: Vec<Running> = (0..4).map(|index| rig.start(index)).collect();
     for (index, replica) in (0..4).zip(&replicas) {
         for peer in (0..4).filter(|peer| *peer != index) {
@@ -38,7 +38,7 @@ async fn handshake_replicas_find_one_another_and_clients_are_served() {
 
 #[tokio::test]
 async fn handshake_refused_client_is_told_why() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let _running: Vec<Running> = (0..3).map(|index| rig.start(index)).collect();
     let hello = rig.client_hello(1);
     let version = Hello {
@@ -70,7 +70,7 @@ async fn handshake_refused_client_is_told_why() {
 
 #[tokio::test]
 async fn handshake_refused_replica_is_told_why() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let _running: Vec<Running> = (0..3).map(|index| rig.start(index)).collect();
     for said in [0, 2, 99] {
         let hello = rig.replica_hello(said, 1);
@@ -102,7 +102,7 @@ async fn handshake_refused_replica_is_told_why() {
 
 #[tokio::test]
 async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let running: Vec<Running> = (0..3).map(|index| rig.start(index)).collect();
     let (first, reply) = rig.greet("replica-3", 0, &rig.replica_hello(3, 1)).await;
     assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
@@ -123,7 +123,7 @@ async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
 
 #[tokio::test]
 async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let authority = directory::open_authority(rig.path()).expect("the authority");
     let subject = Subject::replica(1, &["localhost"]).expect("a subject");
     let impostor = authority.member(&subject, Validity::days(1));
@@ -143,7 +143,7 @@ async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
 
 #[tokio::test]
 async fn handshake_restarted_replica_serves_no_client() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let running: Vec<Running> = (0..4).map(|index| rig.start(index)).collect();
     for replica in &running[..3] {
         let index = running
@@ -176,7 +176,7 @@ async fn handshake_restarted_replica_serves_no_client() {
 
 #[tokio::test]
 async fn handshake_replica_is_ready_after_enough_peers() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let running = [rig.start(0), rig.start(1)];
     let (_link, reply) = rig.greet("w1", 0, &rig.client_hello(1)).await;
     let reply = format!("{reply:?}");
@@ -199,7 +199,7 @@ async fn handshake_replica_is_ready_after_enough_peers() {
 
 #[tokio::test]
 async fn handshake_only_clients_of_the_policy_are_accepted() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let path = settings_path(rig.path(), "cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     let w1 = rig.member("w1").identity().key_hex();
@@ -218,7 +218,7 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
 
 #[tokio::test]
 async fn handshake_needs_a_certificate_of_the_authority() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _running = rig.start(0);
     let other = Authority::create(Validity::days(2)).expect("an authority");
     let subject = Subject::client("w1").expect("a subject");
@@ -241,7 +241,7 @@ async fn handshake_needs_a_certificate_of_the_authority() {
 
 #[tokio::test]
 async fn handshake_newest_connection_of_a_session_wins() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let mut old = rig.client("w1", 0, 7).await;
     ask(&mut old, 1, ping()).await;
@@ -255,7 +255,7 @@ async fn handshake_newest_connection_of_a_session_wins() {
 
 #[tokio::test]
 async fn handshake_shutdown_tells_everybody() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let client = rig.client("w1", 0, 7).await;
     let stopped = tokio::task::spawn_blocking(move || running.stop());
@@ -265,7 +265,7 @@ async fn handshake_shutdown_tells_everybody() {
     stopped.expect("it ends well");
 }
 
-async fn refused(rig: &Rig, name: &str, hello: &Hello, why: &str) {
+async fn refused(rig: &Fixture, name: &str, hello: &Hello, why: &str) {
     let (link, reply) = rig.greet(name, 0, hello).await;
     let (HelloReply::Refused(said) | HelloReply::LogRejected(said)) = &reply else {
         panic!("{name} was welcomed, expected {why:?}");

@@ -9,11 +9,11 @@ use bts_core::ids::{PublicKey, RequestId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 use bts_link::{Link, SendError};
-use common::{FORGED, Rig, ask, end_of, ping, ping_with, request};
+use common::{FORGED, Fixture, ask, end_of, ping, ping_with, request};
 
 #[tokio::test]
 async fn hostile_frames_end_only_their_connection() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let mut good = rig.client("w2", 0, 1).await;
     let mut trailing = request(1, ping());
@@ -47,7 +47,7 @@ async fn broken(client: &mut Link) -> Option<u64> {
 
 #[tokio::test]
 async fn hostile_first_frames_are_refused() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _running = rig.start(0);
     for (frame, why) in [
         (vec![7; 100], "not a valid Hello"),
@@ -71,7 +71,7 @@ async fn hostile_first_frames_are_refused() {
 
 #[tokio::test]
 async fn hostile_crowd_before_hello_leaves_room_for_others() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _running = rig.start(0);
     let local = rig.member("w1");
     let mut silent = Vec::new();
@@ -101,7 +101,7 @@ async fn demand_dropped(link: &Link) {
 
 #[tokio::test]
 async fn hostile_client_that_does_not_read_is_dropped_alone() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let mut good = rig.client("w2", 0, 1).await;
     let deaf = rig.client("w1", 0, 2).await;
@@ -116,7 +116,7 @@ async fn hostile_client_that_does_not_read_is_dropped_alone() {
 
 #[tokio::test]
 async fn hostile_slowest_readers_are_dropped_first() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let mut settings = rig.settings(0);
     settings.connections.queue_bytes = 64 << 20;
     settings.connections.queues_bytes = 24 << 20;
@@ -139,7 +139,7 @@ async fn hostile_slowest_readers_are_dropped_first() {
 /// The sessions of one key share a limit, so that a thousand of them cannot fill the memory.
 #[tokio::test]
 async fn hostile_sessions_of_one_key_share_a_limit_on_answers() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let mut settings = rig.settings(0);
     settings.connections.queue_bytes = 64 << 20;
     settings.connections.queues_bytes_per_client = 16 << 20;
@@ -161,7 +161,7 @@ async fn hostile_sessions_of_one_key_share_a_limit_on_answers() {
 
 #[tokio::test]
 async fn hostile_flood_does_not_starve_others() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _running = rig.start(0);
     let flood = rig.client("w1", 0, 1).await;
     let writer = flood.writer.clone();
@@ -183,7 +183,7 @@ async fn hostile_flood_does_not_starve_others() {
 
 #[tokio::test]
 async fn hostile_partial_frame_does_not_delay_others() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let hello = rig.client_hello(1);
     let (connection, mut send) = common::raw_hello(&rig, "w1", 0, &hello, &[]).await;
@@ -204,7 +204,7 @@ async fn hostile_partial_frame_does_not_delay_others() {
 /// The packet with the Hello of an honest client may also contain a part of the next frame.
 #[tokio::test]
 async fn hostile_check_allows_a_partial_frame_after_the_hello() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let running = rig.start(0);
     let ping = request(1, ping());
     let length = u32::try_from(ping.len()).expect("a ping is short");
@@ -221,7 +221,7 @@ async fn hostile_check_allows_a_partial_frame_after_the_hello() {
 
 #[tokio::test]
 async fn hostile_sessions_of_one_key_are_bounded() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let mut settings = rig.settings(0);
     settings.connections.sessions_per_client = 2;
     let _running = common::Running::start(settings);
@@ -234,7 +234,7 @@ async fn hostile_sessions_of_one_key_are_bounded() {
 
 #[tokio::test]
 async fn hostile_forgeries_are_counted_for_their_sender() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _running = rig.start(0);
     let mut forger = rig.client("w1", 0, 1).await;
     for number in 0..30 {
@@ -251,7 +251,7 @@ async fn hostile_forgeries_are_counted_for_their_sender() {
 
 #[tokio::test]
 async fn hostile_peer_is_disconnected_and_may_reconnect() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let running = rig.start(0);
     let _others = [rig.start(2), rig.start(3)];
     running.seen.wait("+peer s2 100").await;

@@ -11,11 +11,11 @@ use std::time::Instant;
 use bts_certs::deployment::settings_path;
 use bts_core::time::Span;
 use bts_replica::Settings;
-use common::{Rig, TIMEOUT};
+use common::{Fixture, TIMEOUT};
 
 #[test]
 fn settings_errors_name_line_and_reason() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let good = text(&rig);
     let cases = [
         ("index = 0", "index = 1", 4, "that of replica s0"),
@@ -64,7 +64,7 @@ fn settings_errors_name_line_and_reason() {
 
 #[test]
 fn settings_out_of_bounds_are_refused() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let good = text(&rig);
     for (added, line, reason) in [
         ("[limits]\nsessions_per_client = 1025", 16, "use 1 to 1024"),
@@ -102,7 +102,7 @@ fn settings_out_of_bounds_are_refused() {
 
 #[test]
 fn settings_in_the_documentation_are_the_defaults() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let documented: String = include_str!("../src/settings.rs")
         .lines()
         .skip_while(|line| *line != "/// ```toml")
@@ -120,14 +120,14 @@ fn settings_in_the_documentation_are_the_defaults() {
 
 #[test]
 fn settings_with_a_client_certificate_are_refused() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let text = text(&rig).replace("replica-0.", "w1.");
     expect_wrong(&rig, &text, 6, "the certificate is that of client w1");
 }
 
 #[test]
 fn settings_of_another_cluster_are_refused() {
-    let (rig, other) = (Rig::new(4), Rig::new(4));
+    let (rig, other) = (Fixture::new(4), Fixture::new(4));
     let theirs = settings_path(other.path(), "cluster");
     std::fs::copy(theirs, settings_path(rig.path(), "cluster")).expect("copied");
     expect_wrong(&rig, &text(&rig), 6, "is not that of a replica");
@@ -135,7 +135,7 @@ fn settings_of_another_cluster_are_refused() {
 
 #[test]
 fn settings_error_in_the_cluster_file_names_that_file() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     let path = settings_path(rig.path(), "cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     std::fs::write(&path, text.replace("faults = 1", "faults = 2")).expect("written");
@@ -149,7 +149,7 @@ fn settings_error_in_the_cluster_file_names_that_file() {
 
 #[test]
 fn command_exit_code_tells_the_kind_of_error() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let settings = settings_path(rig.path(), "replica-0");
     let checked = finish(&["check".as_ref(), "--config".as_ref(), &settings]);
     assert_eq!(checked.status.code(), Some(0), "{checked:?}");
@@ -175,7 +175,7 @@ fn command_exit_code_tells_the_kind_of_error() {
 
 #[test]
 fn command_fails_when_its_address_is_taken() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let _taken = std::net::UdpSocket::bind(rig.address(0)).expect("it is free");
     let output = finish(&["--config".as_ref(), &settings_path(rig.path(), "replica-0")]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -186,7 +186,7 @@ fn command_fails_when_its_address_is_taken() {
 #[cfg(unix)]
 #[test]
 fn command_logs_its_settings_and_ends_at_a_signal() {
-    let rig = Rig::new(4);
+    let rig = Fixture::new(4);
     for signal in ["-TERM", "-INT"] {
         let mut child = Process::start(&settings_path(rig.path(), "replica-2"));
         let line = child.next_line();
@@ -208,7 +208,7 @@ fn command_logs_its_settings_and_ends_at_a_signal() {
     }
 }
 
-fn text(rig: &Rig) -> String {
+fn text(rig: &Fixture) -> String {
     let path = settings_path(rig.path(), "replica-0");
     std::fs::read_to_string(path).expect("a file")
 }
@@ -216,7 +216,7 @@ fn text(rig: &Rig) -> String {
 /// A process that is killed cannot stop the replicas that it started.
 #[test]
 fn command_ends_when_its_stdin_is_closed_on_request() {
-    let rig = Rig::new(1);
+    let rig = Fixture::new(1);
     let mut child = Command::new(env!("CARGO_BIN_EXE_bts-replica"))
         .arg("--end-with-stdin")
         .arg("--config")
@@ -235,13 +235,13 @@ fn command_ends_when_its_stdin_is_closed_on_request() {
     assert_eq!(status.code(), Some(1));
 }
 
-fn load(rig: &Rig, text: &str) -> Result<Settings, String> {
+fn load(rig: &Fixture, text: &str) -> Result<Settings, String> {
     let path: PathBuf = rig.path().join("changed.toml");
     std::fs::write(&path, text).expect("written");
     Settings::load(&path).map_err(|error| error.to_string())
 }
 
-fn expect_wrong(rig: &Rig, text: &str, line: usize, reason: &str) {
+fn expect_wrong(rig: &Fixture, text: &str, line: usize, reason: &str) {
     let error = load(rig, text).expect_err(reason);
     let place = format!("changed.toml:{line}: ");
     assert!(

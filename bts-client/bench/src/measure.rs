@@ -55,7 +55,7 @@ impl Figures {
     /// Returns the share of decisions that took the fast path, or `None` if there were no decisions.
     pub(crate) fn fast_share(&self) -> Option<f64> {
         let count = |name| self.counters.get(name).copied().unwrap_or(0) as f64;
-        let (decided, locked) = (count(counters::DECIDED), count(counters::LOCKED));
+        let (decided, locked) = (count(counters::DECIDED), count(counters::COMMIT_VOTES));
         (decided > 0.0).then(|| (1.0 - locked / decided).max(0.0))
     }
 

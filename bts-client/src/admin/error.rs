@@ -22,7 +22,7 @@ pub enum ReplaceError {
     NoSuchReplica(ReplicaId),
     /// The replica would keep its key and its data. A new address needs no reconfiguration.
     #[error(
-        "replica {0} would keep its key and its data: add --certificate for another key, or --lost {index} if its \
+        "replica {0} would keep its private key and its data: add --certificate for another one, or --lost {index} if its \
          data is lost. To change only an address, edit cluster.toml on all machines, and restart the replicas",
         index = .0.0
     )]

@@ -40,7 +40,7 @@ pub struct Push {
 }
 
 impl Push {
-    /// Sets the priority.
+    /// Sets the priority. The default is [`Priority::Normal`].
     #[must_use]
     pub fn priority(self, priority: Priority) -> Self {
         Self { priority, ..self }

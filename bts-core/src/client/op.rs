@@ -33,13 +33,13 @@ impl fmt::Debug for TakeCallback {
 pub enum Op {
     /// Writes a tuple.
     Out { space: SpaceName, new: NewTuple },
-    /// Reads a matching tuple: `rdp`, or with `wait` `rd`.
+    /// Reads a matching tuple. Blocks if `wait` is set.
     Read {
         space: SpaceName,
         template: Template,
         wait: bool,
     },
-    /// Takes a matching tuple: `inp`, or with `wait` `in`; with [`TakeCallback::Swap`] a swap.
+    /// Takes a matching tuple. Blocks if `wait` is set. [`TakeCallback::Swap`] makes the operation a swap.
     Take {
         space: SpaceName,
         template: Template,

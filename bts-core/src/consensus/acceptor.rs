@@ -8,8 +8,8 @@
 //! - There is at most one prepare vote per ballot.
 //! - Only a prepared certificate of a higher ballot replaces `prepared`.
 
-use crate::consensus::certificate::{ValidCertificate, VoteKind};
-use crate::ids::{Ballot, TakeHash};
+use crate::consensus::certificate::{Statement, ValidCertificate, VoteKind};
+use crate::ids::{Ballot, EntryId, TakeHash};
 
 /// The state of an acceptor. Every change is durable before a message reveals it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -64,15 +64,19 @@ impl Acceptor {
         *self == Self::untouched()
     }
 
-    /// Returns the latest vote of each kind.
-    pub fn votes(&self) -> impl Iterator<Item = (VoteKind, Ballot, TakeHash)> {
+    /// Returns the latest vote of each kind. `id` names the instance of this acceptor.
+    pub fn votes(&self, id: &EntryId) -> impl Iterator<Item = (VoteKind, Statement)> {
         let first = self.first.map(|hash| (VoteKind::First, Ballot::ZERO, hash));
         let prepare = self
             .voted
             .map(|(ballot, hash)| (VoteKind::Prepare, ballot, hash));
         let prepared = self.prepared.as_ref().map(|prepared| prepared.statement());
         let commit = prepared.map(|it| (VoteKind::Commit, it.ballot, it.hash));
-        [first, prepare, commit].into_iter().flatten()
+        let votes = [first, prepare, commit].into_iter().flatten();
+        votes.map(move |(kind, ballot, hash)| {
+            let id = id.clone();
+            (kind, Statement { id, ballot, hash })
+        })
     }
 
     /// Checks whether the acceptor may give its first vote for `hash`. It may always repeat its vote.

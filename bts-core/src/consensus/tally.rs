@@ -62,7 +62,7 @@ impl Votes {
     }
 
     /// Returns the prepared certificate that the acceptor accepts next, if there is one. The replica waits as long as the
-    /// `missing` first votes can still decide on the fast path, unless others no longer wait.
+    /// `missing` first votes can still decide on the fast path, unless it has received a prepare or commit vote.
     pub fn next_prepared(
         &self,
         own: &Acceptor,

@@ -198,7 +198,7 @@ impl Collector {
                 self.forget_session(ctx, session);
             }
         }
-        ctx.store.unsettle_idle();
+        ctx.store.drop_unused_watermarks();
         ctx.effects.discard(ctx.store.take_obsolete());
     }
 

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::record::{Change, Record};
 use super::timers::{Timer, Timers};
+use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{Statement, VerifiedVote, VoteBatch, VoteKind};
 use crate::crypto::sign::Signer;
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
@@ -152,7 +153,7 @@ impl Effects {
         let lsn = Lsn(self.last.0 + 1);
         self.last = lsn;
         if let Some((kind, statement)) = change.vote() {
-            self.vote(kind, statement);
+            self.hold(Unsynced::Vote(kind, statement));
         }
         self.ready.records.push((lsn, change.to_record()));
         LoggedChange { lsn, change }
@@ -234,9 +235,11 @@ impl Effects {
         rises
     }
 
-    /// Holds a vote until everything logged so far is durable. Then [`Effects::take_votes`] returns it.
-    pub(super) fn vote(&mut self, kind: VoteKind, statement: Statement) {
-        self.hold(Unsynced::Vote(kind, statement));
+    /// Queues the votes of an acceptor again, after a restart. [`Effects::take_votes`] returns them.
+    pub(super) fn requeue_votes(&mut self, id: &EntryId, acceptor: &Acceptor) {
+        for (kind, statement) in acceptor.votes(id) {
+            self.hold(Unsynced::Vote(kind, statement));
+        }
     }
 
     fn hold(&mut self, held: Unsynced) {

@@ -1,11 +1,11 @@
 //! The records of a replica's write-ahead log. A `Change` is the verified form of a [`Record`].
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::ranges::WriterSession;
-use super::voting::Checked;
 use crate::consensus::certificate::{Certificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
 use crate::content::{
@@ -81,6 +81,25 @@ pub(super) enum Change {
     Expired(EntryId, ContentHash),
 }
 
+/// The subject of a vote or promise that has passed the checks in `voting.rs`, now or before the replica restarted.
+#[derive(Clone, Debug)]
+pub(super) struct Checked<T>(T);
+
+impl<T> Checked<T> {
+    /// Asserts that the checks have passed. The test `tidy` allows calls only here and in `voting.rs`.
+    pub(super) fn assertion(subject: T) -> Self {
+        Self(subject)
+    }
+}
+
+impl<T> Deref for Checked<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.0
+    }
+}
+
 impl Change {
     /// Converts a record, if this verifier accepts it.
     pub(super) fn from_record(own: &Verifier, record: Record) -> Result<Self, InvalidMessage> {
@@ -89,17 +108,17 @@ impl Change {
             Record::Entry(signed, copied_for) => {
                 Self::Entry(HeldContent::from_entry(own.entry(signed)?), copied_for)
             }
-            Record::FirstVote(take) => Self::FirstVote(Checked::from_log(own.take(take)?)),
+            Record::FirstVote(take) => Self::FirstVote(Checked::assertion(own.take(take)?)),
             Record::Entered(promise, named) => {
                 let named = takes(named).collect::<Result<_, _>>()?;
-                Self::Entered(Checked::from_log(own.signed_promise(promise)?), named)
+                Self::Entered(Checked::assertion(own.signed_promise(promise)?), named)
             }
             Record::PrepareVote(id, ballot, hash) => {
-                Self::PrepareVote(Checked::from_log(Statement { id, ballot, hash }))
+                Self::PrepareVote(Checked::assertion(Statement { id, ballot, hash }))
             }
             Record::CommitVote(certificate, take) => {
                 let prepared = PreparedTake::new(own.certificate(certificate)?, own.take(take)?)?;
-                Self::CommitVote(Checked::from_log(prepared))
+                Self::CommitVote(Checked::assertion(prepared))
             }
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Forgot(session, ranges) => Self::Forgot(session, ranges),

@@ -126,7 +126,7 @@ impl Replica {
             return Ok(replica);
         }
         replica.ctx.store.drop_leftovers();
-        replica.ctx.store.unsettle_idle();
+        replica.ctx.store.drop_unused_watermarks();
         replica.ctx.count("restart");
         replica.restart_expiry_timers();
         replica.instances.reopen(&mut replica.ctx);

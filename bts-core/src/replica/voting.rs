@@ -1,4 +1,4 @@
-//! The only code that gives votes and promises. The type of each argument says what must hold before:
+//! Gives and signs all votes and promises of a replica. The type of each argument says what must hold before:
 //!
 //! | step | needs |
 //! |---|---|
@@ -12,27 +12,25 @@
 use std::ops::Deref;
 
 use super::context::Context;
-use super::record::Change;
+use super::outputs::DurableVote;
+use super::record::{Change, Checked};
 use crate::codec;
-use crate::consensus::certificate::ValidCertificate;
+use crate::consensus::certificate::{ValidCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakePayload};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, EntryId};
+use crate::ids::{Ballot, EntryId, ReplicaId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
+use crate::message::PeerMessage;
 use crate::verified::Verified;
 
 /// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
 /// Take is not enough for a vote, because anybody can make an expiry Take.
 pub(super) struct VotableTake(Verified<TakePayload>);
 
-/// A [`VotableTake`] that the policy allows (A4, C6).
+/// A [`VotableTake`] that the policy allows (A4).
 pub(super) struct AllowedTake(Verified<TakePayload>);
-
-/// The subject of a vote or promise that has passed the checks of this module. A [`Change`] accepts no other.
-#[derive(Clone, Debug)]
-pub(super) struct Checked<T>(T);
 
 /// The reply to a request for a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +52,7 @@ impl Context {
         if own.first().is_some() {
             return FirstVote::Repeated;
         }
-        self.log(Change::FirstVote(Checked(take.0.clone())));
+        self.log(Change::FirstVote(Checked::assertion(take.0.clone())));
         FirstVote::New
     }
 
@@ -76,7 +74,10 @@ impl Context {
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let signed = self.verifier.signed_promise(signed);
         let signed = signed.expect("our own promise is well-formed");
-        self.log(Change::Entered(Checked(signed.clone()), takes.clone()));
+        self.log(Change::Entered(
+            Checked::assertion(signed.clone()),
+            takes.clone(),
+        ));
         (signed, takes)
     }
 
@@ -90,7 +91,7 @@ impl Context {
             return self.count("proposal refused");
         }
         if own.voted() != Some((ballot, hash)) {
-            self.log(Change::PrepareVote(Checked(statement.clone())));
+            self.log(Change::PrepareVote(Checked::assertion(statement.clone())));
         }
     }
 
@@ -98,7 +99,22 @@ impl Context {
     pub(super) fn commit_vote(&mut self, certificate: ValidCertificate, take: VotableTake) {
         let prepared = PreparedTake::new(certificate, take.0);
         let prepared = prepared.expect("the certificate names this Take");
-        self.log(Change::CommitVote(Checked(prepared)));
+        self.log(Change::CommitVote(Checked::assertion(prepared)));
+    }
+
+    /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.
+    pub(super) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
+        let (me, peers) = (self.options.id, self.peers());
+        self.effects.send_votes(&self.signer, me, &peers, votes)
+    }
+
+    /// Resends this replica's votes in an instance to peers.
+    pub(super) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
+        let votes: Vec<_> = self.store.acceptor(id).votes(id).collect();
+        if !votes.is_empty() {
+            let (batch, _) = VoteBatch::sign(&self.signer, self.options.id, votes);
+            self.send_peers(to, &PeerMessage::Votes(batch));
+        }
     }
 
     pub(super) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
@@ -131,21 +147,6 @@ impl Deref for AllowedTake {
     type Target = Verified<TakePayload>;
 
     fn deref(&self) -> &Self::Target {
-        &self.0
-    }
-}
-
-impl<T> Checked<T> {
-    /// Returns the subject of a record in the write-ahead log. The replica had checked it before it wrote the record.
-    pub(super) fn from_log(subject: T) -> Self {
-        Self(subject)
-    }
-}
-
-impl<T> Deref for Checked<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
         &self.0
     }
 }

@@ -62,7 +62,7 @@ fn none_needs_q_answers_in_round_2() {
 /// The "empty" of s2 arrives after round 2 was sent. It does not count for this sending, because there may be no instant at which
 /// all three replicas were empty.
 #[test]
-fn none_b3_iii_late_empty_does_not_count_for_the_current_round_2() {
+fn none_b3_late_empty_does_not_count_for_the_current_round_2() {
     let (mut harness, request) = Harness::reading();
     for replica in [0, 1, 3] {
         harness.reply(replica, request, empty(1));
@@ -97,7 +97,7 @@ fn none_b3_iii_late_empty_does_not_count_for_the_current_round_2() {
 
 /// An answer to round 2 counts only if it names the absence check and the nonce of the question.
 #[test]
-fn none_b3_answers_to_another_nonce_or_watch_do_not_count() {
+fn none_b3_answers_to_another_nonce_or_absence_check_do_not_count() {
     let (mut harness, request) = Harness::reading();
     harness.replies(0..3, request, &empty(5));
     let sent = round_2(&mut harness);
@@ -115,7 +115,7 @@ fn none_b3_answers_to_another_nonce_or_watch_do_not_count() {
 }
 
 #[test]
-fn none_b3_iv_lost_watch_repeats_round_1() {
+fn none_b3_lost_absence_check_repeats_round_1() {
     let (mut harness, request) = Harness::reading();
     harness.replies(0..3, request, &empty(1));
     let sent = round_2(&mut harness);
@@ -139,7 +139,7 @@ fn none_b3_iv_lost_watch_repeats_round_1() {
 
 /// s3 names an old entry. This does not matter, because the other three replicas are empty.
 #[test]
-fn none_b3_i_although_one_replica_reports_an_entry() {
+fn none_b3_although_one_replica_reports_an_entry() {
     let (mut harness, request) = Harness::reading();
     let junk = harness.entry(1);
     harness.reply(3, request, named(vec![in_full(&junk)]));

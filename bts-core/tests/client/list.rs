@@ -4,7 +4,7 @@ use bts_core::client::{Op, Outcome};
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, EntryId, RequestId};
-use bts_core::message::{Candidate, ClientBody, ReplyBody};
+use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
 
 use crate::harness::{Harness, any, space, tuple};
 use crate::reports::{by_hash, contested, given, in_full, removed};
@@ -97,7 +97,7 @@ fn list_requests_missing_content() {
 /// all replicas have given a vote for a Take, so the entry may be taken already. It is written back, and the replicas
 /// reply when they know the outcome.
 #[test]
-fn list_contested_entry_is_settled_before_the_listing_ends() {
+fn list_contested_entry_is_decided_before_the_listing_ends() {
     for is_taken in [false, true] {
         let mut harness = Harness::new(4, 1);
         let entry = harness.entry(1);
@@ -368,4 +368,16 @@ fn list_g1_secret_replacement_is_not_waited_for() {
         harness.reply(*replica, *request, page(Vec::new(), None));
     }
     assert!(listed(harness.outcome()).is_empty());
+}
+
+#[test]
+fn list_fails_when_a_weak_quorum_refuses_it() {
+    let mut harness = Harness::new(4, 1);
+    let asked = list(&mut harness);
+    let refused = Refused::Forbidden("no right to read".into());
+    for (replica, request) in &asked[..2] {
+        harness.assert_pending();
+        harness.reply(*replica, *request, ReplyBody::Refused(refused.clone()));
+    }
+    assert_eq!(harness.outcome(), Outcome::Refused(refused));
 }

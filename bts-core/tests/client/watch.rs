@@ -8,14 +8,14 @@ use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, TupleChange}
 use crate::harness::{Harness, any, space, tuple};
 
 /// A watch, and the end of the last page of each replica.
-struct Scene {
+struct Fixture {
     harness: Harness,
     handle: Handle,
     request: RequestId,
     cursors: [Option<Cursor>; 4],
 }
 
-impl Scene {
+impl Fixture {
     /// Starts a watch with the answers of this many replicas.
     fn started(answers: u16) -> Self {
         let mut harness = Harness::new(4, 1);
@@ -101,7 +101,7 @@ fn taken(number: u64) -> TupleChange {
 
 #[test]
 fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     let forged = TupleChange {
         tuple: tuple(9),
         ..written(1)
@@ -118,7 +118,7 @@ fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
 
 #[test]
 fn watch_r87_faulty_replica_cannot_reverse_or_hold_back_a_removal() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     assert_eq!(scene.report(0, &[written(1), taken(1), taken(2)]), []);
     assert_eq!(scene.report(3, &[taken(1), written(2), taken(2)]), []);
     let events = scene.report(1, &[written(1)]);
@@ -128,7 +128,7 @@ fn watch_r87_faulty_replica_cannot_reverse_or_hold_back_a_removal() {
 
 #[test]
 fn watch_r87_warns_after_gaps_of_f_plus_1_replicas() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     for _ in 0..2 {
         scene.send(3, &[written(1)], true);
         scene.send(3, &[], true);
@@ -141,7 +141,7 @@ fn watch_r87_warns_after_gaps_of_f_plus_1_replicas() {
 /// Malicious writers can give one replica many tuples that no other one ever reports.
 #[test]
 fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     for from in 1..4 {
         scene.report(from, &[]);
     }
@@ -160,7 +160,7 @@ fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
 
 #[test]
 fn watch_r87_warns_even_if_it_never_reads_a_quorum_of_journals_to_the_end() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     scene.report(0, &[written(1)]);
     scene.send(1, &[], true);
     scene.harness.pass_ms(40_000);
@@ -170,7 +170,7 @@ fn watch_r87_warns_even_if_it_never_reads_a_quorum_of_journals_to_the_end() {
 /// Replica 3 answers after the start, which counts as a gap.
 #[test]
 fn watch_r87_warns_once_if_a_gap_may_hide_a_report() {
-    let mut scene = Scene::started(3);
+    let mut scene = Fixture::started(3);
     assert_eq!(scene.report(3, &[]), []);
     assert_eq!(scene.report(0, &[written(1)]), []);
     assert_eq!(scene.idle(), [Missed]);
@@ -180,7 +180,7 @@ fn watch_r87_warns_once_if_a_gap_may_hide_a_report() {
 
 #[test]
 fn watch_r86_requests_no_new_page_until_the_caller_consumes_events() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     let many: Vec<_> = (0..256).map(written).collect();
     scene.report(0, &many);
     assert_eq!(scene.report(1, &many).len(), 256);
@@ -193,7 +193,7 @@ fn watch_r86_requests_no_new_page_until_the_caller_consumes_events() {
 
 #[test]
 fn watch_r86_continues_on_a_new_connection_until_it_is_cancelled() {
-    let mut scene = Scene::started(4);
+    let mut scene = Fixture::started(4);
     scene.report(0, &[written(1)]);
     scene.asked();
     scene.harness.input(Input::Disconnected(ReplicaId(0)));

@@ -15,13 +15,13 @@ use crate::support::{id_in, keys_of, signed, some_hash, take_payload};
 const WRITER: PublicKey = PublicKey([7; 32]);
 
 /// A cluster, a Take of the instance that all promises here are about, and some Takes of other instances.
-struct Scene {
+struct Fixture {
     cluster: Keys,
     take: Verified<TakePayload>,
     strangers: Vec<Verified<TakePayload>>,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let cluster = Keys::of_four();
         let client = cluster.client(40);
@@ -75,7 +75,7 @@ fn entry() -> EntryId {
 
 #[test]
 fn promise_of_another_signer_is_refused() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let payload = codec::encode(&scene.promise());
     let verifier = &scene.cluster.verifier;
     let by_replica = scene.cluster.replicas[2].sign(Kind::Promise, payload.clone());
@@ -100,7 +100,7 @@ fn promise_of_another_signer_is_refused() {
 
 #[test]
 fn promise_ill_formed_is_refused() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let good = scene.promise();
     assert_eq!(scene.refusal(&good), None);
     let ballot = PromisePayload {
@@ -123,7 +123,7 @@ fn promise_ill_formed_is_refused() {
 
 #[test]
 fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let with = |kind, said: &Statement| {
         let prepared = Some(scene.prepared(kind, said));
         scene.fault(&PromisePayload {
@@ -170,7 +170,7 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
 
 #[test]
 fn promise_e9_first_vote_needs_its_take() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let first = Some(some_hash(1));
     let unknown = PromisePayload {
         first,
@@ -197,7 +197,7 @@ fn promise_e9_first_vote_needs_its_take() {
 
 #[test]
 fn promise_e9_other_invalid_takes_are_ignored() {
-    let scene = Scene::new();
+    let scene = Fixture::new();
     let naming = |takes| PromisePayload {
         first: None,
         takes,

@@ -10,13 +10,13 @@ use crate::signed_messages::{Client, Target, any, task};
 use crate::support::{Plan, World};
 
 /// A single replica whose pages have one change, and a client.
-struct Scene {
+struct Fixture {
     world: World,
     client: Client,
     takes: u64,
 }
 
-impl Scene {
+impl Fixture {
     fn new(journal_removals: usize) -> Self {
         let mut plan = Plan {
             n: 1,
@@ -89,7 +89,7 @@ fn watch(cursor: Option<Cursor>) -> ClientBody {
 
 #[test]
 fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
-    let mut scene = Scene::new(10);
+    let mut scene = Fixture::new(10);
     let (one, two) = (scene.out(1), scene.out(2));
     scene.take(&one, None);
     let start = scene.end();
@@ -119,7 +119,7 @@ fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
 #[test]
 fn journal_r86_reports_one_gap_if_unread_changes_were_dropped() {
     for (kept, left) in [(0, vec![]), (1, vec![2, -2])] {
-        let mut scene = Scene::new(kept);
+        let mut scene = Fixture::new(kept);
         let (start, one) = (scene.end(), scene.out(1));
         scene.take(&one, None);
         let (middle, two) = (scene.end(), scene.out(2));
@@ -138,7 +138,7 @@ fn journal_r86_reports_one_gap_if_unread_changes_were_dropped() {
 fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
     let all = [1, -1, 2, -2, 3, -3, 4];
     for subset in 0_u32.. {
-        let mut scene = Scene::new(10);
+        let mut scene = Fixture::new(10);
         let (mut cursors, mut target) = (vec![scene.end()], scene.out(1));
         for replacement in [Some(task(2)), Some(task(3)), None] {
             target = scene.take(&target, replacement.map(Into::into));
@@ -166,12 +166,12 @@ fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
 
 #[test]
 fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
-    let mut scene = Scene::new(10);
-    let notices = |scene: &Scene| {
+    let mut scene = Fixture::new(10);
+    let notices = |scene: &Fixture| {
         let replies = scene.world.replies.iter();
         replies.filter(|it| it.3 == ReplyBody::Changed).count()
     };
-    let wait = |scene: &mut Scene| {
+    let wait = |scene: &mut Fixture| {
         let body = watch(Some(scene.end()));
         scene.world.send(&scene.client, 0, body)
     };

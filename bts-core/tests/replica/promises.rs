@@ -5,9 +5,9 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId};
-use bts_core::message::{ClientBody, PeerMessage};
+use bts_core::message::{ClientBody, FetchReply, PeerMessage};
 use bts_core::misbehavior::Evidence;
-use bts_core::replica::{Event, Input};
+use bts_core::replica::{Event, Input, Principal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
@@ -126,6 +126,21 @@ fn recover_promise_with_an_invalid_prepared_certificate_is_reported() {
     let blamed = |(_, e): &(u16, Event)| matches!(e, Event::Forged { .. });
     assert!(world.events.iter().any(blamed));
     assert_eq!(world.ballot(0, &target.id), Ballot(0));
+}
+
+#[test]
+fn recover_promise_of_another_replica_and_forged_take_are_reported() {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let mut take = client.take(&target, 1);
+    let promise = promise_of(&target.id, 1, &[world.hash(&take)]);
+    let relayed = promised(&world, 2, &promise, &[&take]);
+    take.seal.signature[0] ^= 1;
+    for message in [relayed, PeerMessage::FetchReply(FetchReply::Take(take))] {
+        world.events.clear();
+        world.peer(3, 0, message);
+        let sender = Principal::Replica(ReplicaId(3));
+        assert!(matches!(world.events[..], [(0, Event::Forged { by, .. })] if by == sender));
+    }
 }
 
 /// A proposal with more promises than there are replicas is refused before any is checked.

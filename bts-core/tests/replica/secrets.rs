@@ -20,7 +20,7 @@ use crate::support::{Plan, World};
 const SECRET: &str = "the word is swordfish";
 
 /// A real replica with a public entry, and Alice's Take that replaces it.
-struct Scene {
+struct Fixture {
     world: World,
     alice: Client,
     bob: Client,
@@ -28,7 +28,7 @@ struct Scene {
     take: SignedBytes,
 }
 
-impl Scene {
+impl Fixture {
     fn new(policy: Policy, attributes: impl Fn(&Client) -> Option<Attributes>) -> Self {
         let mut world = World::new(Plan {
             real: vec![0],
@@ -113,7 +113,7 @@ fn only(readers: &[&Client]) -> Option<Attributes> {
 /// a client that asks for a removed entry learns that it is gone, but not which tuple replaced it.
 #[test]
 fn secrets_g1_removal_does_not_reveal_the_replacement() {
-    let mut scene = Scene::hidden();
+    let mut scene = Fixture::hidden();
     scene.decide();
     let theft = scene.bob.take(&scene.target, 1);
     for body in [
@@ -132,7 +132,7 @@ fn secrets_g1_removal_does_not_reveal_the_replacement() {
 
 #[test]
 fn secrets_g1_losing_client_learns_only_that_it_lost() {
-    let mut scene = Scene::hidden();
+    let mut scene = Fixture::hidden();
     let rival = scene.bob.take(&scene.target, 1);
     let asked = scene
         .world
@@ -148,7 +148,7 @@ fn secrets_g1_losing_client_learns_only_that_it_lost() {
 /// R-4.2d: reads that wait until a pending Take is decided are not sent this Take.
 #[test]
 fn secrets_g1_pending_take_is_not_sent_to_readers() {
-    let mut scene = Scene::hidden();
+    let mut scene = Fixture::hidden();
     let vote = ClientBody::Take(bare(&scene.take));
     let told = scene.world.ask(&scene.alice, 0, vote);
     assert_eq!(told, Some(ReplyBody::Voted));
@@ -172,7 +172,7 @@ fn secrets_g1_pending_take_is_not_sent_to_readers() {
 /// Bob gets the replacement neither by its id nor in a listing. Its proof is the decision.
 #[test]
 fn secrets_g1_replacement_is_hidden_from_other_clients() {
-    let mut scene = Scene::hidden();
+    let mut scene = Fixture::hidden();
     scene.decide();
     let replacement = scene.world.replacement_of(&scene.decision());
     let answer = scene.bob_asks(replacement.fetch());
@@ -185,7 +185,7 @@ fn secrets_g1_replacement_is_hidden_from_other_clients() {
 /// A client that may read one content of an id may not read the others for that reason.
 #[test]
 fn secrets_g1_each_content_has_its_own_readers() {
-    let mut scene = Scene::hidden();
+    let mut scene = Fixture::hidden();
     let (id, secret) = (scene.target.id.clone(), Tuple(vec![SECRET.into()]));
     let entry = scene
         .alice
@@ -216,7 +216,7 @@ fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
     let mut policy = Policy::default();
     let name = SpaceName::new("jobs").expect("a good name");
     policy.spaces.insert(name, rights);
-    let mut scene = Scene::new(policy, |_| None);
+    let mut scene = Fixture::new(policy, |_| None);
     scene.decide();
     let replacement = scene.world.replacement_of(&scene.decision());
     let answer = scene.bob_asks(replacement.fetch());
@@ -239,14 +239,14 @@ fn secrets_replacement_is_sent_to_its_readers() {
         })
     };
     let nobody_to_read = |_: &Client| only(&[]);
-    let are_given_it = |mut scene: Scene| {
+    let are_given_it = |mut scene: Fixture| {
         scene.decide();
         let replacement = scene.world.replacement_of(&scene.decision());
         [scene.alice, scene.bob].map(|client| is_held(&mut scene.world, &client, 0, &replacement))
     };
-    let scene = Scene::new(Policy::default(), for_alice_to_take);
+    let scene = Fixture::new(Policy::default(), for_alice_to_take);
     assert_eq!(are_given_it(scene), [true, true]);
-    let scene = Scene::new(Policy::default(), nobody_to_read);
+    let scene = Fixture::new(Policy::default(), nobody_to_read);
     assert_eq!(are_given_it(scene), [false, false]);
 }
 

@@ -13,7 +13,7 @@ use super::format::{SEGMENT_BYTES, State};
 const RESERVE_FRACTION: u64 = 8;
 const RESERVE_MIN: u64 = 4 * SEGMENT_BYTES;
 const RESERVE_MAX: u64 = 128 * SEGMENT_BYTES;
-/// After a shortage, the store accepts new entries again when the free space exceeds the reserve by the reserve divided by this.
+/// Hysteresis: after a shortage, writes resume when the free space exceeds `reserve + reserve / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
 /// The space of one store.

@@ -31,7 +31,7 @@ use tokio::time::timeout;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The files of a cluster. Each test starts the replicas that it needs.
-pub(crate) struct Rig {
+pub(crate) struct Fixture {
     pub(crate) dir: TempDir,
     pub(crate) cluster: Cluster,
 }
@@ -108,7 +108,7 @@ fn long_report() -> ReplyBody {
     }))
 }
 
-impl Rig {
+impl Fixture {
     /// Creates a cluster on free ports of this host, with the clients `w1` and `w2`. The replicas store nothing.
     pub(crate) fn new(replicas: u32) -> Self {
         let dir = create_files(replicas, &["w1", "w2"]).expect("a deployment");
@@ -296,7 +296,7 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
 
 /// Connects by QUIC alone, and sends this Hello and the bytes in `then`.
 pub(crate) async fn raw_hello(
-    rig: &Rig,
+    rig: &Fixture,
     name: &str,
     index: u16,
     hello: &Hello,
@@ -318,7 +318,7 @@ pub(crate) async fn raw_hello(
 }
 
 /// Returns the reason why a connection without a certificate ends.
-pub(crate) async fn dial_without_certificate(rig: &Rig, index: u16) -> String {
+pub(crate) async fn dial_without_certificate(rig: &Fixture, index: u16) -> String {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
     let authority = std::fs::read(rig.path().join("ca.crt")).expect("a file");
     let mut roots = rustls::RootCertStore::empty();
@@ -340,7 +340,7 @@ pub(crate) async fn dial_without_certificate(rig: &Rig, index: u16) -> String {
 }
 
 async fn raw_dial(
-    rig: &Rig,
+    rig: &Fixture,
     config: quinn::ClientConfig,
     index: u16,
 ) -> Result<quinn::Connection, quinn::ConnectionError> {

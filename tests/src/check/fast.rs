@@ -132,8 +132,8 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
 }
 
 /// Reports "none" or a listing that missed an entry. "None" means that there was a moment at which nothing matched. Each matching
-/// entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing may look at
-/// each entry at another moment, so there a single entry must rule out all of them.
+/// entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not atomic:
+/// it is wrong only if it omits an entry that was present throughout.
 fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> {
     let ended = operation.ended.filter(|_| is_blind(operation))?;
     let matching = evidence.matching(operation).into_iter();

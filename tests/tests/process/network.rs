@@ -11,7 +11,7 @@ use crate::NODE;
 
 #[tokio::test]
 async fn network_loss_and_delay_are_survived() {
-    let rig = Rig::start().await;
+    let rig = Fixture::start().await;
     let bad = NetworkConditions {
         loss_percent: 8,
         delay_ms_max: 30,
@@ -25,7 +25,7 @@ async fn network_loss_and_delay_are_survived() {
 
 #[tokio::test]
 async fn network_one_way_cuts_are_survived() {
-    let rig = Rig::start().await;
+    let rig = Fixture::start().await;
     let mut workers = rig.workers().await;
     workers.start(16);
     for replica in 0..4 {
@@ -45,7 +45,7 @@ async fn network_one_way_cuts_are_survived() {
 
 #[tokio::test]
 async fn network_cut_longer_than_the_idle_timeout_is_survived() {
-    let rig = Rig::start().await;
+    let rig = Fixture::start().await;
     let mut workers = rig.workers().await;
     workers.start(12);
     workers.operations(10).await;
@@ -57,12 +57,12 @@ async fn network_cut_longer_than_the_idle_timeout_is_survived() {
 }
 
 /// A cluster with a proxy in front of each replica.
-struct Rig {
+struct Fixture {
     cluster: Cluster,
     proxies: BTreeMap<ReplicaId, Proxy>,
 }
 
-impl Rig {
+impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
         let mut proxies = BTreeMap::new();

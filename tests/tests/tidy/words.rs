@@ -50,17 +50,35 @@ fn words_core_is_deterministic() {
     );
 }
 
-/// only the file that checks the rights of clients shows Takes to them.
+/// Code that bypasses a check, each with the files of the replica that may contain it.
+const PRIVILEGED: &[(&str, &[&str])] = &[
+    // a reply may contain a Take only if the client may read it.
+    ("Disclosed(", &["disclose.rs"]),
+    // votes and promises follow from the state of the acceptor.
+    ("Checked::assertion(", &["voting.rs", "record.rs"]),
+    ("self.signer", &["voting.rs"]),
+    ("ctx.signer", &[]),
+    // the store applies only changes that are in a write-ahead log.
+    (
+        "LoggedChange::from_log(",
+        &["replay.rs", "reconfiguration/snapshot.rs"],
+    ),
+];
+
 #[test]
-fn words_takes_are_disclosed_in_one_place() {
-    let findings: Vec<String> = tree::files("rs")
-        .iter()
-        .filter(|file| file.path.starts_with("bts-core/src/replica/"))
-        .filter(|file| !file.path.ends_with("/disclose.rs"))
-        .flat_map(|file| occurrences(file, &["Disclosed("], |line| line))
-        .collect();
+fn words_privileged_code_stays_in_its_files() {
+    let mut findings = Vec::new();
+    for file in tree::files("rs") {
+        if let Some(path) = file.path.strip_prefix("bts-core/src/replica/") {
+            let forbidden = PRIVILEGED
+                .iter()
+                .filter(|(_, files)| !files.contains(&path));
+            let forbidden: Vec<_> = forbidden.map(|(code, _)| *code).collect();
+            findings.extend(occurrences(&file, &forbidden, |line| line));
+        }
+    }
     demand_none(
-        "a reply contains a Take that nobody checked: use bts-core/src/replica/disclose.rs",
+        "this code bypasses a check: use the file that makes it",
         &findings,
     );
 }

@@ -29,7 +29,7 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
                                      in templates, {"type": "int"}, null
 
 Exit codes:
-  0  success; status: all replicas answer, and none is in trouble or faulty
+  0  success; status: all replicas answer, and none is full or faulty
   1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
      not match; status: degraded, but with a quorum
   2  mistake in the arguments, the settings or a file

@@ -338,8 +338,8 @@ impl AntiEntropy {
     }
 }
 
-/// Orders missing contents for one peer. Several peers usually list the same contents to a replica that was away. So the replica
-/// begins with a different share at each of them, and then goes through the other shares from the end. It fetches a content twice
+/// Orders missing contents for one peer. Several peers usually list the same contents to a replica that was away. The replica
+/// partitions them by hash. It asks each peer for its own share first, and then for the others in reverse order. It fetches a content twice
 /// only if a peer is slow.
 fn in_turns(missing: impl Iterator<Item = Item>, share: usize, shares: usize) -> VecDeque<Item> {
     let is_own = |(_, hash): &Item| {

@@ -13,7 +13,7 @@ use crate::replica::quota::{Quota, charge_of_replacement};
 /// The room on a replica's disk. The texts give operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Room {
-    /// There is room for everything.
+    /// More than the reserve is free.
     #[default]
     Enough,
     /// Only the reserve is left. Operations must not store more than they remove.

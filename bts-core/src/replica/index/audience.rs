@@ -40,11 +40,11 @@ impl Viewer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
     /// Every client may read and take the entry.
-    Everybody,
+    Unrestricted,
     /// Every client may read the entry, or take it if `is_take` is true.
-    All { is_take: bool },
+    AnyClient { is_take: bool },
     /// This client may read the entry, or take it if `is_take` is true.
-    One { is_take: bool, key: PublicKey },
+    OneClient { is_take: bool, key: PublicKey },
 }
 
 impl Audience {
@@ -52,7 +52,7 @@ impl Audience {
     pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
         let lists = attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref()));
         let (readers, takers) = match lists {
-            (None, None) => return vec![Self::Everybody],
+            (None, None) => return vec![Self::Unrestricted],
             // To take an entry, a client must also have the right to read it.
             (Some(read), Some(take)) => {
                 let both = take.iter().filter(|key| read.contains(key));
@@ -62,10 +62,10 @@ impl Audience {
             (None, Some(take)) => (None, Some(take.to_vec())),
         };
         let audiences = |keys: Option<Vec<PublicKey>>, is_take| match keys {
-            None => vec![Self::All { is_take }],
+            None => vec![Self::AnyClient { is_take }],
             Some(keys) => keys
                 .into_iter()
-                .map(|key| Self::One { is_take, key })
+                .map(|key| Self::OneClient { is_take, key })
                 .collect(),
         };
         let mut all = audiences(readers, false);
@@ -77,9 +77,9 @@ impl Audience {
     pub(super) fn including(viewer: &Viewer) -> [Self; 3] {
         let Viewer { key, is_take } = *viewer;
         [
-            Self::Everybody,
-            Self::All { is_take },
-            Self::One { is_take, key },
+            Self::Unrestricted,
+            Self::AnyClient { is_take },
+            Self::OneClient { is_take, key },
         ]
     }
 
@@ -87,9 +87,9 @@ impl Audience {
     pub(super) fn key(self, bound: Digest) -> Projection {
         let hasher = || Hasher::new(Domain::Audience).part(&bound.0);
         projection(match self {
-            Self::Everybody => bound,
-            Self::All { is_take } => hasher().number(u64::from(is_take)).finish(),
-            Self::One { is_take, key } => {
+            Self::Unrestricted => bound,
+            Self::AnyClient { is_take } => hasher().number(u64::from(is_take)).finish(),
+            Self::OneClient { is_take, key } => {
                 let hasher = hasher().number(u64::from(is_take));
                 hasher.part(&key.0).finish()
             }

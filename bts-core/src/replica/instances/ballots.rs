@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Instances;
-use super::pending::{Pending, Promised, rank, rank_with_ties};
+use super::pending::{Opener, Pending, Promised, rank, rank_with_ties};
 use crate::consensus::ballot::owner;
 use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
@@ -136,7 +136,10 @@ impl Instances {
             }
         };
         for take in promise.allowed().values().cloned().collect::<Vec<_>>() {
-            let opener = (take.client, replica);
+            let opener = Opener {
+                charged_to: take.client,
+                sender: replica,
+            };
             self.add_take(ctx, take, Some(opener));
         }
         let Some(pending) = self.pending.get_mut(&id) else {

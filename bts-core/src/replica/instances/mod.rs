@@ -180,9 +180,7 @@ impl Instances {
                 }
             }
             // The replica may have stopped before it sent these votes.
-            for (kind, statement) in ctx.own_votes(&id) {
-                ctx.effects.vote(kind, statement);
-            }
+            ctx.effects.requeue_votes(&id, ctx.store.acceptor(&id));
             if let Some((promise, takes)) = promise {
                 self.add_promise(ctx, promise, takes);
             }

@@ -19,9 +19,13 @@ const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes while somebody waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// Identifies what opened an instance: the peer that sent the message, and the public key of the Take's client or of this peer.
-/// The number of instances is limited for each such pair (C6).
-pub(super) type Opener = (PublicKey, ReplicaId);
+/// The cause of an open instance. The number of instances is limited for each opener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::replica) struct Opener {
+    /// The client key of the Take in a promise, or the public key of the sender of a vote.
+    pub(super) charged_to: PublicKey,
+    pub(super) sender: ReplicaId,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Pending {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Instances;
-use super::pending::Pending;
+use super::pending::{Opener, Pending};
 use crate::consensus::certificate::{
     Statement, ValidCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
@@ -11,7 +11,7 @@ use crate::content::{DecidedTake, TakePayload};
 use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
-use crate::message::{FetchKey, PeerMessage};
+use crate::message::FetchKey;
 use crate::misbehavior::Evidence;
 use crate::replica::Principal;
 use crate::replica::context::Context;
@@ -47,10 +47,9 @@ impl Instances {
             return false;
         }
         let votes = std::mem::take(&mut self.unsent.votes);
-        let (me, peers) = (ctx.options.id, ctx.peers());
-        let own = ctx.effects.send_votes(&ctx.signer, me, &peers, votes);
+        let own = ctx.send_votes(votes);
         ctx.count("votes sent");
-        self.count_votes(ctx, me, own);
+        self.count_votes(ctx, ctx.options.id, own);
         true
     }
 
@@ -91,7 +90,10 @@ impl Instances {
 
     fn count_votes(&mut self, ctx: &mut Context, from: ReplicaId, votes: Vec<VerifiedVote>) {
         let opener = ctx.key_of(Principal::Replica(from));
-        let opener = opener.map(|key| (key, from));
+        let opener = opener.map(|charged_to| Opener {
+            charged_to,
+            sender: from,
+        });
         let mut counted = BTreeSet::new();
         for vote in votes {
             let id = vote.statement().id.clone();
@@ -155,7 +157,7 @@ impl Instances {
         if ballot > ctx.store.promised(id) {
             self.enter(ctx, id, ballot);
         }
-        ctx.count(counters::LOCKED);
+        ctx.count(counters::COMMIT_VOTES);
         ctx.commit_vote(certificate, take);
         true
     }
@@ -236,26 +238,5 @@ impl Instances {
             pending.takes.insert(take.hash(), take);
         }
         self.advance(ctx, &id);
-    }
-}
-
-impl Context {
-    /// Returns the latest votes of this replica in an instance.
-    pub(super) fn own_votes(&self, id: &EntryId) -> Vec<(VoteKind, Statement)> {
-        let votes = self.store.acceptor(id).votes();
-        let votes = votes.map(|(kind, ballot, hash)| {
-            let id = id.clone();
-            (kind, Statement { id, ballot, hash })
-        });
-        votes.collect()
-    }
-
-    /// Resends this replica's votes in an instance to peers.
-    pub(super) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
-        let votes = self.own_votes(id);
-        if !votes.is_empty() {
-            let (batch, _) = VoteBatch::sign(&self.signer, self.options.id, votes);
-            self.send_peers(to, &PeerMessage::Votes(batch));
-        }
     }
 }

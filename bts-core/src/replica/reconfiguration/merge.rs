@@ -1,13 +1,4 @@
-//! Merges snapshots into one state, which depends only on the snapshots. For each entry, the first row that applies
-//! decides:
-//!
-//! | the snapshots contain | the entry is |
-//! |---|---|
-//! | `f+1` claims that it was removed, without the decision | removed |
-//! | decisions, or votes that determine a Take by a or b | taken. If the last Take is a swap, its replacement is present |
-//! | a content | present, without any votes |
-//!
-//! docs/protocol.md says why this is safe.
+//! Merges snapshots into one state, which depends only on the snapshots. docs/protocol-extensions.md has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

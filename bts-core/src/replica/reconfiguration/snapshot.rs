@@ -1,4 +1,4 @@
-//! Snapshots: the log of a stopped replica, under one signature. A faulty replica can leave out records, and lie about
+//! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records, and lie about
 //! its votes and about removed entries and settled Takes. It cannot forge entries, Takes and decisions: their signatures are
 //! verified here.
 

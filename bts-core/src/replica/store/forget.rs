@@ -52,7 +52,7 @@ impl Store {
     }
 
     /// Drops the settled numbers of sessions that have won no kept decision.
-    pub(in crate::replica) fn unsettle_idle(&mut self) {
+    pub(in crate::replica) fn drop_unused_watermarks(&mut self) {
         let (removed, obsolete) = (&self.removed, &mut self.obsolete);
         self.settled.retain(|session, (_, lsn)| {
             let is_idle = !removed.has_won(session);
