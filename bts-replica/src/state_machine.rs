@@ -50,6 +50,24 @@ impl fmt::Debug for Start<'_> {
     }
 }
 
+impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
+    fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
+        M::handle(self, now, input, out);
+    }
+
+    fn deadline(&self) -> Option<(Time, &'static str)> {
+        M::deadline(self)
+    }
+
+    fn stream_next(&self, peer: ReplicaId) -> u64 {
+        M::stream_next(self, peer)
+    }
+
+    fn stopped(&self) -> Option<Digest> {
+        M::stopped(self)
+    }
+}
+
 impl StateMachine for Replica {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         Self::handle(self, now, input, out);

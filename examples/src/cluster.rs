@@ -1,43 +1,70 @@
-//! A cluster inside this process, with one thread per replica, for examples and tests. It stores nothing on disk but its
-//! settings. A real deployment runs `bts-replica` on separate machines, as the README shows.
+//! An *embedded* cluster: it runs inside this process, with one thread per replica, for examples and tests. A real deployment
+//! runs `bts-replica` on separate machines, as the README shows.
 
+use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
+use bts_certs::Validity;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::{DirectoryError, Existing};
 use bts_client::{Client, Config, Space};
-use bts_core::replica::Unreplayable;
+use bts_core::replica::{Replica, Unreplayable};
+use bts_link::toml_file::FileError;
 use bts_replica::{RunError, Settings, Start, StateMachine};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 
-use crate::faulty_replica::FaultyReplica;
+use crate::faults::Liar;
 
-/// Why the cluster could not be made.
+/// The name of the client, unless the caller chooses names.
+pub const CLIENT: &str = "alice";
+
+/// The disk space of each replica that keeps its data.
+const STORE_BYTES: u64 = 64 << 20;
+
+/// The state machine of a replica, correct or with [faults](crate::faults).
+pub type Machine = Box<dyn StateMachine>;
+
+/// Why the cluster could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
     /// Keys, certificates or settings could not be written.
-    #[error("cannot create a temporary cluster: {0}")]
+    #[error("cannot create the embedded cluster: {0}")]
     Folder(#[from] DirectoryError),
     /// The operating system provided no folder or port.
-    #[error("cannot create a temporary cluster: {0}")]
+    #[error("cannot create the embedded cluster: {0}")]
     System(#[from] io::Error),
+    /// The files of an earlier run are damaged.
+    #[error(
+        "cannot start the embedded cluster: {0}. To begin again without data, delete its folder"
+    )]
+    Settings(#[from] FileError),
 }
 
 /// Starts four replicas, one of which lies, and returns a space in this cluster.
 pub async fn playground() -> Result<(Cluster, Space), Box<dyn std::error::Error>> {
-    let cluster = Cluster::start_with_faulty(4, 1, &["alice"])?;
-    let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
+    let cluster = Cluster::start_with_faulty(4, 1, &[CLIENT])?;
+    let client = Client::connect(Config::load(cluster.settings(CLIENT))?).await?;
     Ok((cluster, client.space("demo")?))
 }
 
 /// Replicas that run until this is dropped.
 #[derive(Debug)]
 pub struct Cluster {
-    folder: TempDir,
+    folder: Folder,
     replicas: Vec<Running>,
+}
+
+#[derive(Debug)]
+enum Folder {
+    Temporary(TempDir),
+    /// A folder that stays. Only the process that has locked the file runs the replicas.
+    Kept {
+        path: PathBuf,
+        _lock: File,
+    },
 }
 
 /// A replica that runs on a thread of its own.
@@ -48,7 +75,7 @@ pub struct Running {
 }
 
 impl Cluster {
-    /// Starts `replicas` replicas, and makes certificates for these clients.
+    /// Starts `replicas` replicas that store nothing, and makes certificates for these clients.
     pub fn start(replicas: u32, clients: &[&str]) -> Result<Self, ClusterError> {
         Self::start_with_faulty(replicas, 0, clients)
     }
@@ -59,30 +86,82 @@ impl Cluster {
         faulty: u32,
         clients: &[&str],
     ) -> Result<Self, ClusterError> {
-        let folder = create_files(replicas, clients)?;
-        let start = |index| {
-            let settings = settings_path(folder.path(), &format!("replica-{index}"));
-            let settings = Settings::load(&settings).expect("the settings were just written");
+        let folder = Folder::Temporary(create_files(replicas, clients)?);
+        Self::run(folder, replicas, move |index, replica| {
             match index + faulty >= replicas {
-                true => Running::start(settings, FaultyReplica::new),
-                false => Running::start(settings, bts_replica::replica),
+                true => Box::new(Liar::new(replica)),
+                false => Box::new(replica),
             }
+        })
+    }
+
+    /// Starts replicas that store nothing, for the client [`CLIENT`]. `wrap` gets the index and the correct state machine of each
+    /// replica, and can add faults.
+    pub fn start_with(
+        replicas: u32,
+        wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
+    ) -> Result<Self, ClusterError> {
+        let folder = create_files(replicas, &[CLIENT])?;
+        Self::run(Folder::Temporary(folder), replicas, wrap)
+    }
+
+    /// Does the same, but keeps the data in a folder, so that the next run continues with it. If another process runs this
+    /// cluster already, starts no replicas.
+    pub fn open_with(
+        folder: &Path,
+        replicas: u32,
+        wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
+    ) -> Result<Self, ClusterError> {
+        fs::create_dir_all(folder)?;
+        let lock = File::create(folder.join("lock"))?;
+        let replicas = match lock.try_lock() {
+            Ok(()) => replicas,
+            Err(TryLockError::WouldBlock) => 0,
+            Err(TryLockError::Error(error)) => return Err(error.into()),
         };
-        let replicas = (0..replicas).map(start).collect();
-        Ok(Self { folder, replicas })
+        if replicas > 0 && !settings_path(folder, CLIENT).exists() {
+            create_durable_files(folder, replicas)?;
+        }
+        let path = folder.to_owned();
+        Self::run(Folder::Kept { path, _lock: lock }, replicas, wrap)
+    }
+
+    fn run(
+        folder: Folder,
+        replicas: u32,
+        wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
+    ) -> Result<Self, ClusterError> {
+        let mut cluster = Self {
+            folder,
+            replicas: Vec::new(),
+        };
+        for index in 0..replicas {
+            let (settings, wrap) = (replica_settings(cluster.folder(), index)?, wrap.clone());
+            let make = move |start: Start<'_>| Ok(wrap(index, bts_replica::replica(start)?));
+            cluster.replicas.push(Running::start(settings, make));
+        }
+        Ok(cluster)
+    }
+
+    /// Returns the number of replicas that this process has started.
+    pub fn replicas(&self) -> usize {
+        self.replicas.len()
     }
 
     /// Returns the path of the settings of a client.
     pub fn settings(&self, client: &str) -> PathBuf {
-        settings_path(self.folder.path(), client)
+        settings_path(self.folder(), client)
     }
 
-    /// Returns the folder with all settings. It is deleted when the cluster is dropped.
+    /// Returns the folder with all settings. A temporary one is deleted when the cluster is dropped.
     pub fn folder(&self) -> &Path {
-        self.folder.path()
+        match &self.folder {
+            Folder::Temporary(folder) => folder.path(),
+            Folder::Kept { path, .. } => path,
+        }
     }
 
-    /// Stops a replica permanently.
+    /// Stops a replica for the rest of this run.
     pub fn stop(&mut self, replica: usize) {
         // If the replica failed, it has printed the error.
         let _ = self.replicas[replica].stop();
@@ -149,4 +228,21 @@ pub fn create_files(replicas: u32, clients: &[&str]) -> Result<TempDir, ClusterE
     let plan = DeploymentPlan::temporary(replicas, clients)?;
     create_deployment(folder.path(), &plan, Existing::Keep)?;
     Ok(folder)
+}
+
+/// Creates the files of a cluster on loopback whose replicas keep their data, with the client [`CLIENT`].
+pub fn create_durable_files(folder: &Path, replicas: u32) -> Result<(), ClusterError> {
+    let mut plan = DeploymentPlan::temporary(replicas, vec![CLIENT.into()])?;
+    plan.in_memory = false;
+    plan.members.validity = Validity::days(3650);
+    plan.members.authority_validity = Validity::days(3650);
+    create_deployment(folder, &plan, Existing::Keep)?;
+    Ok(())
+}
+
+/// Loads the settings of a replica, and limits its disk space. Otherwise it would reserve up to 1 GiB.
+fn replica_settings(folder: &Path, index: u32) -> Result<Settings, ClusterError> {
+    let mut settings = Settings::load(&settings_path(folder, &format!("replica-{index}")))?;
+    settings.storage.store_bytes = Some(STORE_BYTES);
+    Ok(settings)
 }

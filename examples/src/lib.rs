@@ -1,14 +1,16 @@
-//! Examples of programs that use BTS. The first comment of each program says what it shows. This library contains the code that
+//! Examples of programs that use BTS. `examples/README.md` lists them. This library contains the code that
 //! they share.
 
 #![warn(missing_docs)]
 
 pub mod cluster;
-mod faulty_replica;
-pub mod lab;
+mod command;
+pub mod faults;
 pub mod picture;
+pub mod workers;
 
 pub use cluster::playground;
+pub use command::{Lab, Result, Target, exit_code, run};
 
 /// Tests the examples of the guide.
 #[cfg(doctest)]

@@ -1,15 +1,20 @@
-//! `hello`: starts a cluster of four replicas in this process, and shows the operations of a tuple space.
-//!
-//! The program prints the results. It needs no setup, and deletes its files at the end.
+//! `hello`: the operations of a tuple space.
 
-use bts_client::{Client, Config, template};
-use bts_examples::cluster::Cluster;
+use std::process::ExitCode;
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Four replicas tolerate one that lies. To use your own cluster, load its client settings instead.
-    let cluster = Cluster::start(4, &["me"])?;
-    let client = Client::connect(Config::load(cluster.settings("me"))?).await?;
+use bts_client::template;
+use bts_examples::cluster::{CLIENT, Cluster};
+use bts_examples::{Result, Target};
+use clap::Parser;
+
+fn main() -> ExitCode {
+    bts_examples::run(hello(Target::parse()))
+}
+
+async fn hello(target: Target) -> Result {
+    // Four replicas tolerate one that lies. `lab.client()` is `Client::connect(Config::load(settings)?)`.
+    let lab = target.open(|| Cluster::start_with_faulty(4, 1, &[CLIENT]))?;
+    let client = lab.client().await?;
     let space = client.space("hello")?;
 
     // `out` writes a tuple: ordinary values, in order.

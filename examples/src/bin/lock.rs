@@ -3,14 +3,24 @@
 //! Ten workers acquire the lock, each with a higher token. A resource refuses workers whose token is lower than one that it has
 //! seen. So a worker that has lost the lock without noticing it can do no harm.
 
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bts_examples::cluster::{CLIENT, Cluster};
+use bts_examples::{Result, Target};
+use clap::Parser;
+
 const WORKERS: u64 = 10;
 
-#[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (_cluster, space) = bts_examples::playground().await?;
+fn main() -> ExitCode {
+    bts_examples::run(take_turns(Target::parse()))
+}
+
+async fn take_turns(target: Target) -> Result {
+    let lab = target.open(|| Cluster::start_with_faulty(4, 1, &[CLIENT]))?;
+    let client = lab.client().await?;
+    let space = client.space("lock")?;
     let highest_token = Arc::new(AtomicU64::new(0));
     let mut workers = tokio::task::JoinSet::new();
     for worker in 1..=WORKERS {
@@ -28,5 +38,6 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     while let Some(done) = workers.join_next().await {
         done??;
     }
+    client.close().await;
     Ok(())
 }

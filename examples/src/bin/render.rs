@@ -10,25 +10,30 @@ use std::time::{Duration, Instant};
 
 use bts_client::tasks::Tasks;
 use bts_client::{Client, Config};
-use bts_examples::cluster::Cluster;
-use bts_examples::lab::{self, Done, Worker};
+use bts_examples::cluster::{CLIENT, Cluster};
 use bts_examples::picture::{Picture, Tile};
+use bts_examples::workers::{Worker, settings_of_worker};
+use bts_examples::{Result, Target};
+use clap::Parser;
 
 /// After this time others get the task of a worker that stopped responding.
 const LEASE: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
-    lab::run(render, worker)
+    match settings_of_worker() {
+        Some(settings) => bts_examples::run(worker(&settings)),
+        None => bts_examples::run(render(Target::parse())),
+    }
 }
 
 /// The tasks are tiles, and their results are pixels.
-fn tiles(client: &Client) -> Result<Tasks<Tile, Vec<u8>>, Box<dyn std::error::Error>> {
+fn tiles(client: &Client) -> Result<Tasks<Tile, Vec<u8>>> {
     Ok(client.space("render")?.tasks("tiles").lease(LEASE))
 }
 
 /// Computes tiles, one at a time, until there are no more.
-async fn worker(config: Config) -> Done {
-    let client = Client::connect(config).await?;
+async fn worker(settings: &Path) -> Result {
+    let client = Client::connect(Config::load(settings)?).await?;
     tiles(&client)?
         .work(1, |tile| async move { tile.render() })
         .await?;
@@ -37,15 +42,16 @@ async fn worker(config: Config) -> Done {
 }
 
 /// Adds the tasks, and puts the results together.
-async fn render() -> Done {
+async fn render(target: Target) -> Result {
     let processors = std::thread::available_parallelism()?.get();
-    let cluster = Cluster::start_with_faulty(4, 1, &["main", "worker"])?;
-    let start = |_| Worker::start(&cluster.settings("worker"));
+    let lab = target.open(|| Cluster::start_with_faulty(4, 1, &[CLIENT]))?;
+    let client = lab.client().await?;
+    let tiles = tiles(&client)?;
+    tiles.clear().await?; // An earlier run on your own cluster has closed the queue.
+    let start = |_| Worker::start(&lab.settings);
     let mut workers = (0..processors + 2) // Two will fail.
         .map(start)
-        .collect::<Result<Vec<_>, _>>()?;
-    let client = Client::connect(Config::load(cluster.settings("main"))?).await?;
-    let tiles = tiles(&client)?;
+        .collect::<std::io::Result<Vec<_>>>()?;
 
     let began = Instant::now();
     let count = tiles.push_all(Tile::all()).await?.len();

@@ -1,11 +1,13 @@
-//! Tests that run the examples as a user does.
+//! Tests of the list of examples, and of `hello`, `lock`, `factors` and `render`.
 
 use std::fs::File;
 use std::io::BufReader;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use bts_examples::cluster::Cluster;
 use bts_examples::picture::{HEIGHT, Tile, WIDTH};
+
+use crate::support::{RealCluster, run, succeed, text};
 
 #[test]
 fn render_is_exact_although_replicas_lie_and_workers_fail() {
@@ -34,8 +36,8 @@ fn render_is_exact_although_replicas_lie_and_workers_fail() {
 /// Runs the program of the README as a worker, and twice to add tasks.
 #[test]
 fn factors_equals_the_program_of_the_readme_and_works() {
-    let readme = include_str!("../../README.md");
-    assert!(readme.contains(include_str!("../src/bin/factors.rs")));
+    let readme = include_str!("../../../README.md");
+    assert!(readme.contains(include_str!("../../src/bin/factors.rs")));
     let cluster = Cluster::start(4, &["alice", "bob"]).expect("four replicas");
     let factors = |client| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_factors"));
@@ -80,10 +82,25 @@ fn lock_numbers_rise() {
     assert_eq!(shown.matches("holds the lock").count(), 10, "{shown}");
 }
 
-fn run(command: &mut Command) -> Output {
-    command.output().expect("the program starts")
+#[test]
+fn hello_and_lock_run_on_a_real_cluster_with_a_liar() {
+    let cluster = RealCluster::start(4, 1);
+    let run = |program| succeed(Command::new(program).arg("--config").arg(cluster.config()));
+    assert!(run(env!("CARGO_BIN_EXE_hello")).ends_with("another one: None\n"));
+    let shown = run(env!("CARGO_BIN_EXE_lock"));
+    assert_eq!(shown.matches("holds the lock").count(), 10, "{shown}");
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8_lossy(bytes).into_owned()
+#[test]
+fn list_has_one_line_for_each_program() {
+    let shown = succeed(&mut Command::new(env!("CARGO_BIN_EXE_bts-examples")));
+    let programs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin"));
+    for program in programs.expect("the folder of the programs") {
+        let path = program.expect("a program").path();
+        let name = path.file_stem().expect("a name").to_string_lossy();
+        let lines = shown
+            .lines()
+            .filter(|line| line.starts_with(&format!("{name} ")));
+        assert_eq!(lines.count(), 1, "{name} in {shown}");
+    }
 }

@@ -1,38 +1,18 @@
 //! Processes that run the workers of an example. They end when the main process ends.
 
 use std::env;
-use std::error::Error;
 use std::io::{self, Read};
-use std::path::Path;
-use std::process::{Child, Command, ExitCode, Stdio};
-
-use bts_client::Config;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
 /// The environment variable with the client settings of a worker. In the main process, it is not set.
 const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
 
-/// The result of each part of an example.
-pub type Done = Result<(), Box<dyn Error>>;
-
-/// Runs the main part of an example, or the worker if a [`Worker`] has started this process.
-pub fn run(main: impl AsyncFnOnce() -> Done, worker: impl AsyncFnOnce(Config) -> Done) -> ExitCode {
-    let runtime = tokio::runtime::Runtime::new().expect("threads for a runtime");
-    let done = runtime.block_on(async {
-        match env::var_os(SETTINGS) {
-            None => main().await,
-            Some(settings) => {
-                std::thread::spawn(exit_with_main_process);
-                worker(Config::load(settings)?).await
-            }
-        }
-    });
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
-        }
-    }
+/// Returns the path of the client settings if a [`Worker`] has started this process. The process then ends with the main one.
+pub fn settings_of_worker() -> Option<PathBuf> {
+    let settings = env::var_os(SETTINGS)?;
+    std::thread::spawn(exit_with_main_process);
+    Some(settings.into())
 }
 
 /// The main process holds the other end of stdin, so stdin ends with it.
