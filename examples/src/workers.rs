@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 /// The environment variable with the client settings of a worker. In the main process, it is not set.
-const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
+pub(crate) const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
 
 /// Returns the path of the client settings if a [`Worker`] has started this process. The process then ends with the main one.
 pub fn settings_of_worker() -> Option<PathBuf> {
