@@ -6,6 +6,18 @@ pub const DECIDED: &str = "decided";
 /// Counts commit votes that the replica has given.
 pub const COMMIT_VOTES: &str = "locked";
 
+/// Counts ballots above 0 that the replica has entered.
+pub const BALLOT_ENTERED: &str = "ballot entered";
+
+/// Counts ballots that the replica has entered because no Take could get `q` first votes any more.
+pub const BALLOT_AFTER_SPLIT: &str = "ballot: votes are split";
+
+/// Counts ballots that the replica has entered because the previous one timed out, or its owner was unreachable.
+pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
+
+/// Counts requests that got no first vote, because the replica had voted for another Take or had promised a ballot.
+pub const TAKE_CONTENDED: &str = "take contended";
+
 /// Counts reads and listings that wait for the end of an instance.
 pub const READ_DEFERRED: &str = "read deferred";
 

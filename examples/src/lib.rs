@@ -7,6 +7,7 @@ pub mod cluster;
 mod command;
 pub mod faults;
 pub mod picture;
+pub mod statistics;
 pub mod workers;
 
 pub use cluster::playground;

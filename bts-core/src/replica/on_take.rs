@@ -5,6 +5,7 @@ use super::streams::EXPECT_WITHIN;
 use super::voting::{AllowedTake, FirstVote};
 use super::{Principal, Replica};
 use crate::content::{Content, TakePayload};
+use crate::counters;
 use crate::ids::{ClientRef, RequestId, TakeNumber};
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, FetchKey, Refused, ReplyBody, TakeRequest};
@@ -54,7 +55,7 @@ impl Replica {
             }
             FirstVote::Refused => {
                 // The client will be told the outcome.
-                ctx.count("take contended");
+                ctx.count(counters::TAKE_CONTENDED);
                 ctx.mark_urgent(&take.id);
             }
         }

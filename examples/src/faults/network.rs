@@ -1,6 +1,7 @@
 //! An adversarial network. It works on whole messages, because QUIC would repair lost, repeated and reordered packets.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -31,8 +32,22 @@ pub struct Tampered {
     pub messages: AtomicU64,
     pub dropped: AtomicU64,
     pub duplicated: AtomicU64,
-    /// Messages that overtake an earlier one at the same replica.
+    /// Messages that overtake an earlier one with the same sender and receiver.
     pub reordered: AtomicU64,
+}
+
+impl fmt::Display for Tampered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        write!(
+            f,
+            "{} messages, {} dropped, {} duplicated, {} reordered",
+            read(&self.messages),
+            read(&self.dropped),
+            read(&self.duplicated),
+            read(&self.reordered)
+        )
+    }
 }
 
 impl Network {
@@ -64,6 +79,19 @@ enum Message {
     ToClient(Outgoing),
 }
 
+impl Message {
+    /// Returns whether both messages have the same sender and the same receiver.
+    fn shares_link_with(&self, other: &Self) -> bool {
+        use Message::{ToClient, ToReplica};
+        match (self, other) {
+            (ToReplica(Input::Peer(a, _)), ToReplica(Input::Peer(b, _))) => a == b,
+            (ToReplica(Input::Client(a, _)), ToReplica(Input::Client(b, _)))
+            | (ToClient(Outgoing::Client(a, _)), ToClient(Outgoing::Client(b, _))) => a == b,
+            _ => false,
+        }
+    }
+}
+
 impl<M: StateMachine> Unreliable<M> {
     /// Puts a state machine behind a network.
     pub fn new(machine: M, network: Network) -> Self {
@@ -88,11 +116,15 @@ impl<M: StateMachine> Unreliable<M> {
         } else {
             1
         };
+        // A copy that overtakes its original changes no order.
+        let last_earlier = self.sent;
         for message in std::iter::repeat_n(message, copies) {
             let delay = rand::random_range(network.delay.clone());
             self.sent += 1;
             let arrival = (now + Span::from_micros(delay.as_micros() as u64), self.sent);
-            if self.in_flight.range(arrival..).next().is_some() {
+            let mut behind = self.in_flight.range(arrival..);
+            if behind.any(|((_, sent), it)| *sent <= last_earlier && it.shares_link_with(&message))
+            {
                 count(&tampered.reordered);
             }
             self.in_flight.insert(arrival, message);

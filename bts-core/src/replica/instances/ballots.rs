@@ -9,6 +9,7 @@ use crate::consensus::ballot::owner;
 use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
+use crate::counters;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
@@ -43,7 +44,7 @@ impl Instances {
     pub(super) fn enter(&mut self, ctx: &mut Context, id: &EntryId, ballot: Ballot) {
         let takes = self.takes_to_name(ctx, id);
         let (signed, takes) = ctx.promise(id, ballot, takes);
-        ctx.count("ballot entered");
+        ctx.count(counters::BALLOT_ENTERED);
         let repeat_at = ctx.now + self.timeout_of(ctx, ballot);
         let new = || Pending::new(ctx.now, None);
         let pending = self.pending.get_or_insert_with(id, new);

@@ -6,6 +6,7 @@ use crate::consensus::acceptor::Acceptor;
 use crate::consensus::choose::order;
 use crate::consensus::tally::Votes;
 use crate::content::{TakePayload, TakePromise};
+use crate::counters;
 use crate::ids::{Ballot, ClientRef, PublicKey, ReplicaId, RequestId, TakeHash};
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::Proposal;
@@ -94,10 +95,10 @@ impl Pending {
             return Some((reached, "ballot: followed f+1"));
         }
         if self.times_out_at.is_some_and(|ends| ends <= now) {
-            return Some((next, "ballot: timeout"));
+            return Some((next, counters::BALLOT_AFTER_TIMEOUT));
         }
         let is_stuck = !self.takes.is_empty() && self.votes.are_split(own, missing, size);
-        is_stuck.then_some((next, "ballot: votes are split"))
+        is_stuck.then_some((next, counters::BALLOT_AFTER_SPLIT))
     }
 
     /// Returns whether the missing first votes are late. If ballot 0 times out and a Take has `q` votes, the replica gives a

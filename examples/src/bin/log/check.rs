@@ -1,0 +1,33 @@
+//! Checks the guarantees of a log.
+
+use std::fmt::Debug;
+
+/// Compares what each proposer has appended, in its own order, with the history that each proposer has read.
+pub(crate) fn check<T: Copy + Debug + PartialEq>(
+    appended: &[Vec<(u64, T)>],
+    histories: &[Vec<(u64, T)>],
+) -> Result<(), String> {
+    if !appended
+        .iter()
+        .all(|own| own.is_sorted_by_key(|(index, _)| index))
+    {
+        return Err("the values of a proposer are not in its order".into());
+    }
+    let mut expected = appended.concat();
+    expected.sort_by_key(|(index, _)| *index);
+    for (position, (index, _)) in (0..).zip(&expected) {
+        if *index != position {
+            let wrong = position.min(*index);
+            return Err(format!("not exactly one append returned index {wrong}"));
+        }
+    }
+    for history in histories {
+        for index in 0..history.len().max(expected.len()) {
+            let (read, written) = (history.get(index), expected.get(index));
+            if read != written {
+                return Err(format!("a proposer read {read:?} instead of {written:?}"));
+            }
+        }
+    }
+    Ok(())
+}
