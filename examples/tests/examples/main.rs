@@ -2,5 +2,6 @@
 
 mod basics;
 mod kv;
+mod log;
 mod peers;
 mod support;
