@@ -39,7 +39,7 @@ impl Timeout {
 /// cluster = "cluster.toml"    # paths are relative to this file
 /// certificate = "alice.crt"
 /// key = "alice.key"
-/// ca = "ca.crt"
+/// ca = "ca.crt"               # without it, the client trusts the keys in the cluster file
 ///
 /// [timeouts]                  # optional, like each of its lines
 /// operation_ms = 30000        # limit for an operation, without the wait for a match
@@ -91,10 +91,11 @@ impl Config {
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
         let settings: ConfigFile = file.parse()?;
         let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
-        let identity = LocalIdentity::load(
+        let identity = LocalIdentity::load_member(
             &file.resolve(&settings.certificate),
             &file.resolve(&settings.key),
-            &file.resolve(&settings.ca),
+            settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
+            &cluster,
         )?;
         let mut config = Self::new(cluster, identity)?;
         if let Some(ms) = settings.timeouts.operation_ms {
@@ -141,7 +142,7 @@ struct ConfigFile {
     cluster: String,
     certificate: String,
     key: String,
-    ca: String,
+    ca: Option<String>,
     #[serde(default)]
     timeouts: Timeouts,
 }

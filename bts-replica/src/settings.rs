@@ -28,10 +28,10 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 ///
 /// ```toml
 /// cluster = "cluster.toml"         # paths are relative to this file
-/// index = 0                        # which replica of the cluster file this is
+/// index = 0                        # optional: which replica of the cluster file this must be
 /// certificate = "replica-0.crt"
 /// key = "replica-0.key"
-/// ca = "ca.crt"
+/// ca = "ca.crt"                    # without it, the replica trusts the keys in the cluster file
 /// listen = "0.0.0.0:7400"
 /// data_dir = "replica-0.data"      # data directory; created if it is missing
 /// durability = "sync"              # "memory" stores nothing; only for tests
@@ -188,37 +188,42 @@ impl Settings {
         if let Durability::Sync(home) = &durability {
             cluster = home::newest(home, cluster)?;
         }
-        let identity = LocalIdentity::load(
+        let identity = LocalIdentity::load_member(
             &file.resolve(content.certificate.get_ref()),
             &file.resolve(&content.key),
-            &file.resolve(&content.ca),
+            content.ca.as_ref().map(|ca| file.resolve(ca)).as_deref(),
+            &cluster,
         )
         .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
-        let size = cluster.configuration().size().replicas();
-        let index = *content.index.get_ref();
-        if usize::from(index) >= size {
-            let reason = format!(
-                "the index is {index}, but the cluster has the replicas s0 to s{}",
-                size - 1
-            );
-            return Err(file.wrong(content.index.span(), reason));
-        }
         let mut settings = Self::new(cluster, identity, listen, durability)
             .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
-        if settings.id != ReplicaId(index) {
-            let owner = settings.id;
-            let error = MemberError::AnotherMember { index, owner };
-            return Err(file.wrong(content.index.span(), error.to_string()));
+        if let Some(index) = &content.index {
+            let checked = settings.check_index(*index.get_ref());
+            checked.map_err(|reason| file.wrong(index.span(), reason))?;
         }
         content.limits.apply(file, &mut settings)?;
         content.timing.apply(file, &mut settings)?;
         Ok(settings)
     }
 
+    fn check_index(&self, index: u16) -> Result<(), String> {
+        let (last, owner) = (self.cluster.configuration().size().replicas() - 1, self.id);
+        if usize::from(index) > last {
+            return Err(format!(
+                "the index is {index}, but the cluster has the replicas s0 to s{last}"
+            ));
+        }
+        match owner == ReplicaId(index) {
+            true => Ok(()),
+            false => Err(MemberError::AnotherMember { index, owner }.to_string()),
+        }
+    }
+
     /// Returns the same settings for another configuration of the cluster.
     pub(crate) fn in_configuration(self, cluster: Cluster) -> Result<Self, MemberError> {
         Ok(Self {
             id: member_id(&cluster, self.identity.identity())?,
+            identity: self.identity.in_configuration(&cluster),
             cluster,
             ..self
         })
@@ -258,10 +263,10 @@ fn member_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, Member
 #[serde(deny_unknown_fields)]
 struct SettingsFile {
     cluster: String,
-    index: Spanned<u16>,
+    index: Option<Spanned<u16>>,
     certificate: Spanned<String>,
     key: String,
-    ca: String,
+    ca: Option<String>,
     listen: Spanned<String>,
     data_dir: Option<String>,
     durability: Option<Spanned<String>>,
@@ -307,14 +312,14 @@ impl SettingsFile {
             (Some("memory"), _) => Ok(Durability::Memory),
             (Some("sync") | None, Some(dir)) => Ok(Durability::Sync(dir)),
             (Some("sync") | None, None) => {
-                let span = durability.map_or(self.index.span(), Spanned::span);
+                let span = durability.map_or(self.certificate.span(), Spanned::span);
                 let reason = "`data_dir` is missing: set it here, or use --data-dir. For tests, set \
                               `durability = \"memory\"` instead: then nothing is stored, and peers refuse the \
                               replica after a restart";
                 Err(file.wrong(span, reason))
             }
             (Some(other), _) => {
-                let span = durability.map_or(self.index.span(), Spanned::span);
+                let span = durability.map_or(self.certificate.span(), Spanned::span);
                 let reason = format!(
                     "unknown durability `{other}`: use \"sync\", or \"memory\" for tests, which stores nothing"
                 );

@@ -6,6 +6,7 @@
 
 use std::fmt;
 
+use bts_core::ids::PublicKey;
 use bts_link::{CertificateError, LoadError, LocalIdentity, Role, ed25519_key, hex};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -154,29 +155,13 @@ impl Authority {
             return Err(IssueError::AuthorityExpired(self.not_after));
         }
         let not_after = validity.not_after.min(self.not_after);
-        let mut params = params(
+        let mut params = member_params(
+            subject,
             Validity {
                 not_after,
                 ..validity
             },
-            &subject.name,
-        );
-        params.distinguished_name.push(
-            DnType::OrganizationalUnitName,
-            subject.role.organizational_unit(),
-        );
-        params.subject_alt_names = alternative_names(subject)?;
-        params.is_ca = IsCa::ExplicitNoCa;
-        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = match subject.role {
-            Role::Replica => {
-                vec![
-                    ExtendedKeyUsagePurpose::ServerAuth,
-                    ExtendedKeyUsagePurpose::ClientAuth,
-                ]
-            }
-            Role::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
-        };
+        )?;
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }
@@ -202,6 +187,19 @@ impl Validity {
 }
 
 impl Issued {
+    /// Makes a new private key, and a certificate that this key signs. Also returns the public key.
+    pub(crate) fn self_signed(subject: &Subject) -> Result<(Self, PublicKey), IssueError> {
+        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        let public = ed25519_key(&key.subject_public_key_info()).map_err(IssueError::Key)?;
+        // Peers ignore the validity of such a certificate.
+        let params = member_params(subject, Validity::days(u16::MAX))?;
+        let issued = Self {
+            certificate_pem: params.self_signed(&key)?.pem(),
+            key_pem: key.serialize_pem(),
+        };
+        Ok((issued, PublicKey(public)))
+    }
+
     /// Loads the identity. It trusts only `authority`, which must be the one that issued it.
     pub fn local(&self, authority: &Authority) -> Result<LocalIdentity, LoadError> {
         let [certificate, key, ca] = [
@@ -257,6 +255,27 @@ impl fmt::Debug for Request {
             .field("request_pem", &self.request_pem)
             .finish_non_exhaustive()
     }
+}
+
+fn member_params(subject: &Subject, validity: Validity) -> Result<CertificateParams, IssueError> {
+    let mut params = params(validity, &subject.name);
+    params.distinguished_name.push(
+        DnType::OrganizationalUnitName,
+        subject.role.organizational_unit(),
+    );
+    params.subject_alt_names = alternative_names(subject)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = match subject.role {
+        Role::Replica => {
+            vec![
+                ExtendedKeyUsagePurpose::ServerAuth,
+                ExtendedKeyUsagePurpose::ClientAuth,
+            ]
+        }
+        Role::Client => vec![ExtendedKeyUsagePurpose::ClientAuth],
+    };
+    Ok(params)
 }
 
 /// Returns the parameters that all certificates share.

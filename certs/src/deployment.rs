@@ -5,20 +5,20 @@
 //! `ca.crt`, `cluster.toml` and the three files of its member.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
 use bts_core::configuration::Policy;
-use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
+use bts_core::ids::{ClusterId, PublicKey};
 use bts_link::cluster::{Cluster, Member};
-use bts_link::toml_file::quoted;
 use bts_link::{Identity, Role, replica_name};
 use ed25519_dalek::SigningKey;
 
 use crate::authority::Validity;
 use crate::directory::{ClusterPlan, DirectoryError, Existing, create_cluster};
 use crate::directory::{Kind, check_absent, write_files};
+use crate::settings;
 
 #[derive(Clone, Debug)]
 pub struct DeploymentPlan {
@@ -108,7 +108,7 @@ pub fn add_client_settings(dir: &Path, name: &str) -> Result<(), DirectoryError>
     if path.exists() {
         return Ok(());
     }
-    let file = (path, client_settings(name), Kind::Public);
+    let file = (path, settings::client(name, true), Kind::Public);
     write_files(dir, &[file], Existing::Keep)
 }
 
@@ -157,83 +157,14 @@ fn settings_files(
 ) -> Vec<(PathBuf, String, Kind)> {
     let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
     for (replica, member) in cluster.members() {
-        let settings = replica_settings(replica, member, plan.in_memory);
-        files.push((member.name.clone(), settings));
+        let text = settings::replica(&member.name, &member.address, Some(replica), plan.in_memory);
+        files.push((member.name.clone(), text));
     }
     for name in &plan.members.clients {
-        files.push((name.clone(), client_settings(name)));
+        files.push((name.clone(), settings::client(name, true)));
     }
     files
         .into_iter()
         .map(|(name, text)| (settings_path(dir, &name), text, Kind::Public))
         .collect()
-}
-
-fn replica_settings(replica: ReplicaId, member: &Member, in_memory: bool) -> String {
-    format!(
-        "# Settings of one replica: bts-replica --config {name}.toml\n\
-         # Paths are relative to this file.\n\n\
-         index = {index}\n{files}\
-         listen = {listen}\n\n\
-         # Directory of the log. With \"memory\" instead of \"sync\", the replica stores nothing. This is only\n\
-         # for tests, because its peers refuse it after a restart.\n\
-         data_dir = {data}\n\
-         durability = {durability}\n",
-        name = member.name,
-        index = replica.0,
-        files = member_files(&member.name),
-        listen = quoted(&listen_address(&member.address)),
-        data = quoted(&format!("{}.data", member.name)),
-        durability = quoted(if in_memory { "memory" } else { "sync" }),
-    )
-}
-
-fn client_settings(name: &str) -> String {
-    format!(
-        "# Settings of one client. Paths are relative to this file.\n\n{}",
-        member_files(name)
-    )
-}
-
-fn member_files(name: &str) -> String {
-    format!(
-        "cluster = \"cluster.toml\"\n\
-         certificate = {}\n\
-         key = {}\n\
-         ca = \"ca.crt\"\n",
-        quoted(&format!("{name}.crt")),
-        quoted(&format!("{name}.key")),
-    )
-}
-
-/// Returns the address on which a replica listens. This is the port on all interfaces, because a host may be reached under an
-/// address that none of its interfaces has. Loopback addresses stay as they are.
-fn listen_address(address: &str) -> String {
-    match address.parse::<SocketAddr>() {
-        Ok(socket) if socket.ip().is_loopback() => address.into(),
-        Ok(SocketAddr::V6(socket)) => format!("[::]:{}", socket.port()),
-        Ok(_) | Err(_) => {
-            let port = address.rsplit_once(':').map_or("", |(_, port)| port);
-            let all = IpAddr::from([0, 0, 0, 0]);
-            format!("{all}:{port}")
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn deployment_listens_where_others_can_reach_it() {
-        for (address, listen) in [
-            ("127.0.0.1:7400", "127.0.0.1:7400"),
-            ("[::1]:7400", "[::1]:7400"),
-            ("10.0.0.7:7400", "0.0.0.0:7400"),
-            ("[2001:db8::7]:7400", "[::]:7400"),
-            ("node.example:7400", "0.0.0.0:7400"),
-        ] {
-            assert_eq!(listen_address(address), listen);
-        }
-    }
 }

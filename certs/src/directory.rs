@@ -201,7 +201,11 @@ fn subjects(plan: &ClusterPlan) -> Result<Vec<Subject>, DirectoryError> {
     Ok(subjects)
 }
 
-fn member_files(dir: &Path, subject: &Subject, issued: Issued) -> [(PathBuf, String, Kind); 2] {
+pub(crate) fn member_files(
+    dir: &Path,
+    subject: &Subject,
+    issued: Issued,
+) -> [(PathBuf, String, Kind); 2] {
     [
         (key_path(dir, &subject.name), issued.key_pem, Kind::Secret),
         (
@@ -212,7 +216,7 @@ fn member_files(dir: &Path, subject: &Subject, issued: Issued) -> [(PathBuf, Str
     ]
 }
 
-fn read(file: PathBuf) -> Result<String, DirectoryError> {
+pub(crate) fn read(file: PathBuf) -> Result<String, DirectoryError> {
     fs::read_to_string(&file).map_err(|source| DirectoryError::Read { file, source })
 }
 

@@ -34,7 +34,7 @@ pub enum SubjectError {
          with a letter or digit"
     )]
     Name(String),
-    #[error("`{0}` is reserved: a client may not be named `ca`, `cluster` or `replica-...`")]
+    #[error("`{0}` is reserved: choose another name than `ca`, `cluster` or `replica-...`")]
     Reserved(String),
     #[error("`{0}` is neither an IP address nor a DNS name; give hosts without port")]
     Host(String),
@@ -60,6 +60,15 @@ impl Subject {
             role: Role::Replica,
             name,
             hosts: all,
+        })
+    }
+
+    /// Returns the subject of a replica that has chosen its name, because its index is not known yet.
+    pub(crate) fn named_replica(name: &str) -> Result<Self, SubjectError> {
+        Ok(Self {
+            role: Role::Replica,
+            hosts: vec![Host::parse(name).map_err(|_| SubjectError::Name(name.into()))?],
+            ..Self::client(name)?
         })
     }
 

@@ -223,7 +223,8 @@ fn take(
     }
 }
 
-fn check_address(address: &str) -> Result<(), String> {
+/// Checks that an address has the form `host:port`. The error says what is wrong.
+pub fn check_address(address: &str) -> Result<(), String> {
     let wrong = |what: &str| Err(format!("`{address}` is not a valid address: {what}"));
     let (host, port) = match address.parse::<SocketAddr>() {
         Ok(socket) if socket.ip().is_unspecified() => return wrong("use the address of a host"),

@@ -1,7 +1,7 @@
 //! Authenticated links between the members of a BTS deployment, and the cluster file that lists the replicas.
 //!
-//! Every replica and every client has an Ed25519 certificate, issued by the authority of the deployment (package `bts-certs`). The
-//! key of the certificate is the identity of its holder in the protocol: it authenticates TLS connections, and it signs protocol
+//! Every replica and every client has an Ed25519 certificate (package `bts-certs`). The authority of the deployment has issued
+//! it or, if there is none, the cluster file lists its key. The key of the certificate is the identity of its holder in the protocol: it authenticates TLS connections, and it signs protocol
 //! messages ([`LocalIdentity`]). [`Listener`] and [`Dialer`] open QUIC connections on which both sides have proved their keys. A
 //! [`Link`] carries frames over such a connection.
 //!
@@ -48,6 +48,7 @@ mod listen;
 mod local;
 mod member_dialer;
 mod outbox;
+mod pinned;
 mod policy_file;
 mod reset;
 mod tls;

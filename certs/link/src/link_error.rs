@@ -73,6 +73,10 @@ pub enum Refusal {
         "unknown authority: the local certificate was not issued by the authority that the peer trusts"
     )]
     UnknownAuthority,
+    #[error(
+        "the peer's cluster file does not list the local public key: compare the cluster files"
+    )]
+    NotListed,
     #[error("the local certificate has expired, or is not valid yet by the peer's clock")]
     Expired,
     #[error("the local certificate was revoked")]
@@ -108,7 +112,10 @@ impl LinkError {
                 }
             }
             ConnectionError::TransportError(error) if alert(error.code.into()).is_some() => {
-                Self::RefusedPeer(error.reason)
+                Self::RefusedPeer(match alert(error.code.into()).map(Refusal::of) {
+                    Some(Refusal::NotListed) => "the cluster file does not list its key".into(),
+                    _ => error.reason,
+                })
             }
             ConnectionError::VersionMismatch => Self::RefusedByPeer(Refusal::NoCommonProtocol),
             other @ (ConnectionError::TransportError(_) | ConnectionError::CidsExhausted) => {
@@ -122,10 +129,11 @@ impl Refusal {
     /// Translates a TLS alert (RFC 8446, section 6.2).
     fn of(alert: u8) -> Self {
         match alert {
-            42 | 43 | 46 | 49 | 51 => Self::Unsuitable,
+            42 | 43 | 46 | 51 => Self::Unsuitable,
             44 => Self::Revoked,
             45 => Self::Expired,
             48 => Self::UnknownAuthority,
+            49 => Self::NotListed,
             70 | 120 => Self::NoCommonProtocol,
             116 => Self::CertificateRequired,
             other => Self::Alert(other),

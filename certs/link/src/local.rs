@@ -1,4 +1,4 @@
-//! The identity of this process: its certificate and private key, and the authorities that it trusts.
+//! The identity of this process: its certificate and private key, and whom it trusts.
 //!
 //! Invariant: the private key belongs to the certificate. So peers can verify signatures of [`LocalIdentity::signing_key`] with
 //! the key that TLS has authenticated.
@@ -15,18 +15,29 @@ use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 
+use crate::cluster::Cluster;
 use crate::identity::{CertificateError, Identity};
+use crate::pinned::PinnedKeys;
 
 /// Largest file that is read as PEM, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
-/// The identity of this process, and the authorities that it trusts.
+/// The identity of this process, and whom it trusts.
 #[derive(Clone)]
 pub struct LocalIdentity {
     identity: Identity,
     chain: Vec<CertificateDer<'static>>,
     signing_key: SigningKey,
-    roots: Arc<RootCertStore>,
+    trust: Trust,
+}
+
+/// The peers that a process accepts.
+#[derive(Clone)]
+pub(crate) enum Trust {
+    /// Peers with a certificate of one of these authorities.
+    Authorities(Arc<RootCertStore>),
+    /// The members in the cluster file.
+    Pinned(Arc<PinnedKeys>),
 }
 
 /// Why an identity could not be loaded. Each error names the file or the part at fault.
@@ -56,6 +67,10 @@ pub enum LoadError {
         authority: String,
         reason: String,
     },
+    #[error(
+        "`ca` is not set, so the cluster file must list the clients: set `ca`, or `policy.clients`"
+    )]
+    ClientsNotListed,
 }
 
 impl LocalIdentity {
@@ -68,18 +83,45 @@ impl LocalIdentity {
             Source::read(key)?,
             Source::read(authority)?,
         ];
-        let local = Self::assemble(&certificate, &key, &authority)?;
-        local.check_trusted(&certificate, &authority)?;
+        let roots = Arc::new(authority.roots()?);
+        let local = Self::assemble(&certificate, &key, Trust::Authorities(roots.clone()))?;
+        local.check_trusted(&certificate, &authority, &roots)?;
         Ok(local)
+    }
+
+    /// Loads the identity of a member of this cluster. Without an authority, the process trusts the keys in the cluster file.
+    pub fn load_member(
+        certificate: &Path,
+        key: &Path,
+        authority: Option<&Path>,
+        cluster: &Cluster,
+    ) -> Result<Self, LoadError> {
+        if let Some(authority) = authority {
+            return Self::load(certificate, key, authority);
+        }
+        warn_if_readable_by_others(key);
+        let keys = PinnedKeys::of(cluster).ok_or(LoadError::ClientsNotListed)?;
+        let trust = Trust::Pinned(Arc::new(keys));
+        Self::assemble(&Source::read(certificate)?, &Source::read(key)?, trust)
+    }
+
+    /// Returns this identity for the next configuration of its cluster, whose file may list other keys.
+    #[must_use]
+    pub fn in_configuration(mut self, cluster: &Cluster) -> Self {
+        if let (Trust::Pinned(keys), Some(next)) = (&mut self.trust, PinnedKeys::of(cluster)) {
+            *keys = Arc::new(next);
+        }
+        self
     }
 
     /// Loads an identity from PEM texts. Checks that the key belongs to the certificate, but neither the issuer nor the validity,
     /// because peers check these.
     pub fn from_pem(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Self, LoadError> {
+        let roots = Source::given("the authority's certificate", authority).roots()?;
         Self::assemble(
             &Source::given("the certificate", certificate),
             &Source::given("the key", key),
-            &Source::given("the authority's certificate", authority),
+            Trust::Authorities(Arc::new(roots)),
         )
     }
 
@@ -97,8 +139,8 @@ impl LocalIdentity {
         self.chain.clone()
     }
 
-    pub(crate) fn roots(&self) -> Arc<RootCertStore> {
-        self.roots.clone()
+    pub(crate) fn trust(&self) -> Trust {
+        self.trust.clone()
     }
 
     pub(crate) fn tls_key(&self) -> PrivateKeyDer<'static> {
@@ -109,7 +151,7 @@ impl LocalIdentity {
         PrivatePkcs8KeyDer::from(der.as_bytes().to_vec()).into()
     }
 
-    fn assemble(certificate: &Source, key: &Source, authority: &Source) -> Result<Self, LoadError> {
+    fn assemble(certificate: &Source, key: &Source, trust: Trust) -> Result<Self, LoadError> {
         let (chain, identity) = certificate.holder()?;
         let signing_key = key.signing_key()?;
         if signing_key.verifying_key().to_bytes() != identity.key {
@@ -118,17 +160,21 @@ impl LocalIdentity {
                 key: key.name.clone(),
             });
         }
-        let roots = Arc::new(authority.roots()?);
         Ok(Self {
             identity,
             chain,
             signing_key,
-            roots,
+            trust,
         })
     }
 
     /// Checks that peers with the same trusted authorities accept this certificate now.
-    fn check_trusted(&self, certificate: &Source, authority: &Source) -> Result<(), LoadError> {
+    fn check_trusted(
+        &self,
+        certificate: &Source,
+        authority: &Source,
+        roots: &RootCertStore,
+    ) -> Result<(), LoadError> {
         let untrusted = |error: webpki::Error| LoadError::Untrusted {
             certificate: certificate.name.clone(),
             authority: authority.name.clone(),
@@ -150,7 +196,7 @@ impl LocalIdentity {
             .and_then(|leaf| {
                 leaf.verify_for_usage(
                     &[webpki::ring::ED25519],
-                    &self.roots.roots,
+                    &roots.roots,
                     intermediates,
                     UnixTime::now(),
                     webpki::KeyUsage::client_auth(),

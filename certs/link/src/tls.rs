@@ -15,7 +15,7 @@ use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
 
-use crate::local::LocalIdentity;
+use crate::local::{LocalIdentity, Trust};
 
 /// The application protocol (ALPN). Another version of the link protocol needs another name.
 const ALPN: &[u8] = b"bts/1";
@@ -44,11 +44,14 @@ const INCOMING_TOTAL_BYTES_MAX: u64 = 1 << 20;
 #[error("TLS cannot be set up: {0}")]
 pub struct TlsError(String);
 
-/// Returns the settings to accept connections as `local`. Peers need a certificate of a trusted authority.
+/// Returns the settings to accept connections as `local`. Only peers that `local` trusts can connect.
 pub fn server_config(local: &LocalIdentity) -> Result<quinn::ServerConfig, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(local.roots(), provider())
-        .build()
-        .map_err(failed)?;
+    let verifier = match local.trust() {
+        Trust::Authorities(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
+            .build()
+            .map_err(failed)?,
+        Trust::Pinned(keys) => keys,
+    };
     let mut tls = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(failed)?
@@ -74,12 +77,16 @@ pub fn server_config(local: &LocalIdentity) -> Result<quinn::ServerConfig, TlsEr
     Ok(config)
 }
 
-/// Returns the settings to connect as `local`. Servers need a certificate of a trusted authority.
+/// Returns the settings to connect as `local`. Only servers that `local` trusts are accepted.
 pub fn client_config(local: &LocalIdentity) -> Result<quinn::ClientConfig, TlsError> {
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider())
+    let builder = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(failed)?
-        .with_root_certificates(local.roots())
+        .map_err(failed)?;
+    let builder = match local.trust() {
+        Trust::Authorities(roots) => builder.with_root_certificates(roots),
+        Trust::Pinned(keys) => builder.dangerous().with_custom_certificate_verifier(keys),
+    };
+    let mut tls = builder
         .with_client_auth_cert(local.chain(), local.tls_key())
         .map_err(failed)?;
     tls.alpn_protocols = vec![ALPN.to_vec()];

@@ -7,6 +7,7 @@ mod crash;
 mod durable;
 mod farm;
 mod faulty;
+mod join;
 mod keys;
 mod killed;
 mod logged;

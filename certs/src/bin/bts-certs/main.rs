@@ -3,12 +3,15 @@
 //! For each new member, it prints a line to stdout: name, role and public key in hexadecimal. Everything else goes to stderr. The
 //! exit code is 2 for wrong arguments or input, and 1 for other errors.
 
+mod join;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_certs::deployment::{DeploymentPlan, add_client_settings, create_deployment};
 use bts_certs::directory::{self, ClusterPlan, DirectoryError, Existing};
+use bts_certs::join::JoinError;
 use bts_certs::{Authority, Description, IssueError, Subject, SubjectError, Validity};
 use bts_link::{CertificateError, Identity};
 use clap::{Args, Parser, Subcommand};
@@ -18,8 +21,8 @@ use time::OffsetDateTime;
 
 /// Makes and shows the certificates of a BTS deployment.
 ///
-/// One authority issues a certificate to each replica and each client. The public key in it is the identity of the member, which
-/// the cluster file lists. Do not copy ca.key to the replicas.
+/// If one administrator runs all hosts, use `cluster`: an authority then issues all certificates. If the hosts have several
+/// owners, use `join`, `combine` and `check`: each owner then makes its own private keys.
 #[derive(Parser)]
 #[command(name = "bts-certs", version)]
 struct Cli {
@@ -122,6 +125,8 @@ enum Command {
         /// The certificate in PEM.
         file: PathBuf,
     },
+    #[command(flatten)]
+    Join(join::Command),
 }
 
 #[derive(Args)]
@@ -187,6 +192,8 @@ enum Failure {
     Folder(#[from] DirectoryError),
     #[error(transparent)]
     Subject(#[from] SubjectError),
+    #[error(transparent)]
+    Join(#[from] JoinError),
     #[error("cannot read {}: {source}", file.display())]
     Read {
         file: PathBuf,
@@ -279,6 +286,7 @@ fn run(command: Command) -> Result<(), Failure> {
             options,
         } => sign_request(&folder, &request, &member.subject()?, &options),
         Command::Show { file } => show(&file),
+        Command::Join(command) => Ok(join::run(command)?),
     }
 }
 
@@ -429,6 +437,9 @@ impl Failure {
                 | DirectoryError::Cluster(_),
             ) => 2,
             Self::Folder(DirectoryError::Issue(IssueError::Request(_) | IssueError::Key(_))) => 2,
+            Self::Join(JoinError::Directory(DirectoryError::Exists(_))) => 2,
+            Self::Join(JoinError::Directory(_) | JoinError::Altered(_)) => 1,
+            Self::Join(_) => 2,
             Self::Read { .. } | Self::Folder(_) => 1,
         }
     }

@@ -1,0 +1,99 @@
+//! The commands that create a cluster without an authority.
+
+use std::path::{Path, PathBuf};
+
+use bts_certs::join::{self, JoinError};
+use bts_certs::{Code, JoinRole};
+use clap::Subcommand;
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Without an authority, step 1: make the private key and the settings of one member, and print its public code.
+    Join {
+        /// Directory for the files. Created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Name of the member. It must differ from those of all other members.
+        #[arg(long)]
+        name: String,
+        /// Join as a replica that others reach at this address [default: as a client].
+        #[arg(long, value_name = "HOST:PORT")]
+        replica: Option<String>,
+        /// Join as a client that may replace replicas. All parties must trust it with their data.
+        #[arg(long, conflicts_with = "replica")]
+        operator: bool,
+    },
+    /// Without an authority, step 2: make cluster.toml from the codes of all members. Anybody can do this.
+    Combine {
+        /// Directory for the file. Created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The codes that `join` has printed.
+        #[arg(value_name = "CODE", required = true)]
+        codes: Vec<Code>,
+        /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
+        #[arg(long, value_name = "F")]
+        faults: Option<usize>,
+    },
+    /// Without an authority, step 3: check that cluster.toml contains your members, and print all members and its hash.
+    Check {
+        /// The directory of `join`, with a copy of cluster.toml.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+}
+
+pub(crate) fn run(command: Command) -> Result<(), JoinError> {
+    match command {
+        Command::Join {
+            folder,
+            name,
+            replica,
+            operator,
+        } => {
+            let role = match (replica, operator) {
+                (Some(address), _) => JoinRole::Replica(address),
+                (None, true) => JoinRole::Operator,
+                (None, false) => JoinRole::Client,
+            };
+            println!("{}", join::join(&folder, &name, role)?);
+            eprintln!(
+                "send this code to the party that runs `bts-certs combine`; keep {name}.key secret"
+            );
+        }
+        Command::Combine {
+            folder,
+            codes,
+            faults,
+        } => {
+            let path = join::combine(&folder, &codes, faults)?;
+            eprintln!(
+                "made {}; send it to all parties, who then run `bts-certs check`",
+                path.display()
+            );
+        }
+        Command::Check { folder } => check(&folder)?,
+    }
+    Ok(())
+}
+
+fn check(folder: &Path) -> Result<(), JoinError> {
+    let checked = join::check(folder)?;
+    for Code { role, name, key } in &checked.codes {
+        match role {
+            JoinRole::Replica(address) => println!("replica  {key} {name} at {address}"),
+            JoinRole::Client => println!("client   {key} {name}"),
+            JoinRole::Operator => println!("operator {key} {name}"),
+        }
+    }
+    println!("faults   {}", checked.faults);
+    match checked.has_restrictions {
+        true => println!("rights   restricted: read [policy] in cluster.toml"),
+        false => println!("rights   every client may do everything"),
+    }
+    println!("hash     {}", checked.hash);
+    eprintln!(
+        "start only if you expect exactly these members, and the owner of each confirms this hash"
+    );
+    Ok(())
+}

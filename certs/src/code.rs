@@ -1,0 +1,124 @@
+//! The code with which a member joins a cluster: its role, name, address and public key, in one word.
+
+use std::fmt;
+use std::str::FromStr;
+
+use bts_core::ids::PublicKey;
+use bts_link::cluster::check_address;
+use data_encoding::BASE32_DNSSEC;
+use sha2::{Digest, Sha256};
+
+use crate::subject::{Subject, SubjectError};
+
+/// The checksum detects errors in copying. It cannot detect a code that somebody has replaced on purpose.
+const CHECKSUM_BYTES: usize = 3;
+
+/// The public data of a member, such as `replica/paris/paris.example:7400/<key>` or `client/alice/<key>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Code {
+    pub role: JoinRole,
+    pub name: String,
+    pub key: PublicKey,
+}
+
+/// The role for which a member joins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JoinRole {
+    /// A replica at this address, `host:port`.
+    Replica(String),
+    Client,
+    /// A client that may also replace replicas.
+    Operator,
+}
+
+/// Why a text is not a code.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CodeError {
+    #[error("the code is incomplete or was altered: ask its owner to send it again")]
+    Damaged,
+    #[error(transparent)]
+    Subject(#[from] SubjectError),
+    #[error("{0}")]
+    Address(String),
+}
+
+impl JoinRole {
+    /// Returns the subject of the certificate. Fails if the name or the address is invalid.
+    pub(crate) fn subject(&self, name: &str) -> Result<Subject, CodeError> {
+        Ok(match self {
+            Self::Replica(address) => {
+                check_address(address).map_err(CodeError::Address)?;
+                Subject::named_replica(name)?
+            }
+            Self::Client | Self::Operator => Subject::client(name)?,
+        })
+    }
+}
+
+impl Code {
+    /// Returns everything before the key.
+    fn prefix(&self) -> String {
+        match &self.role {
+            JoinRole::Replica(address) => format!("replica/{}/{address}", self.name),
+            JoinRole::Client => format!("client/{}", self.name),
+            JoinRole::Operator => format!("operator/{}", self.name),
+        }
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (prefix, key) = (self.prefix(), self.key.0.as_slice());
+        let hash = Sha256::digest([prefix.as_bytes(), key].concat());
+        let bytes = [key, &hash[..CHECKSUM_BYTES]].concat();
+        write!(f, "{prefix}/{}", BASE32_DNSSEC.encode(&bytes))
+    }
+}
+
+impl FromStr for Code {
+    type Err = CodeError;
+
+    fn from_str(text: &str) -> Result<Self, CodeError> {
+        let (role, name, encoded) = match text.split('/').collect::<Vec<_>>()[..] {
+            ["replica", name, address, key] => (JoinRole::Replica(address.into()), name, key),
+            ["client", name, key] => (JoinRole::Client, name, key),
+            ["operator", name, key] => (JoinRole::Operator, name, key),
+            _ => return Err(CodeError::Damaged),
+        };
+        let bytes = BASE32_DNSSEC.decode(encoded.as_bytes()).unwrap_or_default();
+        let key = PublicKey(*bytes.first_chunk().ok_or(CodeError::Damaged)?);
+        let name = name.to_owned();
+        let code = Self { role, name, key };
+        // This compares the checksum.
+        if code.to_string() != text {
+            return Err(CodeError::Damaged);
+        }
+        code.role.subject(&code.name)?;
+        Ok(code)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn code_with_any_character_changed_or_missing_is_refused() {
+        let code = Code {
+            role: JoinRole::Replica("[2001:db8::7]:7400".into()),
+            name: "paris".into(),
+            key: PublicKey([7; 32]),
+        };
+        let text = code.to_string();
+        assert_eq!(text.parse(), Ok(code));
+        for at in 0..text.len() {
+            for other in ["", "0", "1", "v", "/", "é"] {
+                let altered = format!("{}{other}{}", &text[..at], &text[at + 1..]);
+                assert!(
+                    altered == text || altered.parse::<Code>().is_err(),
+                    "{altered}"
+                );
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Tests of `bts-certs join`, `combine` and `check`, also with a malicious party that combines the codes.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use bts_certs::{Code, JoinRole};
+use bts_link::hex;
+use tempfile::TempDir;
+
+const PARTIES: [&str; 5] = ["paris", "lima", "oslo", "kyoto", "alice"];
+
+/// Four replicas and a client that have joined, each in a folder of its own.
+struct Parties {
+    folder: TempDir,
+    codes: Vec<String>,
+}
+
+impl Parties {
+    fn join() -> Self {
+        let mut parties = Self {
+            folder: tempfile::tempdir().expect("a temporary folder"),
+            codes: Vec::new(),
+        };
+        for name in PARTIES {
+            let code = match name {
+                "alice" => parties.succeed("join alice --name alice"),
+                _ => parties.succeed(&format!("join {name} --name {name} --replica {name}:7400")),
+            };
+            parties.codes.push(code.trim().into());
+        }
+        parties
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_bts-certs"));
+        command.args(line.split(' ')).current_dir(&self.folder);
+        command.output().expect("the command runs")
+    }
+
+    fn succeed(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).expect("text")
+    }
+
+    fn cluster_file(&self, party: &str) -> PathBuf {
+        self.folder.path().join(party).join("cluster.toml")
+    }
+
+    fn combine(&self) -> String {
+        let _ = fs::remove_file(self.cluster_file("office"));
+        self.succeed(&format!("combine office {}", self.codes.join(" ")));
+        fs::read_to_string(self.cluster_file("office")).expect("the cluster file")
+    }
+
+    /// Gives the file to all parties, and returns those whose check fails.
+    fn objectors(&self, file: &str) -> Vec<&'static str> {
+        let objects = |party: &&str| {
+            fs::write(self.cluster_file(party), file).expect("a writable folder");
+            !self.run(&format!("check {party}")).status.success()
+        };
+        PARTIES.into_iter().filter(objects).collect()
+    }
+
+    fn code(&self, index: usize) -> Code {
+        self.codes[index].parse().expect("a code")
+    }
+}
+
+#[test]
+fn join_gives_all_parties_the_same_members_and_hash() {
+    let parties = Parties::join();
+    let file = parties.combine();
+    assert_eq!(parties.objectors(&file), [""; 0]);
+    let shown = parties.succeed("check paris");
+    assert_eq!(shown, parties.succeed("check alice"));
+    for part in [
+        "lima at lima:7400\n",
+        " alice\n",
+        "faults   1\n",
+        "hash     ",
+    ] {
+        assert!(shown.contains(part), "{part} in {shown}");
+    }
+    // The same codes give another cluster id, so a party that gets another file sees another hash.
+    parties.objectors(&parties.combine());
+    assert_ne!(shown, parties.succeed("check paris"));
+}
+
+#[test]
+fn join_owner_notices_a_replaced_or_omitted_code() {
+    let mut parties = Parties::join();
+    let mallory = parties.succeed("join mallory --name mallory");
+    let key = mallory.trim().parse::<Code>().expect("a code").key;
+    let (lima, role) = (parties.code(1), JoinRole::Replica("mallory:7400".into()));
+    for altered in [
+        Code {
+            key,
+            ..lima.clone()
+        },
+        Code { role, ..lima },
+    ] {
+        parties.codes[1] = altered.to_string();
+        assert_eq!(parties.objectors(&parties.combine()), ["lima"]);
+    }
+    parties.codes.remove(1);
+    assert_eq!(parties.objectors(&parties.combine()), ["lima"]);
+}
+
+#[test]
+fn join_everybody_notices_a_file_that_contradicts_its_codes() {
+    let parties = Parties::join();
+    let mallory = parties.succeed("join mallory --name alice");
+    let key = hex(&mallory.trim().parse::<Code>().expect("a code").key.0);
+    let (file, alice) = (parties.combine(), hex(&parties.code(4).key.0));
+    for altered in [
+        file.replace(&hex(&parties.code(1).key.0), &key),
+        file.replace("address = \"lima:", "address = \"mallory:"),
+        file.replace("clients = [", &format!("clients = [\"{key}\", ")),
+        file.replace(&format!("clients = [\"{alice}\"]"), "clients = \"all\""),
+        file.replace(
+            "[policy]\n",
+            &format!("[policy]\noperators = [\"{key}\"]\n"),
+        ),
+        file.replace("clients = [", &format!("clients = [\"{key}\", ")) + "# code: " + &mallory,
+    ] {
+        assert_ne!(altered, file);
+        assert_eq!(parties.objectors(&altered), PARTIES, "{altered}");
+    }
+}
+
+#[test]
+fn join_refuses_bad_input_and_replaces_no_key() {
+    let parties = Parties::join();
+    let (paris, alice) = (&parties.codes[0], &parties.codes[4]);
+    let key = || fs::read(parties.folder.path().join("alice/alice.key")).expect("a key");
+    let before = key();
+    for (line, told) in [
+        ("join alice --name alice".into(), "exists already"),
+        ("join x --name ../x".into(), "not a usable name"),
+        ("join x --name x --replica x".into(), "expected `host:port`"),
+        ("check office".into(), "has no code of a member"),
+        (format!("combine x {paris}0 {alice}"), "was altered"),
+        (
+            format!("combine x {paris} {alice} {alice}"),
+            "of another member",
+        ),
+        (format!("combine x {paris}"), "one replica and one client"),
+        (
+            format!("combine x {paris} {alice} --faults 1"),
+            "do not make a cluster",
+        ),
+    ] {
+        let output = parties.run(&line);
+        assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
+        assert!(
+            String::from_utf8_lossy(&output.stderr).contains(told),
+            "{line}: {output:?}"
+        );
+    }
+    assert_eq!(key(), before);
+}
