@@ -3,3 +3,4 @@
 mod basics;
 mod kv;
 mod support;
+mod thesis;
