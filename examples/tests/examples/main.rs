@@ -5,3 +5,4 @@ mod kv;
 mod log;
 mod peers;
 mod support;
+mod thesis;
