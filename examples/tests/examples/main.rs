@@ -2,4 +2,5 @@
 
 mod basics;
 mod kv;
+mod mail;
 mod support;
