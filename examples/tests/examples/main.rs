@@ -3,6 +3,7 @@
 mod basics;
 mod kv;
 mod log;
+mod mail;
 mod peers;
 mod support;
 mod thesis;
