@@ -153,8 +153,8 @@ pub enum LogState {
 }
 
 impl LogState {
-    /// Returns whether the replica may handle this input. Until its write-ahead log is accepted, it hears only from its disk and
-    /// from operators, so it gives no vote that contradicts a lost one.
+    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events
+    /// and `Stop`, so it gives no vote that contradicts a lost one.
     pub fn admits(self, input: &Input) -> bool {
         match input {
             Input::Stop(_) | Input::Synced(_) | Input::Room(_) => true,
@@ -168,7 +168,7 @@ impl LogState {
         }
     }
 
-    /// Returns whether messages may leave the replica. After a rejection, not even those leave that waited for the disk.
+    /// Returns whether messages may leave the replica. A rejected replica sends nothing, including messages that waited for a sync.
     pub fn may_send(self) -> bool {
         self != Self::Rejected
     }

@@ -23,9 +23,7 @@ pub trait StateMachine {
 
     /// Returns the id of the reconfiguration for which the replica has stopped, or `None` if it has not. A stopped
     /// replica logs nothing more.
-    fn stopped(&self) -> Option<Digest> {
-        None
-    }
+    fn stopped(&self) -> Option<Digest>;
 }
 
 /// The arguments for creating a machine, at the start of the process and after the disk was full.

@@ -15,7 +15,7 @@ const CHECKSUM_BYTES: usize = 3;
 
 /// The public data of a member, such as `replica/paris/paris.example:7400/<key>` or `client/alice/<key>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Code {
+pub struct JoinCode {
     pub role: JoinRole,
     pub name: String,
     pub key: PublicKey,
@@ -33,8 +33,8 @@ pub enum JoinRole {
 
 /// Why a text is not a code.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CodeError {
-    #[error("the code is incomplete or was altered: ask its owner to send it again")]
+pub enum JoinCodeError {
+    #[error("the join code is incomplete or was altered: ask its owner to send it again")]
     Damaged,
     #[error(transparent)]
     Subject(#[from] SubjectError),
@@ -44,10 +44,10 @@ pub enum CodeError {
 
 impl JoinRole {
     /// Returns the subject of the certificate. Fails if the name or the address is invalid.
-    pub(crate) fn subject(&self, name: &str) -> Result<Subject, CodeError> {
+    pub(crate) fn subject(&self, name: &str) -> Result<Subject, JoinCodeError> {
         Ok(match self {
             Self::Replica(address) => {
-                check_address(address).map_err(CodeError::Address)?;
+                check_address(address).map_err(JoinCodeError::Address)?;
                 Subject::named_replica(name)?
             }
             Self::Client | Self::Operator => Subject::client(name)?,
@@ -55,7 +55,7 @@ impl JoinRole {
     }
 }
 
-impl Code {
+impl JoinCode {
     /// Returns everything before the key.
     fn prefix(&self) -> String {
         match &self.role {
@@ -66,7 +66,7 @@ impl Code {
     }
 }
 
-impl fmt::Display for Code {
+impl fmt::Display for JoinCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (prefix, key) = (self.prefix(), self.key.0.as_slice());
         let hash = Sha256::digest([prefix.as_bytes(), key].concat());
@@ -75,23 +75,23 @@ impl fmt::Display for Code {
     }
 }
 
-impl FromStr for Code {
-    type Err = CodeError;
+impl FromStr for JoinCode {
+    type Err = JoinCodeError;
 
-    fn from_str(text: &str) -> Result<Self, CodeError> {
+    fn from_str(text: &str) -> Result<Self, JoinCodeError> {
         let (role, name, encoded) = match text.split('/').collect::<Vec<_>>()[..] {
             ["replica", name, address, key] => (JoinRole::Replica(address.into()), name, key),
             ["client", name, key] => (JoinRole::Client, name, key),
             ["operator", name, key] => (JoinRole::Operator, name, key),
-            _ => return Err(CodeError::Damaged),
+            _ => return Err(JoinCodeError::Damaged),
         };
         let bytes = BASE32_DNSSEC.decode(encoded.as_bytes()).unwrap_or_default();
-        let key = PublicKey(*bytes.first_chunk().ok_or(CodeError::Damaged)?);
+        let key = PublicKey(*bytes.first_chunk().ok_or(JoinCodeError::Damaged)?);
         let name = name.to_owned();
         let code = Self { role, name, key };
         // This compares the checksum.
         if code.to_string() != text {
-            return Err(CodeError::Damaged);
+            return Err(JoinCodeError::Damaged);
         }
         code.role.subject(&code.name)?;
         Ok(code)
@@ -104,7 +104,7 @@ mod tests {
 
     #[test]
     fn code_with_any_character_changed_or_missing_is_refused() {
-        let code = Code {
+        let code = JoinCode {
             role: JoinRole::Replica("[2001:db8::7]:7400".into()),
             name: "paris".into(),
             key: PublicKey([7; 32]),
@@ -115,7 +115,7 @@ mod tests {
             for other in ["", "0", "1", "v", "/", "é"] {
                 let altered = format!("{}{other}{}", &text[..at], &text[at + 1..]);
                 assert!(
-                    altered == text || altered.parse::<Code>().is_err(),
+                    altered == text || altered.parse::<JoinCode>().is_err(),
                     "{altered}"
                 );
             }

@@ -1,8 +1,11 @@
-//! Creates a cluster without an authority, so that no party holds a private key of another one.
+//! Creates a cluster without an authority, so that no owner holds a private key of another one.
 //!
-//! Each party calls [`join`], and publishes its codes. Anybody calls [`combine`]. Each party then calls [`check`], and compares the
-//! hash with those of the others. The party that combines need not be trusted: it cannot alter or omit a code without failing the
-//! check of its owner, nor give the parties different files with the same hash. Members that it adds appear in every check.
+//! Each owner calls [`join`], and publishes its join codes. Anybody calls [`combine`]. Each owner then calls [`check`], and
+//! compares the hash with those of the others. Nobody has to trust the combiner:
+//!
+//! - If it alters or omits a code, the check of that code's owner fails.
+//! - If it adds a member, every check lists this member.
+//! - If it gives the owners different files, their hashes differ.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -16,7 +19,7 @@ use bts_link::toml_file::{FileError, TomlFile};
 use sha2::{Digest, Sha256};
 
 use crate::authority::Issued;
-use crate::code::{Code, CodeError, JoinRole};
+use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::settings_path;
 use crate::directory::{DirectoryError, Existing, Kind, member_files, read, write_files};
 use crate::settings;
@@ -24,29 +27,34 @@ use crate::settings;
 /// Begins the comments that list the codes in a cluster file.
 const CODE_COMMENT: &str = "# code: ";
 
-/// Why a step failed.
+/// Why [`join`], [`combine`] or [`check`] failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
     #[error(transparent)]
-    Code(#[from] CodeError),
+    Code(#[from] JoinCodeError),
     #[error(transparent)]
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Cluster(#[from] FileError),
-    #[error("{} has no code of a member: use the directory of `bts-certs join`", .0.display())]
+    #[error("{} has no join code: use the directory of `bts-certs join`", .0.display())]
     NotJoined(PathBuf),
     #[error("the codes do not make a cluster: {0}")]
     Unusable(String),
     #[error("do not start this cluster: {0}. Ask for a new cluster.toml")]
     Altered(String),
+    #[error(
+        "do not start this cluster: it tolerates {found} faulty replicas instead of {expected}. If all owners want this, pass \
+         --faults {found}"
+    )]
+    Faults { found: usize, expected: usize },
 }
 
 /// A cluster file that has passed the check.
 #[derive(Debug)]
-pub struct Checked {
+pub struct ClusterSummary {
     /// All members.
-    pub codes: Vec<Code>,
+    pub codes: Vec<JoinCode>,
     pub faults: usize,
     /// Whether the policy restricts the rights of clients in some spaces.
     pub has_restrictions: bool,
@@ -55,7 +63,7 @@ pub struct Checked {
 }
 
 /// Makes the private key, a self-signed certificate, the settings and the code of a member. Replaces no file.
-pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<Code, JoinError> {
+pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinError> {
     let subject = role.subject(name)?;
     let (issued, key) = Issued::self_signed(&subject).map_err(DirectoryError::from)?;
     let settings = match &role {
@@ -63,7 +71,7 @@ pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<Code, JoinError> {
         JoinRole::Client | JoinRole::Operator => settings::client(name, false),
     };
     let name = name.to_owned();
-    let code = Code { role, name, key };
+    let code = JoinCode { role, name, key };
     let mut files = Vec::from(member_files(dir, &subject, issued));
     files.push((settings_path(dir, &code.name), settings, Kind::Public));
     let path = dir.join(format!("{}.code", code.name));
@@ -73,12 +81,16 @@ pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<Code, JoinError> {
 }
 
 /// Writes `cluster.toml` with these members. Unless `faults` is given, as many replicas as possible may be faulty.
-pub fn combine(dir: &Path, codes: &[Code], faults: Option<usize>) -> Result<PathBuf, JoinError> {
+pub fn combine(
+    dir: &Path,
+    codes: &[JoinCode],
+    faults: Option<usize>,
+) -> Result<PathBuf, JoinError> {
     if let Some(name) = repeated(codes) {
         return Err(JoinError::Unusable(name));
     }
     let (replicas, policy) = (replicas_of(codes), policy_of(codes));
-    let faults = faults.unwrap_or(replicas.len().saturating_sub(1) / 3);
+    let faults = faults.unwrap_or(faults_max(replicas.len()));
     if replicas.is_empty() || replicas.len() == codes.len() {
         let why = "it needs at least one replica and one client";
         return Err(JoinError::Unusable(why.into()));
@@ -95,16 +107,20 @@ pub fn combine(dir: &Path, codes: &[Code], faults: Option<usize>) -> Result<Path
     Ok(path)
 }
 
-/// Checks that `cluster.toml` has exactly the members that its comments list, and among them all that joined in this directory.
-pub fn check(dir: &Path) -> Result<Checked, JoinError> {
+/// Checks that `cluster.toml` has the members that its join codes name, and that no code of this directory is missing.
+/// The file must tolerate `faults` faulty replicas or, by default, as many as possible.
+pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinError> {
     let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
     let text = read(path.clone())?;
     let cluster = Cluster::parse(&TomlFile::given(path, text.clone()))?;
     let comments = text.lines().filter_map(|it| it.strip_prefix(CODE_COMMENT));
-    let codes: Result<Vec<Code>, _> = comments.map(str::parse).collect();
+    let codes: Result<Vec<JoinCode>, _> = comments.map(str::parse).collect();
     let codes = codes.map_err(|_| JoinError::Altered("the file has a damaged code".into()))?;
     if let Some(missing) = own.iter().find(|code| !codes.contains(code)) {
-        let why = format!("the code of {} is missing or was altered", missing.name);
+        let why = format!(
+            "the join code of {} is missing or was altered",
+            missing.name
+        );
         return Err(JoinError::Altered(why));
     }
     if let Some(why) = repeated(&codes) {
@@ -116,19 +132,29 @@ pub fn check(dir: &Path) -> Result<Checked, JoinError> {
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
         || cluster.genesis().is_some()
     {
-        let why = "the file describes other members than its codes";
+        let why = "the members in the file do not match its join codes";
         return Err(JoinError::Altered(why.into()));
     }
-    Ok(Checked {
+    let size = cluster.configuration().size();
+    let faults = faults.unwrap_or(faults_max(size.replicas()));
+    if size.faults() != faults {
+        let (found, expected) = (size.faults(), faults);
+        return Err(JoinError::Faults { found, expected });
+    }
+    Ok(ClusterSummary {
         codes,
-        faults: cluster.configuration().size().faults(),
+        faults,
         has_restrictions: !policy.spaces.is_empty() || policy.others != SpacePolicy::default(),
         hash: hex(&Sha256::digest(text)),
     })
 }
 
+fn faults_max(replicas: usize) -> usize {
+    replicas.saturating_sub(1) / 3
+}
+
 /// Returns the codes of the members that have joined in this directory.
-fn own_codes(dir: &Path) -> Result<Vec<Code>, JoinError> {
+fn own_codes(dir: &Path) -> Result<Vec<JoinCode>, JoinError> {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let files = files.map(|file| file.path());
     let mut codes = Vec::new();
@@ -142,16 +168,16 @@ fn own_codes(dir: &Path) -> Result<Vec<Code>, JoinError> {
 }
 
 /// Describes the first name or key that two members share.
-fn repeated(codes: &[Code]) -> Option<String> {
+fn repeated(codes: &[JoinCode]) -> Option<String> {
     let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
     let is_repeated =
-        |code: &&Code| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
+        |code: &&JoinCode| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
     let name = &codes.iter().find(is_repeated)?.name;
     Some(format!("{name} has the name or the key of another member"))
 }
 
-fn replicas_of(codes: &[Code]) -> Vec<Member> {
-    let member = |code: &Code| match &code.role {
+fn replicas_of(codes: &[JoinCode]) -> Vec<Member> {
+    let member = |code: &JoinCode| match &code.role {
         JoinRole::Replica(address) => Some(Member {
             name: code.name.clone(),
             address: address.clone(),
@@ -162,7 +188,7 @@ fn replicas_of(codes: &[Code]) -> Vec<Member> {
     codes.iter().filter_map(member).collect()
 }
 
-fn policy_of(codes: &[Code]) -> Policy {
+fn policy_of(codes: &[JoinCode]) -> Policy {
     let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
         let members = codes.iter().filter(|code| roles.contains(&code.role));
         members.map(|code| code.key).collect()

@@ -16,6 +16,6 @@ mod settings;
 mod subject;
 
 pub use authority::{Authority, IssueError, Issued, Request, Validity};
-pub use code::{Code, CodeError, JoinRole};
+pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
 pub use subject::{Subject, SubjectError};

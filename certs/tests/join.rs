@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use bts_certs::{Code, JoinRole};
+use bts_certs::{JoinCode, JoinRole};
 use bts_link::hex;
 use tempfile::TempDir;
 
@@ -63,7 +63,7 @@ impl Parties {
         PARTIES.into_iter().filter(objects).collect()
     }
 
-    fn code(&self, index: usize) -> Code {
+    fn code(&self, index: usize) -> JoinCode {
         self.codes[index].parse().expect("a code")
     }
 }
@@ -92,14 +92,14 @@ fn join_gives_all_parties_the_same_members_and_hash() {
 fn join_owner_notices_a_replaced_or_omitted_code() {
     let mut parties = Parties::join();
     let mallory = parties.succeed("join mallory --name mallory");
-    let key = mallory.trim().parse::<Code>().expect("a code").key;
+    let key = mallory.trim().parse::<JoinCode>().expect("a code").key;
     let (lima, role) = (parties.code(1), JoinRole::Replica("mallory:7400".into()));
     for altered in [
-        Code {
+        JoinCode {
             key,
             ..lima.clone()
         },
-        Code { role, ..lima },
+        JoinCode { role, ..lima },
     ] {
         parties.codes[1] = altered.to_string();
         assert_eq!(parties.objectors(&parties.combine()), ["lima"]);
@@ -112,10 +112,11 @@ fn join_owner_notices_a_replaced_or_omitted_code() {
 fn join_everybody_notices_a_file_that_contradicts_its_codes() {
     let parties = Parties::join();
     let mallory = parties.succeed("join mallory --name alice");
-    let key = hex(&mallory.trim().parse::<Code>().expect("a code").key.0);
+    let key = hex(&mallory.trim().parse::<JoinCode>().expect("a code").key.0);
     let (file, alice) = (parties.combine(), hex(&parties.code(4).key.0));
     for altered in [
         file.replace(&hex(&parties.code(1).key.0), &key),
+        file.replace("faults = 1", "faults = 0"),
         file.replace("address = \"lima:", "address = \"mallory:"),
         file.replace("clients = [", &format!("clients = [\"{key}\", ")),
         file.replace(&format!("clients = [\"{alice}\"]"), "clients = \"all\""),
@@ -140,7 +141,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
         ("join alice --name alice".into(), "exists already"),
         ("join x --name ../x".into(), "not a usable name"),
         ("join x --name x --replica x".into(), "expected `host:port`"),
-        ("check office".into(), "has no code of a member"),
+        ("check office".into(), "has no join code"),
         (format!("combine x {paris}0 {alice}"), "was altered"),
         (
             format!("combine x {paris} {alice} {alice}"),

@@ -1,4 +1,4 @@
-//! Lists the examples. The table in `examples/README.md` is the only list.
+//! Prints the table of `examples/README.md`, one line for each example.
 
 const README: &str = include_str!("../README.md");
 

@@ -4,13 +4,13 @@
 //! use std::time::Duration;
 //! use bts_client::{Client, Config};
 //! # use serde::{Deserialize, Serialize};
-//! # #[derive(Serialize, Deserialize)] struct Fixture;
+//! # #[derive(Serialize, Deserialize)] struct Scene;
 //! # #[derive(Serialize, Deserialize)] struct Image;
-//! # fn render(_: Fixture) -> Image { Image }
+//! # fn render(_: Scene) -> Image { Image }
 //!
-//! # async fn f(scene: Fixture) -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn f(scene: Scene) -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::connect(Config::load("client.toml")?).await?;
-//! let frames = client.space("farm")?.tasks::<Fixture, Image>("frames").attempts(3);
+//! let frames = client.space("farm")?.tasks::<Scene, Image>("frames").attempts(3);
 //!
 //! // Any program adds tasks. A closed queue accepts no more, so that workers and readers end when all are done.
 //! frames.push(scene).await?;

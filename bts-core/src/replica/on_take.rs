@@ -2,7 +2,7 @@
 
 use super::deferred::Deferred;
 use super::streams::EXPECT_WITHIN;
-use super::voting::{AllowedTake, FirstVote};
+use super::voting::{AllowedTake, FirstVoteOutcome};
 use super::{Principal, Replica};
 use crate::content::{Content, TakePayload};
 use crate::counters;
@@ -44,16 +44,16 @@ impl Replica {
         instances.add_take(ctx, take.clone(), None);
         instances.add_client(&take.id, from, request, take.hash());
         match ctx.first_vote(&take) {
-            FirstVote::New => {
+            FirstVoteOutcome::New => {
                 self.readers.note_answer_to_offer(ctx, &take.id, from);
                 ctx.reply(from, request, ReplyBody::Voted);
             }
-            FirstVote::Repeated => {
+            FirstVoteOutcome::Repeated => {
                 // The client repeats the request, because it still waits.
                 ctx.mark_urgent(&take.id);
                 ctx.reply(from, request, ReplyBody::Voted);
             }
-            FirstVote::Refused => {
+            FirstVoteOutcome::Refused => {
                 // The client will be told the outcome.
                 ctx.count(counters::TAKE_CONTENDED);
                 ctx.mark_urgent(&take.id);

@@ -176,7 +176,7 @@ impl Effects {
         }
     }
 
-    /// Sends entries to a read. For an operation that takes an entry they are only hints, so they do not wait for the disk
+    /// Replies to a read with entries. For an operation that takes an entry they are only hints, so they do not wait for the disk
     /// . `Found` must not wait either: the client would drop a pushed entry if an older `Found` arrived after it.
     pub(super) fn send_entries(
         &mut self,

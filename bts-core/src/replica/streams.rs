@@ -111,7 +111,7 @@ impl Streams {
         }
         for (number, id, hash) in items.into_iter().take(APPLIED_BATCH_MAX) {
             if number < next {
-                // The peer sent it before, and now answers a request.
+                // The peer has announced this decision before, and now answers a request.
                 self.note_if_kept(ctx, collector, from, &id, hash);
                 continue;
             }

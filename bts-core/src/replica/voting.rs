@@ -34,7 +34,7 @@ pub(super) struct AllowedTake(Verified<TakePayload>);
 
 /// The reply to a request for a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FirstVote {
+pub(super) enum FirstVoteOutcome {
     New,
     /// The replica had given this vote before.
     Repeated,
@@ -44,16 +44,16 @@ pub(super) enum FirstVote {
 
 impl Context {
     /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
-    pub(super) fn first_vote(&mut self, take: &AllowedTake) -> FirstVote {
+    pub(super) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
         let own = self.store.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
-            return FirstVote::Refused;
+            return FirstVoteOutcome::Refused;
         }
         if own.first().is_some() {
-            return FirstVote::Repeated;
+            return FirstVoteOutcome::Repeated;
         }
         self.log(Change::FirstVote(Checked::assertion(take.0.clone())));
-        FirstVote::New
+        FirstVoteOutcome::New
     }
 
     /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote

@@ -7,6 +7,7 @@ use bts_client::{Config, Tuple};
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
+use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, ReplicaId, Seq, Session};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, ReadRequest, Reply,
@@ -16,7 +17,7 @@ use bts_core::replica::{Input, Outgoing, Outputs, Replica};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
 
-/// The absence check of a false "nothing matches". A correct replica never counts this far.
+/// The absence check of a false "nothing matches". No correct replica uses this id.
 const FALSE_CHECK: AbsenceCheckId = AbsenceCheckId(u64::MAX);
 
 /// The behaviour of faulty replicas. All of them answer `rdp` from a list of wrong tuples, instead of the stored ones.
@@ -173,5 +174,9 @@ impl StateMachine for Colluder {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
+    }
+
+    fn stopped(&self) -> Option<Digest> {
+        self.replica.stopped()
     }
 }

@@ -2,6 +2,7 @@
 
 use bts_core::codec;
 use bts_core::content::TakePayload;
+use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, Reply, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Replica};
@@ -16,7 +17,7 @@ pub struct Liar {
 }
 
 impl Liar {
-    /// Returns a liar that also votes for no take or swap, and claims that another client was faster.
+    /// Returns a liar that also withholds first votes, and tells each taker that it lost.
     pub fn new(replica: Replica) -> Self {
         Self {
             replica,
@@ -60,6 +61,10 @@ impl StateMachine for Liar {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
+    }
+
+    fn stopped(&self) -> Option<Digest> {
+        self.replica.stopped()
     }
 }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Outgoing, Outputs};
 use bts_core::time::{Span, Time};
@@ -21,7 +22,7 @@ pub struct Network {
     pub loss: f64,
     /// The probability that a message arrives twice.
     pub duplication: f64,
-    /// Counts the faults.
+    /// The faults so far.
     pub tampered: Arc<Tampered>,
 }
 
@@ -146,7 +147,7 @@ impl<M: StateMachine> Unreliable<M> {
 impl<M: StateMachine> StateMachine for Unreliable<M> {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         if let Input::ClientGone(gone) = &input {
-            // Messages end with their connection.
+            // Drops queued messages when their connection closes.
             self.in_flight.retain(|_, message| match message {
                 Message::ToReplica(Input::Client(client, _))
                 | Message::ToClient(Outgoing::Client(client, _)) => client != gone,
@@ -175,5 +176,9 @@ impl<M: StateMachine> StateMachine for Unreliable<M> {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
+    }
+
+    fn stopped(&self) -> Option<Digest> {
+        self.machine.stopped()
     }
 }

@@ -21,7 +21,7 @@ pub fn edit(
     outgoing: Outgoing,
 ) -> Option<Outgoing> {
     match (misbehavior, outgoing) {
-        (Misbehavior::Favour(salt), outgoing) => {
+        (Misbehavior::Favor(salt), outgoing) => {
             (!disfavours(*salt, &context.peers(), &outgoing)).then_some(outgoing)
         }
         (Misbehavior::Withhold(salt), outgoing) => {

@@ -32,7 +32,7 @@ pub enum Misbehavior {
     /// Answers reads of keys with stale or forged versions.
     FalseVersion,
     /// Hides its votes and decisions from all replicas but one, from one replica, from all replicas, or from half of all nodes.
-    Favour(u64),
+    Favor(u64),
     /// Misinforms clients about entries: whether they are contested, present or won.
     FalseStatus,
     /// Sends votes and decisions with invalid signatures.
@@ -80,7 +80,7 @@ impl Misbehavior {
             16 => Self::Propose,
             17 => Self::Replay,
             18 => Self::Stall,
-            19 => Self::Favour(rng.number()),
+            19 => Self::Favor(rng.number()),
             20 => Self::Equivocate,
             _ => Self::Withhold(rng.number()),
         }
@@ -111,7 +111,7 @@ pub(super) fn withholds(salt: u64, outgoing: &Outgoing) -> bool {
     picks(salt, kind) || Rng::new(salt ^ to).number().is_multiple_of(3)
 }
 
-/// Returns whether [`Misbehavior::Favour`] drops a message. `peers` are all other replicas.
+/// Returns whether [`Misbehavior::Favor`] drops a message. `peers` are all other replicas.
 pub(super) fn disfavours(salt: u64, peers: &[ReplicaId], outgoing: &Outgoing) -> bool {
     let (kind, to) = address(outgoing);
     if !["applied", "decide", "voted", "votes", "won"].contains(&kind) {

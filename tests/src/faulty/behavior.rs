@@ -47,7 +47,7 @@ const ALL_MISBEHAVIORS: [Misbehavior; 20] = [
     Misbehavior::Deaf(1),
     Misbehavior::Empty,
     Misbehavior::Equivocate,
-    Misbehavior::Favour(1),
+    Misbehavior::Favor(1),
     Misbehavior::FalseStatus,
     Misbehavior::Flood,
     Misbehavior::Forge,

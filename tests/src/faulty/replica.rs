@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use bts_core::hash::Digest;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
 use bts_core::time::{Span, Time};
@@ -110,5 +111,10 @@ impl StateMachine for FaultyReplica {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
+    }
+
+    /// Returns `None`: the replica never sends a snapshot, so the operator must mark it as lost.
+    fn stopped(&self) -> Option<Digest> {
+        None
     }
 }

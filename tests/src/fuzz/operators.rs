@@ -380,4 +380,8 @@ impl StateMachine for RecordingReplica {
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
     }
+
+    fn stopped(&self) -> Option<Digest> {
+        None
+    }
 }

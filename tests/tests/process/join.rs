@@ -43,7 +43,7 @@ async fn join_cluster_serves_members_refuses_others_and_replaces_a_replica() {
     let hand_out = |file: &Path, party| fs::copy(file, dir(party).join("cluster.toml"));
     for party in REPLICAS.into_iter().chain(["alice"]) {
         hand_out(&file, party).expect("a copy");
-        check(&dir(party)).expect("the file is unaltered");
+        check(&dir(party), None).expect("the file is unaltered");
     }
     let mut nodes = REPLICAS.map(|name| start(&dir(name), name));
     let client = Client::connect(config(&dir("alice"), "alice")).await;

@@ -71,7 +71,8 @@ fn key_in(path: &Path, config: &Config, replica: ReplicaId) -> Result<PublicKey,
             Ok(PublicKey(identity.key))
         }
         Some(name) => Err(wrong(format!(
-            "this is the certificate of {identity}, but one for replica {name} is needed: create it with `bts-certs replica`"
+            "this is the certificate of {identity}, but one for replica {name} is needed: create it with \
+             `bts-certs replica` or `bts-certs join`"
         ))),
         None => Err(wrong(ReplaceError::NoSuchReplica(replica).to_string())),
     }

@@ -171,7 +171,8 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // Pauses a replica that is far ahead only while `f+1` others are catching up. Its changes may never be confirmed.
+        // Pauses a replica that is far ahead only while `f+1` others are catching up. An unconditional pause could last
+        // forever, because other replicas might never report these changes.
         let behind = self
             .journals
             .iter()

@@ -20,7 +20,7 @@ const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes while somebody waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// The cause of an open instance. The number of instances is limited for each opener.
+/// The public key and the peer that an open instance counts against. Each pair has a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
     /// The client key of the Take in a promise, or the public key of the sender of a vote.

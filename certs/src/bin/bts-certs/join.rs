@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use bts_certs::join::{self, JoinError};
-use bts_certs::{Code, JoinRole};
+use bts_certs::{JoinCode, JoinRole};
+use bts_link::hex;
 use clap::Subcommand;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Without an authority, step 1: make the private key and the settings of one member, and print its public code.
+    /// Without an authority, step 1: make the private key and the settings of one member, and print its join code.
     Join {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -19,7 +20,7 @@ pub(crate) enum Command {
         /// Join as a replica that others reach at this address [default: as a client].
         #[arg(long, value_name = "HOST:PORT")]
         replica: Option<String>,
-        /// Join as a client that may replace replicas. All parties must trust it with their data.
+        /// Join as a client that may replace replicas. All owners must trust it with their data.
         #[arg(long, conflicts_with = "replica")]
         operator: bool,
     },
@@ -30,7 +31,7 @@ pub(crate) enum Command {
         folder: PathBuf,
         /// The codes that `join` has printed.
         #[arg(value_name = "CODE", required = true)]
-        codes: Vec<Code>,
+        codes: Vec<JoinCode>,
         /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
         #[arg(long, value_name = "F")]
         faults: Option<usize>,
@@ -40,6 +41,9 @@ pub(crate) enum Command {
         /// The directory of `join`, with a copy of cluster.toml.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
+        /// Number of faulty replicas that the cluster must tolerate [default: the maximum, (n-1)/3].
+        #[arg(long, value_name = "F")]
+        faults: Option<usize>,
     },
 }
 
@@ -58,7 +62,7 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
             };
             println!("{}", join::join(&folder, &name, role)?);
             eprintln!(
-                "send this code to the party that runs `bts-certs combine`; keep {name}.key secret"
+                "send this join code to the owner who runs `bts-certs combine`; keep {name}.key secret"
             );
         }
         Command::Combine {
@@ -67,25 +71,20 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
             faults,
         } => {
             let path = join::combine(&folder, &codes, faults)?;
+            print_members(&codes);
             eprintln!(
-                "made {}; send it to all parties, who then run `bts-certs check`",
+                "made {}; send it to all owners, who then run `bts-certs check`",
                 path.display()
             );
         }
-        Command::Check { folder } => check(&folder)?,
+        Command::Check { folder, faults } => check(&folder, faults)?,
     }
     Ok(())
 }
 
-fn check(folder: &Path) -> Result<(), JoinError> {
-    let checked = join::check(folder)?;
-    for Code { role, name, key } in &checked.codes {
-        match role {
-            JoinRole::Replica(address) => println!("replica  {key} {name} at {address}"),
-            JoinRole::Client => println!("client   {key} {name}"),
-            JoinRole::Operator => println!("operator {key} {name}"),
-        }
-    }
+fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
+    let checked = join::check(folder, faults)?;
+    print_members(&checked.codes);
     println!("faults   {}", checked.faults);
     match checked.has_restrictions {
         true => println!("rights   restricted: read [policy] in cluster.toml"),
@@ -96,4 +95,15 @@ fn check(folder: &Path) -> Result<(), JoinError> {
         "start only if you expect exactly these members, and the owner of each confirms this hash"
     );
     Ok(())
+}
+
+fn print_members(codes: &[JoinCode]) {
+    for JoinCode { role, name, key } in codes {
+        let key = hex(&key.0);
+        match role {
+            JoinRole::Replica(address) => println!("replica  {key} {name} at {address}"),
+            JoinRole::Client => println!("client   {key} {name}"),
+            JoinRole::Operator => println!("operator {key} {name}"),
+        }
+    }
 }

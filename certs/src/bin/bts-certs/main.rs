@@ -224,14 +224,7 @@ fn run(command: Command) -> Result<(), Failure> {
             folder,
             days,
             force,
-        } => {
-            directory::create_authority(&folder, Validity::days(days), existing(force))?;
-            eprintln!(
-                "made the authority in {}; keep ca.key secret",
-                folder.display()
-            );
-            Ok(())
-        }
+        } => authority(&folder, days, existing(force)),
         Command::Replica {
             folder,
             replica,
@@ -288,6 +281,15 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
     }
+}
+
+fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure> {
+    directory::create_authority(folder, Validity::days(days), existing)?;
+    eprintln!(
+        "made the authority in {}; keep ca.key secret",
+        folder.display()
+    );
+    Ok(())
 }
 
 fn add(folder: &Path, subject: &Subject, options: &Options) -> Result<(), Failure> {
@@ -438,7 +440,9 @@ impl Failure {
             ) => 2,
             Self::Folder(DirectoryError::Issue(IssueError::Request(_) | IssueError::Key(_))) => 2,
             Self::Join(JoinError::Directory(DirectoryError::Exists(_))) => 2,
-            Self::Join(JoinError::Directory(_) | JoinError::Altered(_)) => 1,
+            Self::Join(
+                JoinError::Directory(_) | JoinError::Altered(_) | JoinError::Faults { .. },
+            ) => 1,
             Self::Join(_) => 2,
             Self::Read { .. } | Self::Folder(_) => 1,
         }

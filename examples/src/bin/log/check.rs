@@ -18,7 +18,9 @@ pub(crate) fn check<T: Copy + Debug + PartialEq>(
     for (position, (index, _)) in (0..).zip(&expected) {
         if *index != position {
             let wrong = position.min(*index);
-            return Err(format!("not exactly one append returned index {wrong}"));
+            return Err(format!(
+                "index {wrong} was returned by no append, or by several"
+            ));
         }
     }
     for history in histories {

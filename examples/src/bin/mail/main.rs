@@ -139,33 +139,33 @@ impl Protocol {
     /// Runs one session, and tells the mail client if it fails. Returns only errors of BTS.
     async fn run(
         self,
-        mut peer: Connection,
+        mut connection: Connection,
         space: Space,
         domain: String,
     ) -> std::result::Result<(), Error> {
         let ended = match self {
-            Self::Smtp => smtp::session(&mut peer, &space, &domain).await,
-            Self::Pop3 => pop3::session(&mut peer, &space).await,
+            Self::Smtp => smtp::session(&mut connection, &space, &domain).await,
+            Self::Pop3 => pop3::session(&mut connection, &space).await,
         };
         match ended.map_err(|error| error.downcast::<Error>()) {
             Ok(()) => {}
             Err(Ok(error)) => {
-                self.refuse(peer, "the storage is unavailable").await;
+                self.refuse(connection, "the storage is unavailable").await;
                 return Err(*error);
             }
-            Err(Err(other)) => self.refuse(peer, &other.to_string()).await,
+            Err(Err(other)) => self.refuse(connection, &other.to_string()).await,
         }
         Ok(())
     }
 
     /// Reports a temporary failure, and closes the connection.
-    async fn refuse(self, mut peer: Connection, reason: &str) {
+    async fn refuse(self, mut connection: Connection, reason: &str) {
         let status = match self {
             Self::Smtp => "421",
             Self::Pop3 => "-ERR [SYS/TEMP]",
         };
         // The mail client may have disconnected.
-        let _ = peer
+        let _ = connection
             .send(format!("{status} {reason}, try again later"))
             .await;
     }

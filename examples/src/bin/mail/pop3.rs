@@ -9,37 +9,38 @@ use crate::users;
 
 const CAPABILITIES: &str = "+OK\r\nUSER\r\nUIDL\r\nRESP-CODES\r\n.";
 
-pub(crate) async fn session(peer: &mut Connection, space: &Space) -> Result {
-    peer.send("+OK POP3 on BTS").await?;
-    let Some(mut mailbox) = log_in(peer, space).await? else {
+pub(crate) async fn session(connection: &mut Connection, space: &Space) -> Result {
+    connection.send("+OK POP3 on BTS").await?;
+    let Some(mut mailbox) = log_in(connection, space).await? else {
         return Ok(());
     };
-    peer.send("+OK logged in").await?;
+    connection.send("+OK logged in").await?;
     loop {
-        let (command, argument) = read_command(peer).await?;
+        let (command, argument) = read_command(connection).await?;
         if !mailbox.lock.is_held() {
             return Err("the lock of the mailbox has expired".into());
         }
         // Only QUIT deletes messages. If the session ends in another way, all of them stay.
         if command == "QUIT" {
             mailbox.close().await?;
-            return peer.send("+OK bye").await;
+            return connection.send("+OK bye").await;
         }
-        peer.send(answer(&mut mailbox, &command, argument.trim()).await?)
+        connection
+            .send(answer(&mut mailbox, &command, argument.trim()).await?)
             .await?;
     }
 }
 
 /// Returns the locked mailbox of the user, or `None` if the client quits or the login fails.
-async fn log_in(peer: &mut Connection, space: &Space) -> Result<Option<Mailbox>> {
+async fn log_in(connection: &mut Connection, space: &Space) -> Result<Option<Mailbox>> {
     let mut user = None;
     let last_reply = loop {
-        let (command, argument) = read_command(peer).await?;
+        let (command, argument) = read_command(connection).await?;
         match (command.as_str(), &user) {
-            ("CAPA", _) => peer.send(CAPABILITIES).await?,
+            ("CAPA", _) => connection.send(CAPABILITIES).await?,
             ("USER", _) => {
                 user = Some(argument.to_ascii_lowercase());
-                peer.send("+OK send PASS").await?;
+                connection.send("+OK send PASS").await?;
             }
             ("PASS", Some(user)) => {
                 if !users::verify(space, user, argument).await? {
@@ -51,24 +52,25 @@ async fn log_in(peer: &mut Connection, space: &Space) -> Result<Option<Mailbox>>
                 }
             }
             ("QUIT", _) => break "+OK bye",
-            _ => peer.send("-ERR send USER and PASS first").await?,
+            _ => connection.send("-ERR send USER and PASS first").await?,
         }
     };
-    peer.send(last_reply).await?;
+    connection.send(last_reply).await?;
     Ok(None)
 }
 
 /// Returns the next command in upper case, and the rest of its line.
-async fn read_command(peer: &mut Connection) -> Result<(String, String)> {
+async fn read_command(connection: &mut Connection) -> Result<(String, String)> {
     loop {
-        let line = peer.read_line().await?;
+        let line = connection.read_line().await?;
         if line.len() <= LINE_MAX {
             let line = String::from_utf8_lossy(&line);
             let line = line.trim_end_matches(['\r', '\n']);
             let (command, argument) = line.split_once(' ').unwrap_or((line, ""));
             return Ok((command.to_ascii_uppercase(), argument.to_owned()));
         }
-        peer.send(format!("-ERR a line can have at most {LINE_MAX} bytes"))
+        connection
+            .send(format!("-ERR a line can have at most {LINE_MAX} bytes"))
             .await?;
     }
 }

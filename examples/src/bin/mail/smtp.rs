@@ -19,11 +19,13 @@ enum State {
     Mail(Vec<String>),
 }
 
-pub(crate) async fn session(peer: &mut Connection, space: &Space, domain: &str) -> Result {
-    peer.send(format!("220 {domain} ESMTP on BTS")).await?;
+pub(crate) async fn session(connection: &mut Connection, space: &Space, domain: &str) -> Result {
+    connection
+        .send(format!("220 {domain} ESMTP on BTS"))
+        .await?;
     let mut state = State::Connected;
     loop {
-        let line = peer.read_line().await?;
+        let line = connection.read_line().await?;
         let request = match Request::parse(&mut line.iter()) {
             _ if line.len() > LINE_MAX => Err(line_too_long()),
             Ok(request) => Ok(request),
@@ -32,7 +34,7 @@ pub(crate) async fn session(peer: &mut Connection, space: &Space, domain: &str) 
         };
         let reply = match (request, &mut state) {
             (Err(refusal), _) => refusal,
-            (Ok(Request::Quit), _) => return peer.send("221 bye").await,
+            (Ok(Request::Quit), _) => return connection.send("221 bye").await,
             (Ok(Request::Ehlo { .. }), _) => {
                 state = State::Ready;
                 format!("250-{domain}\r\n250-8BITMIME\r\n250 SIZE {MESSAGE_MAX}")
@@ -56,7 +58,7 @@ pub(crate) async fn session(peer: &mut Connection, space: &Space, domain: &str) 
             }
             (Ok(Request::Rcpt { .. }), _) => "503 send MAIL first".into(),
             (Ok(Request::Data), State::Mail(recipients)) if !recipients.is_empty() => {
-                let reply = receive(peer, space, recipients).await?;
+                let reply = receive(connection, space, recipients).await?;
                 state = State::Ready;
                 reply
             }
@@ -64,7 +66,7 @@ pub(crate) async fn session(peer: &mut Connection, space: &Space, domain: &str) 
             (Ok(Request::Vrfy { .. }), _) => "252 use RCPT to check an address".into(),
             (Ok(other), _) => format!("502 {} is not supported", other.name()),
         };
-        peer.send(reply).await?;
+        connection.send(reply).await?;
     }
 }
 
@@ -91,11 +93,15 @@ async fn add_recipient(
 
 /// Reads and stores a message, and returns the reply. Also reads a refused message to its end, so that its lines are
 /// never executed as commands.
-async fn receive(peer: &mut Connection, space: &Space, recipients: &[String]) -> Result<String> {
-    peer.send("354 end with <CRLF>.<CRLF>").await?;
+async fn receive(
+    connection: &mut Connection,
+    space: &Space,
+    recipients: &[String],
+) -> Result<String> {
+    connection.send("354 end with <CRLF>.<CRLF>").await?;
     let (mut message, mut refusal, mut follows_crlf) = (Vec::new(), None, true);
     loop {
-        let line = peer.read_line().await?;
+        let line = connection.read_line().await?;
         if follows_crlf && line == b".\r\n" {
             break;
         }

@@ -23,7 +23,7 @@ use report::{REPLICAS, Series, TOLERATED};
 
 const SPACE: &str = "thesis";
 /// The deadline of operations that are expected to end. It is long, so that a busy machine does not count as a fault.
-const PATIENCE: Duration = Duration::from_secs(60);
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Repeats the evaluation of a bachelor thesis: counts correct operations while 0 to 5 of 5 replicas are faulty.
 ///
@@ -117,7 +117,7 @@ async fn measure_embedded(
     let (one, other) = tokio::try_join!(connect(&settings), connect(&settings))?;
     // A read can hang only if too many replicas are faulty, and correct ones contradict them.
     let may_hang = TOLERATED < faulty && faulty < REPLICAS;
-    let deadline = if may_hang { timeout } else { PATIENCE };
+    let deadline = if may_hang { timeout } else { OPERATION_TIMEOUT };
     let scores = measure(&[one.space(SPACE)?, other.space(SPACE)?], files, deadline).await;
     tokio::join!(one.close(), other.close());
     Ok(scores?)
@@ -129,7 +129,7 @@ async fn measure_own(settings: &Path, files: &Files) -> Result<Scores> {
     let scores = async {
         // An interrupted run may have left tuples behind.
         clean(&spaces[0], files).await?;
-        let scores = measure(&spaces, files, PATIENCE).await;
+        let scores = measure(&spaces, files, OPERATION_TIMEOUT).await;
         clean(&spaces[0], files).await.and(scores)
     };
     let scores = scores.await;
@@ -138,8 +138,8 @@ async fn measure_own(settings: &Path, files: &Files) -> Result<Scores> {
 }
 
 async fn connect(settings: &Path) -> Result<Client> {
-    let config = Config::load(settings)?.with_deadline(Some(PATIENCE));
-    Ok(Client::connect(config.with_connect_deadline(PATIENCE)).await?)
+    let config = Config::load(settings)?.with_deadline(Some(OPERATION_TIMEOUT));
+    Ok(Client::connect(config.with_connect_deadline(OPERATION_TIMEOUT)).await?)
 }
 
 fn demand_right(scores: &Scores) -> Result {

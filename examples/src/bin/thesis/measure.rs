@@ -11,7 +11,7 @@ pub(crate) const CHECKS: [&str; 4] = ["out", "rd", "in", "absent"];
 
 /// The number of tuples for which the clients compete at the same time. Competing takes may need a recovery, and many
 /// recoveries at once overload replicas that share a few processors.
-const CONTESTED_MAX: usize = 5;
+const CONCURRENT_TAKES_MAX: usize = 5;
 
 pub(crate) type Scores = [Score; 4];
 
@@ -65,7 +65,7 @@ pub(crate) async fn measure(
         all(&files.faulty, |tuple| reader.rdp(exactly(tuple))),
     )?;
     let (mut one, mut other) = (Vec::new(), Vec::new());
-    for tuples in files.correct.chunks(CONTESTED_MAX) {
+    for tuples in files.correct.chunks(CONCURRENT_TAKES_MAX) {
         let taken = tokio::try_join!(
             all(tuples, |tuple| first.inp(exactly(tuple))),
             all(tuples, |tuple| second.inp(exactly(tuple))),
