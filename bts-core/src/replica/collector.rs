@@ -145,10 +145,7 @@ impl Collector {
 
     /// Notes that a peer has logged a decision.
     pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &EntryId, from: ReplicaId) {
-        let Some(kept) = ctx.store.kept_mut(id) else {
-            return;
-        };
-        kept.applied.insert(from);
+        ctx.store.note_applied_by(id, [from]);
         self.check(ctx, id.clone());
     }
 

@@ -15,6 +15,7 @@ mod on_decide;
 mod on_end_session;
 mod on_expired;
 mod on_fetch;
+mod on_forgotten;
 mod on_out;
 mod on_read;
 mod on_take;
@@ -33,7 +34,6 @@ mod store;
 mod streams;
 mod timers;
 mod usage;
-mod voting;
 
 use crate::hash::Digest;
 use crate::ids::{ClientRef, Lsn, ReplicaId};

@@ -1,8 +1,8 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
+use super::context::{AllowedTake, FirstVoteOutcome};
 use super::deferred::Deferred;
 use super::streams::EXPECT_WITHIN;
-use super::voting::{AllowedTake, FirstVoteOutcome};
 use super::{Principal, Replica};
 use crate::content::{Content, TakePayload};
 use crate::counters;

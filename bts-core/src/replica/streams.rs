@@ -76,10 +76,11 @@ impl Streams {
     pub(super) fn add(&mut self, ctx: &mut Context, decided: &Arc<DecidedTake>) {
         let (id, hash) = (decided.id().clone(), decided.hash());
         let early = self.take_early(&id);
-        if let Some(kept) = ctx.store.kept_mut(&id) {
+        if let Some(kept) = ctx.store.kept(&id) {
             self.last = kept.lsn;
             let same_take = early.into_iter().filter(|(_, said)| *said == hash);
-            kept.applied.extend(same_take.map(|(peer, _)| peer));
+            ctx.store
+                .note_applied_by(&id, same_take.map(|(peer, _)| peer));
         }
     }
 

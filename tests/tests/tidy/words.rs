@@ -55,9 +55,7 @@ const PRIVILEGED: &[(&str, &[&str])] = &[
     // a reply may contain a Take only if the client may read it.
     ("Disclosed(", &["disclose.rs"]),
     // votes and promises follow from the state of the acceptor.
-    ("Checked::assertion(", &["voting.rs", "record.rs"]),
-    ("self.signer", &["voting.rs"]),
-    ("ctx.signer", &[]),
+    ("Checked::assertion(", &["context/voting.rs", "record.rs"]),
     // the store applies only changes that are in a write-ahead log.
     (
         "LoggedChange::from_log(",

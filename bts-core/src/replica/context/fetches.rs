@@ -26,9 +26,12 @@ struct Fetch {
     by: Principal,
     tries: u32,
     again_at: Time,
-    /// The peers that have forgotten this decision. Each of them has also forgotten all later ones below the given version.
-    forgotten: BTreeMap<ReplicaId, u64>,
+    /// The claims are kept here, so that they end with the fetch. `on_forgotten.rs` counts them.
+    forgotten: ForgottenClaims,
 }
+
+/// The peers that say they have forgotten a decision, and all later ones below the given version.
+type ForgottenClaims = BTreeMap<ReplicaId, u64>;
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Fetches {
@@ -51,18 +54,16 @@ impl Fetches {
         from.take_while(move |key| matches!(key, FetchKey::Content(of, _) if of == id))
     }
 
-    /// Notes that a peer has forgotten a decision that is being fetched, and all later ones below version `until`.
-    pub(in crate::replica) fn claim(&mut self, key: &FetchKey, peer: ReplicaId, until: u64) {
-        if let Some(fetch) = self.open.get_mut(key) {
-            fetch.forgotten.insert(peer, until);
-        }
+    /// Returns the claims about a decision that is being fetched.
+    pub(in crate::replica) fn claims(&self, key: &FetchKey) -> Option<&ForgottenClaims> {
+        self.open.get(key).map(|fetch| &fetch.forgotten)
     }
 
-    /// Returns the version below which `enough` peers have forgotten all decisions, beginning with the one that is being fetched.
-    pub(in crate::replica) fn forgotten_by(&self, key: &FetchKey, enough: usize) -> Option<u64> {
-        let mut claims: Vec<_> = self.open.get(key)?.forgotten.values().copied().collect();
-        claims.sort_unstable_by(|one, other| other.cmp(one));
-        claims.get(enough.checked_sub(1)?).copied()
+    pub(in crate::replica) fn claims_mut(
+        &mut self,
+        key: &FetchKey,
+    ) -> Option<&mut ForgottenClaims> {
+        self.open.get_mut(key).map(|fetch| &mut fetch.forgotten)
     }
 }
 

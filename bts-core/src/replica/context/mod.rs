@@ -3,6 +3,7 @@
 
 mod fetches;
 mod room;
+mod voting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,13 +27,15 @@ use crate::verified::Verifier;
 pub(super) use fetches::Asked;
 use fetches::Fetches;
 pub use room::Room;
+pub(super) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
 
 /// The state that all handlers share.
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) options: Options,
     pub(super) size: ClusterSize,
-    pub(super) signer: Signer,
+    /// Private, so that the handlers can sign only through `voting.rs`.
+    signer: Signer,
     pub(super) verifier: Verifier,
     pub(super) now: Time,
     /// The durable state. [`Context::log`] makes all changes that a restart must restore.

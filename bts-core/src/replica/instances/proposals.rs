@@ -14,9 +14,8 @@ use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::replica::Principal;
-use crate::replica::context::Context;
+use crate::replica::context::{Context, VotableTake};
 use crate::replica::deferred::Deferred;
-use crate::replica::voting::VotableTake;
 use crate::verified::Verified;
 
 type Takes = BTreeMap<TakeHash, Verified<TakePayload>>;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{Kept, Store};
-use crate::ids::{ClientRef, EntryId, Lsn, Seq, TakeNumber};
+use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, Seq, TakeNumber};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
 use crate::replica::ranges::{RemovedRanges, WriterSession};
@@ -15,8 +15,22 @@ impl Store {
         self.removed.kept(id)
     }
 
-    pub(in crate::replica) fn kept_mut(&mut self, id: &EntryId) -> Option<&mut Kept> {
-        self.removed.kept_mut(id)
+    /// Notes that peers have logged a kept decision. A restart loses this note, which only delays garbage collection.
+    pub(in crate::replica) fn note_applied_by(
+        &mut self,
+        id: &EntryId,
+        peers: impl IntoIterator<Item = ReplicaId>,
+    ) {
+        if let Some(kept) = self.removed.kept_mut(id) {
+            kept.applied.extend(peers);
+        }
+    }
+
+    /// Notes that a peer has forgotten a kept decision. A restart loses this note too.
+    pub(in crate::replica) fn note_forgotten_by(&mut self, id: &EntryId, peer: ReplicaId) {
+        if let Some(kept) = self.removed.kept_mut(id) {
+            kept.forgot.insert(peer);
+        }
     }
 
     /// Returns the first kept decision about this version of the entry or a later one.

@@ -11,9 +11,7 @@
 
 use std::ops::Deref;
 
-use super::context::Context;
-use super::outputs::DurableVote;
-use super::record::{Change, Checked};
+use super::Context;
 use crate::codec;
 use crate::consensus::certificate::{ValidCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::promise::{PromisePayload, SignedPromise};
@@ -23,18 +21,20 @@ use crate::crypto::sign::Kind;
 use crate::ids::{Ballot, EntryId, ReplicaId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
+use crate::replica::outputs::DurableVote;
+use crate::replica::record::{Change, Checked};
 use crate::verified::Verified;
 
 /// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
 /// Take is not enough for a vote, because anybody can make an expiry Take.
-pub(super) struct VotableTake(Verified<TakePayload>);
+pub(in crate::replica) struct VotableTake(Verified<TakePayload>);
 
 /// A [`VotableTake`] that the policy allows (A4).
-pub(super) struct AllowedTake(Verified<TakePayload>);
+pub(in crate::replica) struct AllowedTake(Verified<TakePayload>);
 
 /// The reply to a request for a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FirstVoteOutcome {
+pub(in crate::replica) enum FirstVoteOutcome {
     New,
     /// The replica had given this vote before.
     Repeated,
@@ -44,7 +44,7 @@ pub(super) enum FirstVoteOutcome {
 
 impl Context {
     /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
-    pub(super) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
+    pub(in crate::replica) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
         let own = self.store.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
             return FirstVoteOutcome::Refused;
@@ -58,7 +58,7 @@ impl Context {
 
     /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
     /// and the prepared certificate.
-    pub(super) fn promise(
+    pub(in crate::replica) fn promise(
         &mut self,
         id: &EntryId,
         ballot: Ballot,
@@ -82,7 +82,11 @@ impl Context {
     }
 
     /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the ballot.
-    pub(super) fn prepare_vote(&mut self, proposal: &JustifiedProposal, take: &VotableTake) {
+    pub(in crate::replica) fn prepare_vote(
+        &mut self,
+        proposal: &JustifiedProposal,
+        take: &VotableTake,
+    ) {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
         assert_eq!(take.0.hash(), hash, "the proposal names this Take");
@@ -96,20 +100,24 @@ impl Context {
     }
 
     /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
-    pub(super) fn commit_vote(&mut self, certificate: ValidCertificate, take: VotableTake) {
+    pub(in crate::replica) fn commit_vote(
+        &mut self,
+        certificate: ValidCertificate,
+        take: VotableTake,
+    ) {
         let prepared = PreparedTake::new(certificate, take.0);
         let prepared = prepared.expect("the certificate names this Take");
         self.log(Change::CommitVote(Checked::assertion(prepared)));
     }
 
     /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.
-    pub(super) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
+    pub(in crate::replica) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
         let (me, peers) = (self.options.id, self.peers());
         self.effects.send_votes(&self.signer, me, &peers, votes)
     }
 
     /// Resends this replica's votes in an instance to peers.
-    pub(super) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
+    pub(in crate::replica) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
         let votes: Vec<_> = self.store.acceptor(id).votes(id).collect();
         if !votes.is_empty() {
             let (batch, _) = VoteBatch::sign(&self.signer, self.options.id, votes);
@@ -117,21 +125,21 @@ impl Context {
         }
     }
 
-    pub(super) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
+    pub(in crate::replica) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    pub(super) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+    pub(in crate::replica) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }
 
     /// Returns whether the Take is a [`VotableTake`].
-    pub(super) fn is_votable(&self, take: &TakePayload) -> bool {
+    pub(in crate::replica) fn is_votable(&self, take: &TakePayload) -> bool {
         self.store.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 
     /// Returns whether the Take is an [`AllowedTake`].
-    pub(super) fn allows(&self, take: &TakePayload) -> bool {
+    pub(in crate::replica) fn allows(&self, take: &TakePayload) -> bool {
         let policy = self.options.configuration.policy();
         let attributes = self.store.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
