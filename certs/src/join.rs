@@ -5,6 +5,7 @@
 //!
 //! - If it alters or omits a code, the check of that code's owner fails.
 //! - If it adds a member, every check lists this member.
+//! - It cannot choose the id of the cluster, and so cannot make the signatures of another cluster valid.
 //! - If it gives the owners different files, their hashes differ.
 
 use std::collections::BTreeSet;
@@ -12,7 +13,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::ids::PublicKey;
 use bts_link::cluster::{Cluster, Member};
 use bts_link::hex;
 use bts_link::toml_file::{FileError, TomlFile};
@@ -43,6 +44,10 @@ pub enum JoinError {
     Unusable(String),
     #[error("do not start this cluster: {0}. Ask for a new cluster.toml")]
     Altered(String),
+    #[error(
+        "cluster.toml continues an existing cluster, and this command checks only new ones: compare the file with those of the other owners"
+    )]
+    NotNew,
     #[error(
         "do not start this cluster: it tolerates {found} faulty replicas instead of {expected}. If all owners want this, pass \
          --faults {found}"
@@ -95,13 +100,13 @@ pub fn combine(
         let why = "it needs at least one replica and one client";
         return Err(JoinError::Unusable(why.into()));
     }
-    let cluster = Cluster::new(ClusterId(rand::random()), faults, &replicas, &policy);
-    let cluster = cluster.map_err(|error| match error {
+    let text = Cluster::toml_without_id(faults, &replicas, &policy);
+    Cluster::parse(&TomlFile::given("cluster.toml", &text)).map_err(|error| match error {
         FileError::Line { reason, .. } => JoinError::Unusable(reason),
         other => other.into(),
     })?;
     let comments = codes.iter().map(|code| format!("{CODE_COMMENT}{code}\n"));
-    let text = cluster.to_toml() + "\n" + &comments.collect::<String>();
+    let text = text + "\n" + &comments.collect::<String>();
     let path = settings_path(dir, "cluster");
     write_files(dir, &[(path.clone(), text, Kind::Public)], Existing::Keep)?;
     Ok(path)
@@ -113,6 +118,13 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
     let text = read(path.clone())?;
     let cluster = Cluster::parse(&TomlFile::given(path, text.clone()))?;
+    if cluster.genesis().is_some() {
+        return Err(JoinError::NotNew);
+    }
+    if !cluster.has_derived_id() {
+        let why = "the file sets an id, so entries of another cluster could be valid in this one";
+        return Err(JoinError::Altered(why.into()));
+    }
     let comments = text.lines().filter_map(|it| it.strip_prefix(CODE_COMMENT));
     let codes: Result<Vec<JoinCode>, _> = comments.map(str::parse).collect();
     let codes = codes.map_err(|_| JoinError::Altered("the file has a damaged code".into()))?;
@@ -130,7 +142,6 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     let replicas = cluster.members().map(|(_, member)| member);
     if !replicas.eq(&replicas_of(&codes))
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
-        || cluster.genesis().is_some()
     {
         let why = "the members in the file do not match its join codes";
         return Err(JoinError::Altered(why.into()));

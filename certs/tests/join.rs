@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Output};
 
 use bts_certs::{JoinCode, JoinRole};
+use bts_link::cluster::Cluster;
 use bts_link::hex;
 use tempfile::TempDir;
 
@@ -83,9 +84,19 @@ fn join_gives_all_parties_the_same_members_and_hash() {
     ] {
         assert!(shown.contains(part), "{part} in {shown}");
     }
-    // The same codes give another cluster id, so a party that gets another file sees another hash.
-    parties.objectors(&parties.combine());
+    // Other rights make another cluster, in which the signatures of this one are invalid.
+    let id = || {
+        Cluster::load(&parties.cluster_file("paris"))
+            .expect("a cluster")
+            .id()
+    };
+    let before = id();
+    assert_eq!(
+        parties.objectors(&(file + "[policy.others]\ntake = []\n")),
+        [""; 0]
+    );
     assert_ne!(shown, parties.succeed("check paris"));
+    assert_ne!(before, id());
 }
 
 #[test]
@@ -116,6 +127,7 @@ fn join_everybody_notices_a_file_that_contradicts_its_codes() {
     let (file, alice) = (parties.combine(), hex(&parties.code(4).key.0));
     for altered in [
         file.replace(&hex(&parties.code(1).key.0), &key),
+        format!("id = \"{key}\"\n{file}"),
         file.replace("faults = 1", "faults = 0"),
         file.replace("address = \"lima:", "address = \"mallory:"),
         file.replace("clients = [", &format!("clients = [\"{key}\", ")),

@@ -53,8 +53,21 @@ impl Cluster {
         members: &[Member],
         policy: &Policy,
     ) -> Result<Self, FileError> {
-        let text = render(&id, None, faults, members, policy);
+        let text = render(Some(&id), None, faults, members, policy);
         Self::parse(&TomlFile::given("cluster.toml", text))
+    }
+
+    /// Returns the text of a cluster file without an id. The id of such a cluster is [derived](Cluster::has_derived_id).
+    pub fn toml_without_id(faults: usize, members: &[Member], policy: &Policy) -> String {
+        render(None, None, faults, members, policy)
+    }
+
+    /// Returns whether the id is the hash of the replicas' keys, `f` and the policy. Signatures are valid in every cluster with the
+    /// same id, so a party that could choose the id could replay the entries of another cluster.
+    pub fn has_derived_id(&self) -> bool {
+        let keys: Vec<_> = self.members.iter().map(|member| member.key).collect();
+        let configuration = &self.configuration;
+        self.id == derive_id(&keys, configuration.size().faults(), configuration.policy())
     }
 
     /// Returns the next configuration of this cluster (R-6.11), with these members and this initial state.
@@ -62,7 +75,7 @@ impl Cluster {
         let faults = self.configuration.size().faults();
         let policy = self.configuration.policy();
         let genesis = Some((self.configuration.number() + 1, &genesis));
-        let text = render(&self.id, genesis, faults, members, policy);
+        let text = render(Some(&self.id), genesis, faults, members, policy);
         Self::parse(&TomlFile::given("cluster.toml", text))
     }
 
@@ -73,13 +86,16 @@ impl Cluster {
     /// Parses and checks a cluster file.
     pub fn parse(file: &TomlFile) -> Result<Self, FileError> {
         let content: ClusterFile = file.parse()?;
-        let id = ClusterId(bytes_of_hex(file, &content.id)?);
         let members = members_of(file, &content.replicas)?;
         let faults = *content.faults.get_ref();
         let wrong_size = |reason: String| file.wrong(content.faults.span(), reason);
         ClusterSize::new(members.len(), faults).map_err(|error| wrong_size(error.to_string()))?;
         let keys: Vec<PublicKey> = members.iter().map(|member| member.key).collect();
         let policy = content.policy.unwrap_or_default().policy(file, &keys)?;
+        let id = match &content.id {
+            Some(id) => ClusterId(bytes_of_hex(file, id)?),
+            None => derive_id(&keys, faults, &policy),
+        };
         let number = content
             .genesis
             .as_ref()
@@ -106,7 +122,7 @@ impl Cluster {
         let number = self.configuration.number();
         let genesis = self.genesis.as_ref().map(|genesis| (number, genesis));
         let policy = self.configuration.policy();
-        render(&self.id, genesis, faults, &self.members, policy)
+        render(Some(&self.id), genesis, faults, &self.members, policy)
     }
 
     /// Returns the initial state. The first configuration of a cluster has none.
@@ -154,10 +170,19 @@ pub fn reconfiguration_id<'a>(
     members.finish()
 }
 
+fn derive_id(replicas: &[PublicKey], faults: usize, policy: &Policy) -> ClusterId {
+    let hasher = Hasher::new(Domain::Configuration)
+        .part(b"cluster id")
+        .number(faults as u64)
+        .part(&policy.hash().0);
+    let hasher = replicas.iter().fold(hasher, |it, key| it.part(&key.0));
+    ClusterId(hasher.finish().0)
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterFile {
-    id: Spanned<String>,
+    id: Option<Spanned<String>>,
     genesis: Option<GenesisTable>,
     faults: Spanned<usize>,
     #[serde(rename = "replica")]
@@ -247,19 +272,18 @@ pub fn check_address(address: &str) -> Result<(), String> {
 }
 
 fn render(
-    id: &ClusterId,
+    id: Option<&ClusterId>,
     genesis: Option<(u64, &Genesis)>,
     faults: usize,
     members: &[Member],
     policy: &Policy,
 ) -> String {
+    let id = id.map(|id| format!("# An id, which never changes.\nid = \"{}\"\n\n", hex(&id.0)));
     let mut text = format!(
-        "# A BTS cluster. This file is the same on every host; it contains no secrets.\n\n\
-         # A random id, which never changes.\n\
-         id = \"{}\"\n\n\
+        "# A BTS cluster. This file is the same on every host; it contains no secrets.\n\n{}\
          # Number of replicas that may be faulty. A cluster of {} replicas tolerates at most {}.\n\
          faults = {faults}\n",
-        hex(&id.0),
+        id.unwrap_or_default(),
         members.len(),
         members.len().saturating_sub(1) / 3,
     );
@@ -392,7 +416,7 @@ mod tests {
 
     fn text() -> String {
         render(
-            &ClusterId([7; 32]),
+            Some(&ClusterId([7; 32])),
             None,
             1,
             &members(4),

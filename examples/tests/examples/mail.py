@@ -110,6 +110,13 @@ def refusals():
     refused("at most 1000 bytes", pop.user, "x" * 5000)
     refused("wrong user or password", try_log_in, "bob", "guess")
     refused("wrong user or password", try_log_in, "nobody")
+    # A web page must not be able to send commands in the body of a POST.
+    for port in SMTP_PORT, POP3_PORT:
+        with socket.create_connection((HOST, port), TIMEOUT) as browser, browser.makefile("rb") as replies:
+            replies.readline()
+            browser.sendall(b"POST / HTTP/1.1\r\n")
+            assert b"not a web server" in replies.readline()
+            assert replies.readline() == b""
     connections = [smtp() for _ in range(90)]
     refused("too many connections", lambda: [smtp() for _ in range(11)])
     for connection in connections:

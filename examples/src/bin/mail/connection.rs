@@ -37,6 +37,15 @@ impl Connection {
         Ok(line)
     }
 
+    /// Reads a command. Ends the connection of a browser: any web page could otherwise send commands in the body of a POST.
+    pub(crate) async fn read_command(&mut self) -> Result<Vec<u8>> {
+        let line = self.read_line().await?;
+        match line.trim_ascii_end().ends_with(b" HTTP/1.1") {
+            true => Err("this is not a web server".into()),
+            false => Ok(line),
+        }
+    }
+
     /// Sends a reply, and CRLF.
     pub(crate) async fn send(&mut self, reply: impl Into<Vec<u8>>) -> Result {
         let mut bytes = reply.into();

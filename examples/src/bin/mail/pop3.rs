@@ -62,7 +62,7 @@ async fn log_in(connection: &mut Connection, space: &Space) -> Result<Option<Mai
 /// Returns the next command in upper case, and the rest of its line.
 async fn read_command(connection: &mut Connection) -> Result<(String, String)> {
     loop {
-        let line = connection.read_line().await?;
+        let line = connection.read_command().await?;
         if line.len() <= LINE_MAX {
             let line = String::from_utf8_lossy(&line);
             let line = line.trim_end_matches(['\r', '\n']);

@@ -25,7 +25,7 @@ pub(crate) async fn session(connection: &mut Connection, space: &Space, domain: 
         .await?;
     let mut state = State::Connected;
     loop {
-        let line = connection.read_line().await?;
+        let line = connection.read_command().await?;
         let request = match Request::parse(&mut line.iter()) {
             _ if line.len() > LINE_MAX => Err(line_too_long()),
             Ok(request) => Ok(request),
