@@ -25,20 +25,20 @@ impl Fixture {
             with_existing: false,
             with_taken: true,
         });
-        let mut scene = Self {
+        let mut fixture = Self {
             request: harness.sent()[0].request,
             harness,
             handle,
             cursors: [None; 4],
         };
         for from in 0..answers {
-            scene.harness.pass_ms(if from < 3 { 200 } else { 0 });
-            assert_eq!(scene.harness.watched, []);
-            scene.send(from, &[], false);
+            fixture.harness.pass_ms(if from < 3 { 200 } else { 0 });
+            assert_eq!(fixture.harness.watched, []);
+            fixture.send(from, &[], false);
         }
-        scene.harness.pass_ms(100);
-        assert_eq!(scene.events(), [Started]);
-        scene
+        fixture.harness.pass_ms(100);
+        assert_eq!(fixture.events(), [Started]);
+        fixture
     }
 
     /// Sends the last page of a replica, and then a notice, so that the client asks for the next page.
@@ -101,111 +101,111 @@ fn taken(number: u64) -> TupleChange {
 
 #[test]
 fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
-    let mut scene = Fixture::started(4);
+    let mut fixture = Fixture::started(4);
     let forged = TupleChange {
         tuple: tuple(9),
         ..written(1)
     };
-    assert_eq!(scene.report(3, &[forged, written(2), written(2)]), []);
-    assert_eq!(scene.report(0, &[written(1)]), []);
-    assert_eq!(scene.report(1, &[written(1)]), [Changed(written(1))]);
-    assert_eq!(scene.report(3, &[written(1)]), []);
-    let page = scene.send(2, &[written(1)], false);
-    scene.harness.reply(2, scene.request, page);
-    assert_eq!(scene.report(3, &[written(1)]), []);
-    assert_eq!(scene.idle(), []);
+    assert_eq!(fixture.report(3, &[forged, written(2), written(2)]), []);
+    assert_eq!(fixture.report(0, &[written(1)]), []);
+    assert_eq!(fixture.report(1, &[written(1)]), [Changed(written(1))]);
+    assert_eq!(fixture.report(3, &[written(1)]), []);
+    let page = fixture.send(2, &[written(1)], false);
+    fixture.harness.reply(2, fixture.request, page);
+    assert_eq!(fixture.report(3, &[written(1)]), []);
+    assert_eq!(fixture.idle(), []);
 }
 
 #[test]
 fn watch_r87_faulty_replica_cannot_reverse_or_hold_back_a_removal() {
-    let mut scene = Fixture::started(4);
-    assert_eq!(scene.report(0, &[written(1), taken(1), taken(2)]), []);
-    assert_eq!(scene.report(3, &[taken(1), written(2), taken(2)]), []);
-    let events = scene.report(1, &[written(1)]);
+    let mut fixture = Fixture::started(4);
+    assert_eq!(fixture.report(0, &[written(1), taken(1), taken(2)]), []);
+    assert_eq!(fixture.report(3, &[taken(1), written(2), taken(2)]), []);
+    let events = fixture.report(1, &[written(1)]);
     assert_eq!(events, [written(1), taken(1)].map(Changed));
-    assert_eq!(scene.idle(), [Changed(taken(2))]);
+    assert_eq!(fixture.idle(), [Changed(taken(2))]);
 }
 
 #[test]
 fn watch_r87_warns_after_gaps_of_f_plus_1_replicas() {
-    let mut scene = Fixture::started(4);
+    let mut fixture = Fixture::started(4);
     for _ in 0..2 {
-        scene.send(3, &[written(1)], true);
-        scene.send(3, &[], true);
-        assert_eq!(scene.idle(), []);
-        scene.send(0, &[], true);
-        assert_eq!(scene.events(), [Missed]);
+        fixture.send(3, &[written(1)], true);
+        fixture.send(3, &[], true);
+        assert_eq!(fixture.idle(), []);
+        fixture.send(0, &[], true);
+        assert_eq!(fixture.events(), [Missed]);
     }
 }
 
 /// Malicious writers can give one replica many tuples that no other one ever reports.
 #[test]
 fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
-    let mut scene = Fixture::started(4);
+    let mut fixture = Fixture::started(4);
     for from in 1..4 {
-        scene.report(from, &[]);
+        fixture.report(from, &[]);
     }
     for page in 0..260 {
-        scene.report(
+        fixture.report(
             0,
             &Vec::from_iter((page * 256..(page + 1) * 256).map(written)),
         );
     }
     assert!(
-        scene
+        fixture
             .asked()
-            .contains(&(0, scene.request, scene.cursors[0]))
+            .contains(&(0, fixture.request, fixture.cursors[0]))
     );
 }
 
 #[test]
 fn watch_r87_warns_even_if_it_never_reads_a_quorum_of_journals_to_the_end() {
-    let mut scene = Fixture::started(4);
-    scene.report(0, &[written(1)]);
-    scene.send(1, &[], true);
-    scene.harness.pass_ms(40_000);
-    assert_eq!(scene.events(), [Missed]);
+    let mut fixture = Fixture::started(4);
+    fixture.report(0, &[written(1)]);
+    fixture.send(1, &[], true);
+    fixture.harness.pass_ms(40_000);
+    assert_eq!(fixture.events(), [Missed]);
 }
 
 /// Replica 3 answers after the start, which counts as a gap.
 #[test]
 fn watch_r87_warns_once_if_a_gap_may_hide_a_report() {
-    let mut scene = Fixture::started(3);
-    assert_eq!(scene.report(3, &[]), []);
-    assert_eq!(scene.report(0, &[written(1)]), []);
-    assert_eq!(scene.idle(), [Missed]);
-    scene.send(3, &[], true);
-    assert_eq!(scene.idle(), []);
+    let mut fixture = Fixture::started(3);
+    assert_eq!(fixture.report(3, &[]), []);
+    assert_eq!(fixture.report(0, &[written(1)]), []);
+    assert_eq!(fixture.idle(), [Missed]);
+    fixture.send(3, &[], true);
+    assert_eq!(fixture.idle(), []);
 }
 
 #[test]
 fn watch_r86_requests_no_new_page_until_the_caller_consumes_events() {
-    let mut scene = Fixture::started(4);
+    let mut fixture = Fixture::started(4);
     let many: Vec<_> = (0..256).map(written).collect();
-    scene.report(0, &many);
-    assert_eq!(scene.report(1, &many).len(), 256);
-    let next = (1, scene.request, scene.cursors[1]);
-    scene.harness.pass_ms(10_000);
-    assert!(!scene.asked().contains(&next));
-    scene.harness.input(Input::Consumed(scene.handle, 256));
-    assert!(scene.asked().contains(&next));
+    fixture.report(0, &many);
+    assert_eq!(fixture.report(1, &many).len(), 256);
+    let next = (1, fixture.request, fixture.cursors[1]);
+    fixture.harness.pass_ms(10_000);
+    assert!(!fixture.asked().contains(&next));
+    fixture.harness.input(Input::Consumed(fixture.handle, 256));
+    assert!(fixture.asked().contains(&next));
 }
 
 #[test]
 fn watch_r86_continues_on_a_new_connection_until_it_is_cancelled() {
-    let mut scene = Fixture::started(4);
-    scene.report(0, &[written(1)]);
-    scene.asked();
-    scene.harness.input(Input::Disconnected(ReplicaId(0)));
-    scene.harness.input(Input::Connected(ReplicaId(0)));
-    assert_eq!(scene.asked(), [(0, scene.request, scene.cursors[0])]);
+    let mut fixture = Fixture::started(4);
+    fixture.report(0, &[written(1)]);
+    fixture.asked();
+    fixture.harness.input(Input::Disconnected(ReplicaId(0)));
+    fixture.harness.input(Input::Connected(ReplicaId(0)));
+    assert_eq!(fixture.asked(), [(0, fixture.request, fixture.cursors[0])]);
 
-    scene.harness.input(Input::Cancel(scene.handle));
-    assert_eq!(scene.harness.outcome(), Outcome::Cancelled);
-    let (sent, waiter) = (scene.harness.sent().into_iter(), scene.request);
+    fixture.harness.input(Input::Cancel(fixture.handle));
+    assert_eq!(fixture.harness.outcome(), Outcome::Cancelled);
+    let (sent, waiter) = (fixture.harness.sent().into_iter(), fixture.request);
     let cancels = sent.filter(|sent| sent.body == ClientBody::Cancel { waiter });
     assert_eq!(cancels.count(), 4);
-    assert_eq!(scene.report(1, &[written(1)]), []);
-    scene.harness.pass_ms(10_000);
-    assert_eq!(scene.asked(), []);
+    assert_eq!(fixture.report(1, &[written(1)]), []);
+    fixture.harness.pass_ms(10_000);
+    assert_eq!(fixture.asked(), []);
 }

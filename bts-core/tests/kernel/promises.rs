@@ -75,23 +75,23 @@ fn entry() -> EntryId {
 
 #[test]
 fn promise_of_another_signer_is_refused() {
-    let scene = Fixture::new();
-    let payload = codec::encode(&scene.promise());
-    let verifier = &scene.cluster.verifier;
-    let by_replica = scene.cluster.replicas[2].sign(Kind::Promise, payload.clone());
+    let fixture = Fixture::new();
+    let payload = codec::encode(&fixture.promise());
+    let verifier = &fixture.cluster.verifier;
+    let by_replica = fixture.cluster.replicas[2].sign(Kind::Promise, payload.clone());
     let signed = verifier.signed_promise(by_replica.clone()).unwrap();
     assert_eq!(signed.replica.0, 2);
 
-    let client = scene.cluster.client(40);
+    let client = fixture.cluster.client(40);
     let stranger = Some(InvalidMessage::NotAReplica(client.public()));
     let by_client = client.sign(Kind::Promise, payload.clone());
     assert_eq!(verifier.signed_promise(by_client).err(), stranger);
     let mut claimed = by_replica;
-    claimed.signer = scene.cluster.key(1);
-    let bad = InvalidMessage::BadSignature(scene.cluster.key(1));
+    claimed.signer = fixture.cluster.key(1);
+    let bad = InvalidMessage::BadSignature(fixture.cluster.key(1));
     assert_eq!(verifier.signed_promise(claimed).err(), Some(bad));
-    let as_vote = scene.cluster.replicas[2].sign(Kind::Commit, payload.clone());
-    let bad = InvalidMessage::BadSignature(scene.cluster.key(2));
+    let as_vote = fixture.cluster.replicas[2].sign(Kind::Commit, payload.clone());
+    let bad = InvalidMessage::BadSignature(fixture.cluster.key(2));
     assert_eq!(verifier.signed_promise(as_vote).err(), Some(bad.clone()));
     let elsewhere = keys_of(4, 1, 2, [9; 32]);
     let elsewhere = elsewhere.replicas[2].sign(Kind::Promise, payload);
@@ -100,15 +100,15 @@ fn promise_of_another_signer_is_refused() {
 
 #[test]
 fn promise_ill_formed_is_refused() {
-    let scene = Fixture::new();
-    let good = scene.promise();
-    assert_eq!(scene.refusal(&good), None);
+    let fixture = Fixture::new();
+    let good = fixture.promise();
+    assert_eq!(fixture.refusal(&good), None);
     let ballot = PromisePayload {
         ballot: Ballot::ZERO,
         ..good.clone()
     };
     assert_eq!(
-        scene.refusal(&ballot),
+        fixture.refusal(&ballot),
         Some(InvalidMessage::IllFormed(IllFormed::BadPromise))
     );
     let takes = PromisePayload {
@@ -116,23 +116,23 @@ fn promise_ill_formed_is_refused() {
         ..good
     };
     assert!(matches!(
-        scene.refusal(&takes),
+        fixture.refusal(&takes),
         Some(InvalidMessage::Undecodable(_))
     ));
 }
 
 #[test]
 fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     let with = |kind, said: &Statement| {
-        let prepared = Some(scene.prepared(kind, said));
-        scene.fault(&PromisePayload {
+        let prepared = Some(fixture.prepared(kind, said));
+        fixture.fault(&PromisePayload {
             prepared,
-            ..scene.promise()
+            ..fixture.promise()
         })
     };
     let take = some_hash(9);
-    assert_eq!(scene.fault(&scene.promise()), None);
+    assert_eq!(fixture.fault(&fixture.promise()), None);
     assert_eq!(with(VoteKind::First, &statement(&entry(), 0, take)), None);
     let wrong = Some(PromiseFault::BadCertificate(InvalidMessage::WrongInstance));
     let prepare = VoteKind::Prepare;
@@ -158,37 +158,37 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
         Some(PromiseFault::BadCertificate(InvalidMessage::NotPrepared))
     );
 
-    let mut few = scene.promise();
+    let mut few = fixture.promise();
     few.prepared.as_mut().unwrap().votes.pop();
     let fault = PromiseFault::BadCertificate(InvalidMessage::TooFewVotes(2));
-    assert_eq!(scene.fault(&few), Some(fault));
-    let mut forged = scene.promise();
+    assert_eq!(fixture.fault(&few), Some(fault));
+    let mut forged = fixture.promise();
     forged.prepared.as_mut().unwrap().votes[1].1.signature[0] ^= 1;
-    let fault = PromiseFault::BadCertificate(InvalidMessage::BadSignature(scene.cluster.key(1)));
-    assert_eq!(scene.fault(&forged), Some(fault));
+    let fault = PromiseFault::BadCertificate(InvalidMessage::BadSignature(fixture.cluster.key(1)));
+    assert_eq!(fixture.fault(&forged), Some(fault));
 }
 
 #[test]
 fn promise_e9_first_vote_needs_its_take() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     let first = Some(some_hash(1));
     let unknown = PromisePayload {
         first,
-        ..scene.promise()
+        ..fixture.promise()
     };
     assert_eq!(
-        scene.fault(&unknown),
+        fixture.fault(&unknown),
         Some(PromiseFault::FirstUnknown(some_hash(1)))
     );
-    for stranger in &scene.strangers {
+    for stranger in &fixture.strangers {
         let first = Some(stranger.hash());
         let promise = PromisePayload {
             first,
-            ..scene.promise()
+            ..fixture.promise()
         };
         let fault = PromiseFault::FirstUnknown(stranger.hash());
         assert_eq!(
-            scene.fault(&promise),
+            fixture.fault(&promise),
             Some(fault),
             "a Take of another instance"
         );
@@ -197,20 +197,20 @@ fn promise_e9_first_vote_needs_its_take() {
 
 #[test]
 fn promise_e9_other_invalid_takes_are_ignored() {
-    let scene = Fixture::new();
+    let fixture = Fixture::new();
     let naming = |takes| PromisePayload {
         first: None,
         takes,
-        ..scene.promise()
+        ..fixture.promise()
     };
     assert_eq!(
-        scene.fault(&naming(vec![some_hash(1), scene.take.hash()])),
+        fixture.fault(&naming(vec![some_hash(1), fixture.take.hash()])),
         None
     );
     let none = Some(PromiseFault::NoAllowedValue);
-    assert_eq!(scene.fault(&naming(vec![])), none);
-    assert_eq!(scene.fault(&naming(vec![some_hash(1)])), none);
-    for stranger in &scene.strangers {
-        assert_eq!(scene.fault(&naming(vec![stranger.hash()])), none);
+    assert_eq!(fixture.fault(&naming(vec![])), none);
+    assert_eq!(fixture.fault(&naming(vec![some_hash(1)])), none);
+    for stranger in &fixture.strangers {
+        assert_eq!(fixture.fault(&naming(vec![stranger.hash()])), none);
     }
 }

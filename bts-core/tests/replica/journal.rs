@@ -1,7 +1,8 @@
 //! Tests of the journal that watches read: pages, cursors, notices and gaps.
 
+use bts_core::configuration::Allow;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use bts_core::message::{ClientBody, Cursor, JournalPage, Refused, ReplyBody, WatchRequest};
 use bts_core::tuple::Tuple;
 
 use crate::forget::A_WHILE;
@@ -89,47 +90,47 @@ fn watch(cursor: Option<Cursor>) -> ClientBody {
 
 #[test]
 fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
-    let mut scene = Fixture::new(10);
-    let (one, two) = (scene.out(1), scene.out(2));
-    scene.take(&one, None);
-    let start = scene.end();
-    let three = scene.take(&two, Some(task(3).into()));
-    scene.out(4);
+    let mut fixture = Fixture::new(10);
+    let (one, two) = (fixture.out(1), fixture.out(2));
+    fixture.take(&one, None);
+    let start = fixture.end();
+    let three = fixture.take(&two, Some(task(3).into()));
+    fixture.out(4);
     let attributes = Some(Attributes {
         read: Some(Vec::new()),
         ..Attributes::default()
     });
-    scene.take(
+    fixture.take(
         &three,
         Some(NewTuple {
             tuple: task(5),
             attributes,
         }),
     );
-    scene
+    fixture
         .world
-        .out(&scene.client, 6, Tuple(vec!["other".into()]), &[0]);
+        .out(&fixture.client, 6, Tuple(vec!["other".into()]), &[0]);
     for _ in 0..2 {
-        assert_eq!(scene.read(start), (vec![-2, 3, 4, -3], 0));
-        assert_eq!(scene.read(start.with_existing()).0, [2, -2, 3, 4, -3]);
-        scene.world.restart_with(0, &[&scene.client]);
+        assert_eq!(fixture.read(start), (vec![-2, 3, 4, -3], 0));
+        assert_eq!(fixture.read(start.with_existing()).0, [2, -2, 3, 4, -3]);
+        fixture.world.restart_with(0, &[&fixture.client]);
     }
 }
 
 #[test]
 fn journal_r86_reports_one_gap_if_unread_changes_were_dropped() {
     for (kept, left) in [(0, vec![]), (1, vec![2, -2])] {
-        let mut scene = Fixture::new(kept);
-        let (start, one) = (scene.end(), scene.out(1));
-        scene.take(&one, None);
-        let (middle, two) = (scene.end(), scene.out(2));
-        scene.take(&two, None);
-        assert_eq!(scene.read(start), (left.clone(), 1));
-        assert_eq!(scene.read(middle), (left, 1 - kept));
-        let end = scene.end();
-        scene.out(3);
-        assert_eq!(scene.read(start).1, 1);
-        assert_eq!(scene.read(end.with_existing()), (vec![3], 0));
+        let mut fixture = Fixture::new(kept);
+        let (start, one) = (fixture.end(), fixture.out(1));
+        fixture.take(&one, None);
+        let (middle, two) = (fixture.end(), fixture.out(2));
+        fixture.take(&two, None);
+        assert_eq!(fixture.read(start), (left.clone(), 1));
+        assert_eq!(fixture.read(middle), (left, 1 - kept));
+        let end = fixture.end();
+        fixture.out(3);
+        assert_eq!(fixture.read(start).1, 1);
+        assert_eq!(fixture.read(end.with_existing()), (vec![3], 0));
     }
 }
 
@@ -138,24 +139,24 @@ fn journal_r86_reports_one_gap_if_unread_changes_were_dropped() {
 fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
     let all = [1, -1, 2, -2, 3, -3, 4];
     for subset in 0_u32.. {
-        let mut scene = Fixture::new(10);
-        let (mut cursors, mut target) = (vec![scene.end()], scene.out(1));
+        let mut fixture = Fixture::new(10);
+        let (mut cursors, mut target) = (vec![fixture.end()], fixture.out(1));
         for replacement in [Some(task(2)), Some(task(3)), None] {
-            target = scene.take(&target, replacement.map(Into::into));
+            target = fixture.take(&target, replacement.map(Into::into));
         }
-        scene.out(4);
+        fixture.out(4);
         for read in 0..all.len() {
-            cursors.push(scene.page(Some(cursors[read])).next);
+            cursors.push(fixture.page(Some(cursors[read])).next);
         }
-        let obsolete = scene.world.obsolete_of(0).len();
+        let obsolete = fixture.world.obsolete_of(0).len();
         if subset >> obsolete > 0 {
             return assert!(obsolete >= 4);
         }
         let mut bits = (0..).map(|bit| subset >> bit & 1 == 1);
-        scene.world.prune(0, || bits.next() == Some(true));
-        scene.world.restart_with(0, &[&scene.client]);
+        fixture.world.prune(0, || bits.next() == Some(true));
+        fixture.world.restart_with(0, &[&fixture.client]);
         for (read, cursor) in cursors.into_iter().enumerate() {
-            let ((changes, gaps), unread) = (scene.read(cursor), &all[read..]);
+            let ((changes, gaps), unread) = (fixture.read(cursor), &all[read..]);
             let case = format!("subset {subset:b}: {changes:?} instead of {unread:?}");
             assert!(changes == unread || gaps == 1, "{case}");
             assert!(changes.iter().all(|it| unread.contains(it)), "{case}");
@@ -166,27 +167,27 @@ fn journal_r86_replay_without_obsolete_records_has_the_same_changes_or_a_gap() {
 
 #[test]
 fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
-    let mut scene = Fixture::new(10);
-    let notices = |scene: &Fixture| {
-        let replies = scene.world.replies.iter();
+    let mut fixture = Fixture::new(10);
+    let notices = |fixture: &Fixture| {
+        let replies = fixture.world.replies.iter();
         replies.filter(|it| it.3 == ReplyBody::Changed).count()
     };
-    let wait = |scene: &mut Fixture| {
-        let body = watch(Some(scene.end()));
-        scene.world.send(&scene.client, 0, body)
+    let wait = |fixture: &mut Fixture| {
+        let body = watch(Some(fixture.end()));
+        fixture.world.send(&fixture.client, 0, body)
     };
-    wait(&mut scene);
-    let (one, _) = (scene.out(1), scene.out(2));
-    assert_eq!(notices(&scene), 1);
-    wait(&mut scene);
-    scene.take(&one, None);
-    assert_eq!(notices(&scene), 2);
+    wait(&mut fixture);
+    let (one, _) = (fixture.out(1), fixture.out(2));
+    assert_eq!(notices(&fixture), 1);
+    wait(&mut fixture);
+    fixture.take(&one, None);
+    assert_eq!(notices(&fixture), 2);
     let cancel = ClientBody::Cancel {
-        waiter: wait(&mut scene),
+        waiter: wait(&mut fixture),
     };
-    scene.world.send(&scene.client, 0, cancel);
-    scene.out(3);
-    assert_eq!(notices(&scene), 2);
+    fixture.world.send(&fixture.client, 0, cancel);
+    fixture.out(3);
+    assert_eq!(notices(&fixture), 2);
 }
 
 /// A malicious client can keep an instance undecided, so the start must not wait for it.
@@ -201,5 +202,18 @@ fn journal_r86_start_waits_for_the_disk_but_not_for_decisions() {
     let answer = world.answer(0, &client, request);
     assert!(
         matches!(answer, Some(ReplyBody::Journal(page)) if page.next.since.0 == world.logged[0])
+    );
+}
+
+#[test]
+fn journal_is_refused_to_a_client_without_the_right_to_read() {
+    let mut plan = Plan::default();
+    plan.policy.others.read = Allow::Keys([].into());
+    let mut world = World::new(plan);
+    let client = world.client(1);
+    let reply = world.ask(&client, 0, watch(None));
+    assert!(
+        matches!(reply, Some(ReplyBody::Refused(Refused::Forbidden(_)))),
+        "{reply:?}"
     );
 }

@@ -113,96 +113,96 @@ fn only(readers: &[&Client]) -> Option<Attributes> {
 /// a client that asks for a removed entry learns that it is gone, but not which tuple replaced it.
 #[test]
 fn secrets_g1_removal_does_not_reveal_the_replacement() {
-    let mut scene = Fixture::hidden();
-    scene.decide();
-    let theft = scene.bob.take(&scene.target, 1);
+    let mut fixture = Fixture::hidden();
+    fixture.decide();
+    let theft = fixture.bob.take(&fixture.target, 1);
     for body in [
-        scene.target.fetch(),
-        scene.target.write_back(),
+        fixture.target.fetch(),
+        fixture.target.write_back(),
         ClientBody::Take(bare(&theft)),
     ] {
-        assert_eq!(scene.bob_asks(body), scene.gone());
+        assert_eq!(fixture.bob_asks(body), fixture.gone());
     }
     for mode in [ReadMode::Rdp, ReadMode::Inp, ReadMode::In] {
-        let answer = scene.bob_asks(read(any("task"), mode));
+        let answer = fixture.bob_asks(read(any("task"), mode));
         assert!(matches!(answer, ReplyBody::Found { candidates, .. } if candidates.is_empty()));
     }
-    scene.demand_secrecy();
+    fixture.demand_secrecy();
 }
 
 #[test]
 fn secrets_g1_losing_client_learns_only_that_it_lost() {
-    let mut scene = Fixture::hidden();
-    let rival = scene.bob.take(&scene.target, 1);
-    let asked = scene
+    let mut fixture = Fixture::hidden();
+    let rival = fixture.bob.take(&fixture.target, 1);
+    let asked = fixture
         .world
-        .send(&scene.bob, 0, ClientBody::Take(bare(&rival)));
-    let take = ClientBody::Take(bare(&scene.take));
-    scene.world.send(&scene.alice, 0, take);
-    scene.decide();
-    let told = scene.world.answer(0, &scene.bob, asked);
-    assert_eq!(told, Some(scene.gone()));
-    scene.demand_secrecy();
+        .send(&fixture.bob, 0, ClientBody::Take(bare(&rival)));
+    let take = ClientBody::Take(bare(&fixture.take));
+    fixture.world.send(&fixture.alice, 0, take);
+    fixture.decide();
+    let told = fixture.world.answer(0, &fixture.bob, asked);
+    assert_eq!(told, Some(fixture.gone()));
+    fixture.demand_secrecy();
 }
 
 /// R-4.2d: reads that wait until a pending Take is decided are not sent this Take.
 #[test]
 fn secrets_g1_pending_take_is_not_sent_to_readers() {
-    let mut scene = Fixture::hidden();
-    let vote = ClientBody::Take(bare(&scene.take));
-    let told = scene.world.ask(&scene.alice, 0, vote);
+    let mut fixture = Fixture::hidden();
+    let vote = ClientBody::Take(bare(&fixture.take));
+    let told = fixture.world.ask(&fixture.alice, 0, vote);
     assert_eq!(told, Some(ReplyBody::Voted));
     let reads = [
         read(any("task"), ReadMode::Rdp),
         read(Template(vec![Pattern::Any]), ReadMode::Rdp),
-        scene.target.write_back(),
+        fixture.target.write_back(),
     ];
-    let requests = reads.map(|body| scene.world.send(&scene.bob, 0, body));
-    let list = scene.bob_asks(scene.list(2));
+    let requests = reads.map(|body| fixture.world.send(&fixture.bob, 0, body));
+    let list = fixture.bob_asks(fixture.list(2));
     assert!(matches!(list, ReplyBody::Page { candidates, .. } if candidates.len() == 1));
-    let answer = scene.bob_asks(scene.target.fetch());
+    let answer = fixture.bob_asks(fixture.target.fetch());
     assert!(matches!(answer, ReplyBody::FetchReply { .. }), "{answer:?}");
-    scene.decide();
+    fixture.decide();
     for request in requests {
-        assert!(scene.world.answer(0, &scene.bob, request).is_some());
+        assert!(fixture.world.answer(0, &fixture.bob, request).is_some());
     }
-    scene.demand_secrecy();
+    fixture.demand_secrecy();
 }
 
 /// Bob gets the replacement neither by its id nor in a listing. Its proof is the decision.
 #[test]
 fn secrets_g1_replacement_is_hidden_from_other_clients() {
-    let mut scene = Fixture::hidden();
-    scene.decide();
-    let replacement = scene.world.replacement_of(&scene.decision());
-    let answer = scene.bob_asks(replacement.fetch());
+    let mut fixture = Fixture::hidden();
+    fixture.decide();
+    let replacement = fixture.world.replacement_of(&fixture.decision());
+    let answer = fixture.bob_asks(replacement.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
-    let list = scene.bob_asks(scene.list(1));
+    let list = fixture.bob_asks(fixture.list(1));
     assert!(matches!(list, ReplyBody::Page { candidates, .. } if candidates.is_empty()));
-    scene.demand_secrecy();
+    fixture.demand_secrecy();
 }
 
 /// A client that may read one content of an id may not read the others for that reason.
 #[test]
 fn secrets_g1_each_content_has_its_own_readers() {
-    let mut scene = Fixture::hidden();
-    let (id, secret) = (scene.target.id.clone(), Tuple(vec![SECRET.into()]));
-    let entry = scene
+    let mut fixture = Fixture::hidden();
+    let (id, secret) = (fixture.target.id.clone(), Tuple(vec![SECRET.into()]));
+    let entry = fixture
         .alice
         .key
-        .entry_with(id, secret, only(&[&scene.alice]));
-    let second = scene.world.target(entry);
-    scene.world.ask(&scene.alice, 0, second.write_back());
-    let told = scene.world.ask(&scene.alice, 0, second.fetch());
+        .entry_with(id, secret, only(&[&fixture.alice]));
+    let second = fixture.world.target(entry);
+    fixture.world.ask(&fixture.alice, 0, second.write_back());
+    let told = fixture.world.ask(&fixture.alice, 0, second.fetch());
     assert!(
         matches!(told, Some(ReplyBody::FetchReply { .. })),
         "{told:?}"
     );
-    let answer = scene.bob_asks(second.fetch());
+    let answer = fixture.bob_asks(second.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
-    let answer = scene.bob_asks(scene.target.fetch());
+    let answer = fixture.bob_asks(fixture.target.fetch());
     assert!(matches!(answer, ReplyBody::FetchReply { .. }), "{answer:?}");
-    scene.demand_secrecy();
+    fixture.demand_secrecy();
 }
 
 /// A replacement without an access list is secret if Bob may not read its space.
@@ -216,14 +216,14 @@ fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
     let mut policy = Policy::default();
     let name = SpaceName::new("jobs").expect("a good name");
     policy.spaces.insert(name, rights);
-    let mut scene = Fixture::new(policy, |_| None);
-    scene.decide();
-    let replacement = scene.world.replacement_of(&scene.decision());
-    let answer = scene.bob_asks(replacement.fetch());
+    let mut fixture = Fixture::new(policy, |_| None);
+    fixture.decide();
+    let replacement = fixture.world.replacement_of(&fixture.decision());
+    let answer = fixture.bob_asks(replacement.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
-    let list = scene.bob_asks(scene.list(1));
+    let list = fixture.bob_asks(fixture.list(1));
     assert!(matches!(list, ReplyBody::Refused(Refused::Forbidden(_))));
-    scene.demand_secrecy();
+    fixture.demand_secrecy();
 }
 
 /// All clients get a replacement that all may read, even if only Alice may take it. A replacement that nobody may read is not
@@ -239,15 +239,16 @@ fn secrets_replacement_is_sent_to_its_readers() {
         })
     };
     let nobody_to_read = |_: &Client| only(&[]);
-    let are_given_it = |mut scene: Fixture| {
-        scene.decide();
-        let replacement = scene.world.replacement_of(&scene.decision());
-        [scene.alice, scene.bob].map(|client| is_held(&mut scene.world, &client, 0, &replacement))
+    let are_given_it = |mut fixture: Fixture| {
+        fixture.decide();
+        let replacement = fixture.world.replacement_of(&fixture.decision());
+        [fixture.alice, fixture.bob]
+            .map(|client| is_held(&mut fixture.world, &client, 0, &replacement))
     };
-    let scene = Fixture::new(Policy::default(), for_alice_to_take);
-    assert_eq!(are_given_it(scene), [true, true]);
-    let scene = Fixture::new(Policy::default(), nobody_to_read);
-    assert_eq!(are_given_it(scene), [false, false]);
+    let fixture = Fixture::new(Policy::default(), for_alice_to_take);
+    assert_eq!(are_given_it(fixture), [true, true]);
+    let fixture = Fixture::new(Policy::default(), nobody_to_read);
+    assert_eq!(are_given_it(fixture), [false, false]);
 }
 
 /// A report names the spaces that its receiver may read, and no other client. Operators see all.

@@ -15,7 +15,8 @@ struct Factors {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let client = Client::connect(Config::load(std::env::var("BTS_CONFIG")?)?).await?;
+    let settings = std::env::var("BTS_CONFIG").or(Err("set BTS_CONFIG to a client's settings"))?;
+    let client = Client::connect(Config::load(settings)?).await?;
     let queue = client.space("farm")?.tasks::<Task, Factors>("factors");
 
     let arguments = std::env::args().skip(1);

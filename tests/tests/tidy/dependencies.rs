@@ -4,6 +4,7 @@
 //! cargo-deny also checks the first three, but these tests need only cargo. They check what is built on this platform. Others may
 //! need more packages.
 
+use std::collections::BTreeSet;
 use std::process::Command;
 
 use serde_json::Value;
@@ -60,6 +61,38 @@ fn dependencies_codec_has_one_exact_version() {
         versions,
         ["2.0.1"],
         "the wire format is that of bincode 2.0.1, nothing else may encode"
+    );
+}
+
+/// The README builds the examples and then the programs. If a crate had other features in the second build, cargo would compile it
+/// again, and everything that depends on it.
+#[test]
+fn dependencies_have_the_same_features_in_both_builds_of_the_readme() {
+    let features = |packages: &[&str]| {
+        let mut cargo = Command::new(env!("CARGO"));
+        cargo.args(["tree", "--locked", "--edges=normal", "--prefix=none"]);
+        cargo
+            .args(["--no-dedupe", "--format={p}|{f}"])
+            .args(packages);
+        run(cargo.current_dir(tree::root()))
+    };
+    let (examples, programs) = (features(&["--package=bts-examples"]), features(&[]));
+    let programs: BTreeSet<_> = programs
+        .lines()
+        .filter_map(|it| it.split_once('|'))
+        .collect();
+    let examples: BTreeSet<_> = examples
+        .lines()
+        .filter_map(|it| it.split_once('|'))
+        .collect();
+    let findings: Vec<String> = examples
+        .difference(&programs)
+        .filter(|(name, _)| programs.iter().any(|(other, _)| other == name))
+        .map(|(name, features)| format!("{name}: {features}"))
+        .collect();
+    demand_none(
+        "features: enable them for both builds in Cargo.toml",
+        &findings,
     );
 }
 

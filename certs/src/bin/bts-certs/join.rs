@@ -85,6 +85,13 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
 fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
     let checked = join::check(folder, faults)?;
     print_members(&checked.codes);
+    if !checked
+        .codes
+        .iter()
+        .any(|code| code.role == JoinRole::Operator)
+    {
+        println!("operator none: nobody can ever replace a replica");
+    }
     println!("faults   {}", checked.faults);
     match checked.has_restrictions {
         true => println!("rights   restricted: read [policy] in cluster.toml"),
@@ -92,7 +99,7 @@ fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
     }
     println!("hash     {}", checked.hash);
     eprintln!(
-        "start only if you expect exactly these members, and the owner of each confirms this hash"
+        "start only if you expect exactly these members and rights, and the owner of each confirms this hash"
     );
     Ok(())
 }
