@@ -162,6 +162,15 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         return write_if_new(to, &fs::read(from)?);
     }
     fs::create_dir_all(to)?;
+    // Cargo would also build the files that remain from an earlier commit.
+    for entry in fs::read_dir(to)? {
+        let entry = entry?;
+        match (from.join(entry.file_name()).exists(), entry.path().is_dir()) {
+            (true, _) => {}
+            (false, true) => fs::remove_dir_all(entry.path())?,
+            (false, false) => fs::remove_file(entry.path())?,
+        }
+    }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         copy(&entry.path(), &to.join(entry.file_name()))?;
