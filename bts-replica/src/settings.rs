@@ -4,6 +4,7 @@
 //! anything starts.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use bts_core::ids::{PublicKey, ReplicaId};
@@ -312,20 +313,26 @@ impl SettingsFile {
             (Some("memory"), _) => Ok(Durability::Memory),
             (Some("sync") | None, Some(dir)) => Ok(Durability::Sync(dir)),
             (Some("sync") | None, None) => {
-                let span = durability.map_or(self.certificate.span(), Spanned::span);
+                let span = durability.map_or(self.fallback_span(), Spanned::span);
                 let reason = "`data_dir` is missing: set it here, or use --data-dir. For tests, set \
                               `durability = \"memory\"` instead: then nothing is stored, and peers refuse the \
                               replica after a restart";
                 Err(file.wrong(span, reason))
             }
             (Some(other), _) => {
-                let span = durability.map_or(self.certificate.span(), Spanned::span);
+                let span = durability.map_or(self.fallback_span(), Spanned::span);
                 let reason = format!(
                     "unknown durability `{other}`: use \"sync\", or \"memory\" for tests, which stores nothing"
                 );
                 Err(file.wrong(span, reason))
             }
         }
+    }
+
+    /// Returns the place that errors name if a setting is missing.
+    fn fallback_span(&self) -> Range<usize> {
+        let index = self.index.as_ref();
+        index.map_or(self.certificate.span(), Spanned::span)
     }
 
     fn listen(&self, file: &TomlFile) -> Result<SocketAddr, FileError> {
