@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use bts_certs::deployment::settings_path;
 use bts_client::tasks::Finished;
-use bts_client::template;
+use bts_client::{Space, template};
 
 use crate::faulty::Behavior;
 use crate::process::farm_worker::{HESITATES, LEASE, QUEUE, REFUSED, STUCK, Squares, space};
-use crate::process::{Cluster, Deployment, Node, Role};
+use crate::process::{Cluster, Deployment, Node, Role, TIMEOUT};
 
 /// With 7 replicas, 2 may be faulty: one dies, one lies.
 const REPLICAS: u32 = 7;
@@ -129,7 +129,18 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
         }
     }
     report.took = began.elapsed();
-    let refused = space.rd(template![REFUSED, ?u64]).await;
-    report.refused = refused.map_err(|error| error.to_string())?.1;
+    report.refused = refused_results(&space, &workers[0]).await?;
     Ok(report)
+}
+
+/// Returns how many results the paused worker could not deliver.
+async fn refused_results(space: &Space, paused: &Node) -> Result<u64, String> {
+    let space = space.with_deadline(TIMEOUT);
+    match space.rd(template![REFUSED, ?u64]).await {
+        Ok((_, refused)) => Ok(refused),
+        Err(error) => Err(format!(
+            "the paused worker did not report: {error}\n{}",
+            paused.last_words()
+        )),
+    }
 }
