@@ -12,12 +12,12 @@ use bts_client::tasks::{Order, Priority, Progress, Push, TaskError, TaskState, T
 use cluster::Cluster;
 
 /// Short enough for a test, and long enough for four heartbeats on a busy machine.
-const LEASE: Duration = Duration::from_secs(4);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(4);
 
 async fn queue(cluster: &Cluster, name: &str) -> Tasks<u64, u64> {
     let client = cluster.client("alice").await;
     let space = client.space("farm").expect("a good name");
-    space.tasks(name).lease(LEASE)
+    space.tasks(name).heartbeat_timeout(HEARTBEAT_TIMEOUT)
 }
 
 async fn double(number: u64) -> u64 {
@@ -54,9 +54,9 @@ async fn tasks_have_one_result_each_and_the_queue_ends() {
     queue.push(1).await.expect("the queue is open again");
 }
 
-/// The computation occupies its thread for three leases. The lease is renewed all the same.
+/// The computation occupies its thread for three heartbeat timeouts. The worker still sends heartbeats.
 #[tokio::test]
-async fn tasks_that_compute_keep_their_lease() {
+async fn tasks_that_compute_keep_their_claim() {
     let cluster = Cluster::start();
     let queue = queue(&cluster, "long").await;
     queue.push(1).await.expect("a quorum");
@@ -67,7 +67,7 @@ async fn tasks_that_compute_keep_their_lease() {
         count.fetch_add(1, Ordering::Relaxed);
         async move {
             let began = Instant::now();
-            while began.elapsed() < 3 * LEASE {
+            while began.elapsed() < 3 * HEARTBEAT_TIMEOUT {
                 thread::yield_now();
             }
             number
@@ -103,7 +103,7 @@ async fn tasks_of_a_silent_worker_are_reassigned() {
     assert!(queue.cancel(&id).await.expect("a quorum"));
     let refused = second.deliver(&14).await;
     assert!(
-        matches!(refused, Err(TaskError::LeaseLost { .. })),
+        matches!(refused, Err(TaskError::ClaimLost { .. })),
         "{refused:?}"
     );
     let result = watching.await.expect("no panic");
@@ -267,7 +267,7 @@ async fn tasks_results_are_delivered_again_after_a_crash_of_the_reader() {
 }
 
 /// Programs that only claim tasks also return the tasks of crashed workers. This also works if new tasks arrive more often than
-/// leases expire.
+/// claims expire.
 #[tokio::test]
 async fn tasks_of_crashed_workers_return_without_run() {
     let cluster = Cluster::start();
@@ -281,12 +281,12 @@ async fn tasks_of_crashed_workers_return_without_run() {
             if claim.id() == id {
                 return;
             }
-            claim.deliver(&4).await.expect("it has its lease");
-            tokio::time::sleep(LEASE / 10).await;
+            claim.deliver(&4).await.expect("it has its claim");
+            tokio::time::sleep(HEARTBEAT_TIMEOUT / 10).await;
         }
     };
-    let again = tokio::time::timeout(60 * LEASE, again).await;
-    again.expect("the lease has ended");
+    let again = tokio::time::timeout(60 * HEARTBEAT_TIMEOUT, again).await;
+    again.expect("the claim has expired");
 }
 
 /// A function stops when its worker has ended, because another worker then gets the task.
@@ -314,7 +314,7 @@ async fn tasks_stop_with_their_worker() {
     });
     is_started.recv().await.expect("it starts");
     worker.abort();
-    let stopped = tokio::time::timeout(5 * LEASE, is_stopped.recv()).await;
+    let stopped = tokio::time::timeout(5 * HEARTBEAT_TIMEOUT, is_stopped.recv()).await;
     assert!(stopped.is_ok(), "it goes on");
 }
 

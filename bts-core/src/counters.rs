@@ -12,7 +12,7 @@ pub const BALLOT_ENTERED: &str = "ballot entered";
 /// Counts ballots that the replica has entered because no Take could get `q` first votes any more.
 pub const BALLOT_AFTER_SPLIT: &str = "ballot: votes are split";
 
-/// Counts ballots that the replica has entered because the previous one timed out, or its owner was unreachable.
+/// Counts ballots that the replica has entered because the previous one timed out, or its proposer was unreachable.
 pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
 
 /// Counts requests that got no first vote, because the replica had voted for another Take or had promised a ballot.

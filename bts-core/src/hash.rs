@@ -49,8 +49,8 @@ pub enum Domain {
     IdHash = 4,
     /// The hash from which a read searches.
     ReadStart = 5,
-    /// The owners of the ballots of an instance.
-    Owner = 6,
+    /// The proposers of the ballots of an instance.
+    Proposer = 6,
     /// The order in which a recovery prefers equally good Takes.
     TakeOrder = 7,
     /// The order in which client keys with a blocked `in` are offered an entry.

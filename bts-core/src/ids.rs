@@ -37,7 +37,7 @@ number!(
     ReplicaId(u16), "s{}"
 );
 number!(
-    /// A ballot of one consensus instance. Clients propose in ballot 0. A replica owns each higher ballot.
+    /// A ballot of one consensus instance. Clients propose in ballot 0. Each higher ballot has one replica as its proposer.
     Ballot(u32), "b{}"
 );
 number!(

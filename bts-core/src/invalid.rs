@@ -44,8 +44,8 @@ pub enum InvalidMessage {
     WrongPromises,
     #[error("the promises do not permit the proposed Take")]
     NotPermitted,
-    #[error("the sender of a proposal does not own its ballot")]
-    NotTheOwner,
+    #[error("the sender of a proposal is not the proposer of its ballot")]
+    NotTheProposer,
 }
 
 /// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are

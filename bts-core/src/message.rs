@@ -452,7 +452,7 @@ impl PeerMessage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
     pub id: EntryId,
-    /// The ballot. The sender owns it.
+    /// The ballot. The sender is its proposer.
     pub ballot: Ballot,
     pub hash: TakeHash,
     /// Exactly `P` promises for this ballot, by different replicas.

@@ -65,7 +65,7 @@ impl ClusterSize {
         (self.n + 3 * self.f) / 2 + 1
     }
 
-    /// Returns `P`, the number of promises behind a proposal. An owner cannot wait for more, because `f` replicas may be silent.
+    /// Returns `P`, the number of promises behind a proposal. A proposer cannot wait for more, because `f` replicas may be silent.
     pub fn promise_quorum(self) -> usize {
         self.n - self.f
     }
@@ -93,7 +93,7 @@ impl ClusterSize {
     }
 
     /// Returns the number of replicas that own the higher ballots in turn, `f+1`. At least one of them is correct.
-    pub fn ballot_owners(self) -> usize {
+    pub fn ballot_proposers(self) -> usize {
         self.f + 1
     }
 }

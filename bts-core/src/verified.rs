@@ -43,7 +43,7 @@ impl<T> Verified<T> {
         self.0.leaf
     }
 
-    /// Restores a payload that was verified before the store packed it.
+    /// Restores a payload that was verified before the replica packed it into its durable state.
     pub(crate) fn restored(value: T, signed: SignedBytes, leaf: Digest) -> Self {
         Self(Arc::new(VerifiedInner {
             value,

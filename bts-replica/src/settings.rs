@@ -131,9 +131,9 @@ pub enum MemberError {
     NotAMember(String),
     /// The public key is that of another replica.
     #[error(
-        "the index is {index}, but the public key of the certificate is that of replica {owner}"
+        "the index is {index}, but the public key of the certificate is that of replica {actual}"
     )]
-    AnotherMember { index: u16, owner: ReplicaId },
+    AnotherMember { index: u16, actual: ReplicaId },
     /// The certificate and the cluster file have different names, so peers could not connect.
     #[error(
         "the certificate is for {certificate}, but the cluster file names this replica {cluster}: peers could not connect"
@@ -208,15 +208,15 @@ impl Settings {
     }
 
     fn check_index(&self, index: u16) -> Result<(), String> {
-        let (last, owner) = (self.cluster.configuration().size().replicas() - 1, self.id);
+        let (last, actual) = (self.cluster.configuration().size().replicas() - 1, self.id);
         if usize::from(index) > last {
             return Err(format!(
                 "the index is {index}, but the cluster has the replicas s0 to s{last}"
             ));
         }
-        match owner == ReplicaId(index) {
+        match actual == ReplicaId(index) {
             true => Ok(()),
-            false => Err(MemberError::AnotherMember { index, owner }.to_string()),
+            false => Err(MemberError::AnotherMember { index, actual }.to_string()),
         }
     }
 

@@ -1,5 +1,5 @@
-//! A task farm without a master. Workers are killed and replaced, one is paused for longer than its lease, one replica dies, and
-//! another one lies. Each task must get exactly one result.
+//! A task farm without a master. Workers are killed and replaced, one is paused for longer than its heartbeat timeout, one replica
+//! dies, and another one lies. Each task must get exactly one result.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,9 @@ use bts_client::tasks::Finished;
 use bts_client::{Space, template};
 
 use crate::faulty::Behavior;
-use crate::process::farm_worker::{HESITATES, LEASE, QUEUE, REFUSED, STUCK, Squares, space};
+use crate::process::farm_worker::{
+    HEARTBEAT_TIMEOUT, HESITATES, QUEUE, REFUSED, STUCK, Squares, space,
+};
 use crate::process::{Cluster, Deployment, Node, Role, TIMEOUT};
 
 /// With 7 replicas, 2 may be faulty: one dies, one lies.
@@ -29,7 +31,7 @@ pub struct Plan {
     /// A worker is killed whenever this many results have arrived. So killing never outpaces the work.
     pub kill_every: usize,
     /// How long a worker may be silent before others get its tasks.
-    pub lease: Duration,
+    pub heartbeat_timeout: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -37,7 +39,7 @@ pub struct Report {
     /// Number of results for each task.
     results: BTreeMap<u64, u32>,
     wrong: Vec<String>,
-    /// Results that the paused worker could not deliver, because it had lost its lease.
+    /// Results that the paused worker could not deliver, because it had lost its claim.
     refused: u64,
     pub killed: u32,
     /// Time from the first task to the last result.
@@ -58,7 +60,7 @@ impl Report {
     pub fn check(&self, plan: &Plan) -> Result<(), String> {
         let mut wrong = self.wrong.clone();
         if self.refused == 0 {
-            wrong.push("the paused worker delivered a result after its lease".into());
+            wrong.push("the paused worker delivered a result for a lost claim".into());
         }
         let count = |number| self.results.get(&number).copied().unwrap_or_default();
         let odd = (0..plan.tasks).filter(|number| count(*number) != 1);
@@ -76,10 +78,13 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
     let mut cluster = Cluster::start(program, deployment, &[(LIES, Behavior::Liar)]).await;
     let folder = cluster.deployment().path().to_owned();
     let space = space(&settings_path(&folder, "c0")).await?;
-    let queue: Squares = space.tasks(QUEUE).lease(plan.lease);
+    let queue: Squares = space.tasks(QUEUE).heartbeat_timeout(plan.heartbeat_timeout);
     let start = |number: usize| {
         let mut command = Command::new(program);
-        command.env(LEASE, plan.lease.as_millis().to_string());
+        command.env(
+            HEARTBEAT_TIMEOUT,
+            plan.heartbeat_timeout.as_millis().to_string(),
+        );
         if number == 0 {
             command.env(HESITATES, "");
         }

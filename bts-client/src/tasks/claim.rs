@@ -29,8 +29,8 @@ const CHOICE: usize = 8;
 /// How many remembered tasks a worker tries to claim before it waits for any task.
 const OLDEST_TRIES: usize = 64;
 
-/// A task that this process works on. Heartbeats renew the task's lease until the claim is dropped. The task of a dropped claim
-/// returns to the queue when the lease expires.
+/// A task that this process works on. The process sends heartbeats until the claim is dropped. The task of a dropped claim returns
+/// to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
 ///
 /// [`Tasks::work`] claims and completes tasks for you. Claim tasks yourself only if your program needs its own loop.
 #[derive(Debug)]
@@ -44,12 +44,12 @@ pub struct Claim<T, R> {
 impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
     /// Claims a task, waiting for one.
     ///
-    /// If the future is dropped just when it claims a task, this task returns to the queue only when its lease expires. So do not
-    /// call this with short timeouts.
+    /// If the future is dropped just when it claims a task, this task returns to the queue only after the heartbeat timeout. So do
+    /// not call this with short timeouts.
     pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
         let holder = self.new_holder();
         let claimer = Claimer::new(self.queue.clone(), State::Waiting, holder, self.order);
-        self.reaper.begin(&self.queue, self.lease / 2);
+        self.reaper.begin(&self.queue, self.heartbeat_timeout / 2);
         self.claim_by(&claimer).await
     }
 
@@ -95,7 +95,7 @@ impl<T, R: Serialize> Claim<T, R> {
         &self.task
     }
 
-    /// Delivers the result. Fails with [`TaskError::LeaseLost`] if another worker may have the task.
+    /// Delivers the result. Fails with [`TaskError::ClaimLost`] if another worker may have the task.
     pub async fn deliver(self, result: &R) -> Result<(), TaskError> {
         let output = to_field(result).map_err(|reason| TaskError::Unstorable {
             what: "result",
@@ -157,7 +157,7 @@ impl Completion {
 
 fn ignore_lost(ended: Result<(), TaskError>) -> Result<(), TaskError> {
     match ended {
-        Err(TaskError::LeaseLost { .. }) => Ok(()),
+        Err(TaskError::ClaimLost { .. }) => Ok(()),
         ended => ended,
     }
 }

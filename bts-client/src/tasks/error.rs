@@ -14,9 +14,9 @@ pub enum TaskError {
     /// The queue is closed, and accepts no more tasks.
     #[error("queue {queue:?} is closed and accepts no new tasks")]
     Closed { queue: String },
-    /// Nothing was delivered: the worker or reader did not renew its lease in time, or somebody cancelled the task.
-    #[error("the lease of task {id} has ended: the task was cancelled, or given to another worker")]
-    LeaseLost { id: String },
+    /// Nothing was delivered: the worker or reader sent no heartbeat in time, or somebody cancelled the task.
+    #[error("the claim on task {id} is lost: the task was cancelled, or given to another worker")]
+    ClaimLost { id: String },
     /// A dependency is not a valid task id. No task was added.
     #[error("{id:?} is not a task id: use an id exactly as `push` returned it")]
     InvalidId { id: String },

@@ -1,8 +1,7 @@
 //! Heartbeats for claimed tasks, and the reaper, which requeues tasks whose holders stopped responding.
 //!
-//! Each heartbeat of a holder increases the version of its task. If another process sees the same version for a
-//! whole lease, it requeues the task. Each process measures the lease with its own clock, so the clocks need not
-//! agree.
+//! Each heartbeat of a holder increases the version of its task. If another process sees the same version for a whole heartbeat
+//! timeout, it requeues the task. Each process measures this time with its own clock, so the clocks need not agree.
 //!
 //! A [`Lease`](crate::Lease) works differently: the replicas delete its entry when the TTL expires. A task must outlive its
 //! holder, so its tuple has no TTL.
@@ -22,13 +21,13 @@ use super::queue::{Queue, now_ms};
 use super::task_tuple::{Notes, State, TaskTuple};
 use crate::error::Error;
 
-/// Number of heartbeats in a lease.
-const HEARTBEATS_PER_LEASE: u32 = 4;
+/// Number of heartbeats within one heartbeat timeout.
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// Minimum time between two writes of the progress of a task.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of scans in a row, before a reaper pauses. The first and the last are at least one lease apart. Otherwise no scan
-/// could see that a lease has expired.
+/// Number of scans in a row, before a reaper pauses. The first and the last are at least one heartbeat timeout apart. Otherwise no
+/// scan could see that a claim has expired.
 const SCANS_IN_A_ROW: u32 = 3;
 /// About this many reapers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
 /// queue would otherwise keep the replicas busy.
@@ -60,14 +59,14 @@ impl HeldTask {
             progress: watch::Sender::new(String::new()),
             is_lost: watch::Sender::new(false),
         };
-        let lease = tuple.lease();
+        let heartbeat_timeout = tuple.heartbeat_timeout();
         let tuple = Arc::new(Mutex::new(tuple));
         let mut beating = JoinSet::new();
         beating.spawn(send_heartbeats(
             queue.clone(),
             Arc::clone(&tuple),
             channels.clone(),
-            lease,
+            heartbeat_timeout,
         ));
         Self {
             queue: queue.clone(),
@@ -81,7 +80,7 @@ impl HeldTask {
         self.channels.clone()
     }
 
-    /// Replaces the task by what `step` returns, or removes it, and ends the lease. Fails if the lease has already ended.
+    /// Replaces the task by what `step` returns, or removes it, and ends the claim. Fails if the claim is already lost.
     pub(crate) async fn end(
         self,
         step: impl FnOnce(TaskTuple) -> Option<TaskTuple>,
@@ -91,7 +90,7 @@ impl HeldTask {
         let next = step(tuple.clone());
         if !self.queue.replace(&tuple, next.as_ref()).await? {
             let id = tuple.id.clone();
-            return Err(TaskError::LeaseLost { id });
+            return Err(TaskError::ClaimLost { id });
         }
         if let Some(Notes {
             failures, errors, ..
@@ -123,7 +122,7 @@ async fn send_heartbeats(
     queue: Queue,
     tuple: Arc<Mutex<TaskTuple>>,
     channels: TaskChannels,
-    lease: Duration,
+    heartbeat_timeout: Duration,
 ) {
     let mut progress = channels.progress.subscribe();
     loop {
@@ -134,7 +133,7 @@ async fn send_heartbeats(
         };
         tokio::select! {
             () = reported => {}
-            () = tokio::time::sleep(lease / HEARTBEATS_PER_LEASE) => {}
+            () = tokio::time::sleep(heartbeat_timeout / HEARTBEATS_PER_TIMEOUT) => {}
         }
         let mut tuple = tuple.lock().await;
         let text = progress.borrow_and_update().clone();
@@ -145,7 +144,7 @@ async fn send_heartbeats(
                 channels.is_lost.send_replace(true);
                 return;
             }
-            Err(error) => tracing::warn!(task = tuple.id, %error, "cannot renew the lease"),
+            Err(error) => tracing::warn!(task = tuple.id, %error, "cannot send a heartbeat"),
         }
     }
 }
@@ -172,7 +171,7 @@ pub(crate) struct Reaper {
     queue: Queue,
     /// The version of each held task, and when this process first saw it.
     seen: HashMap<String, (u64, Instant)>,
-    /// Number of holders that claimed a task or renewed a lease between the last two scans.
+    /// Number of holders that claimed a task or sent a heartbeat between the last two scans.
     alive: usize,
 }
 
@@ -185,7 +184,7 @@ impl Reaper {
         }
     }
 
-    /// Scans for expired leases until it is cancelled, with this pause between two scans. Every holder scans, so the reaper skips
+    /// Scans for expired claims until it is cancelled, with this pause between two scans. Every holder scans, so the reaper skips
     /// scans if many holders are alive.
     pub(crate) async fn run(mut self, pause: Duration) -> Infallible {
         tokio::time::sleep(pause.mul_f64(rand::random())).await;
@@ -246,7 +245,7 @@ impl Reaper {
         Ok(())
     }
 
-    /// Returns the tasks whose version has not changed for a whole lease.
+    /// Returns the tasks whose version has not changed for a whole heartbeat timeout.
     fn silent(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
         let mut seen = HashMap::new();
         let (mut silent, mut alive) = (Vec::new(), HashSet::new());
@@ -259,7 +258,7 @@ impl Reaper {
                 }
             };
             seen.insert(tuple.id.clone(), (tuple.version, since));
-            if now.duration_since(since) >= tuple.lease() {
+            if now.duration_since(since) >= tuple.heartbeat_timeout() {
                 silent.push(tuple);
             }
         }

@@ -26,7 +26,7 @@ pub struct TaskInfo {
     /// The errors of the attempts so far.
     pub errors: Vec<String>,
     /// How many workers stopped responding during this task.
-    pub lost_leases: u32,
+    pub lost_claims: u32,
 }
 
 /// The state of a task.
@@ -43,7 +43,7 @@ pub enum TaskState {
         worker: String,
         /// When the attempt began, by the clock of the worker.
         since: SystemTime,
-        /// When the worker sent its last heartbeat, by its own clock. It sends four of them in each lease.
+        /// When the worker sent its last heartbeat, by its own clock. It sends four of them within each heartbeat timeout.
         heartbeat: SystemTime,
         progress: String,
     },
@@ -74,7 +74,7 @@ impl TaskInfo {
             task: tuple.input,
             state,
             errors: notes.errors,
-            lost_leases: notes.lost_leases,
+            lost_claims: notes.lost_claims,
         }
     }
 }

@@ -36,10 +36,10 @@
 //! These hold while at most `f` replicas are faulty, even if worker processes crash, freeze or lose their connection:
 //!
 //! - Each task has exactly one result, but may run more than once: make its side effects idempotent.
-//! - If a worker process stops responding, its task returns to the queue after its [lease](Tasks::lease). Other workers
-//!   notice that; no master is needed. Clocks need not agree, but should run at about the same speed.
-//!   A task that never returns keeps its lease: give long tasks a time limit of their own.
-//! - A worker that has lost its lease cannot deliver a result ([`TaskError::LeaseLost`]).
+//! - If a worker process stops responding, its task returns to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
+//!   Other workers notice that; no master is needed. Clocks need not agree, but should run at about the same speed. A task that
+//!   never returns stays claimed: give long tasks a time limit of their own.
+//! - A worker that has lost its claim cannot deliver a result ([`TaskError::ClaimLost`]).
 //! - Each result is delivered to one reader. If that reader crashes before it confirms the result, the result
 //!   is delivered again, with the same id.
 //!
@@ -83,8 +83,8 @@ use heartbeat::LazyReaper;
 use queue::Queue;
 use task_tuple::Holder;
 
-/// Default of [`Tasks::lease`].
-const LEASE: Duration = Duration::from_secs(30);
+/// Default of [`Tasks::heartbeat_timeout`].
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default of [`Tasks::attempts`].
 const ATTEMPTS: u32 = 3;
 
@@ -97,7 +97,7 @@ pub struct Tasks<T, R> {
     /// The queue for workers and readers. It has no deadline, because a claim may still take effect after a timeout.
     queue: Queue,
     space: Space,
-    lease: Duration,
+    heartbeat_timeout: Duration,
     attempts: u32,
     order: Order,
     keeps_results: bool,
@@ -124,7 +124,7 @@ impl Space {
         Tasks {
             queue: Queue::new(&self.without_deadline(), name),
             space: self.clone(),
-            lease: LEASE,
+            heartbeat_timeout: HEARTBEAT_TIMEOUT,
             attempts: ATTEMPTS,
             order: Order::Any,
             keeps_results: true,
@@ -135,15 +135,16 @@ impl Space {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Sets the lease. The default is 30 seconds. If a worker or reader sends no heartbeat, others get its task after one to
-    /// about two leases. If most workers of a large queue stop at once, this can take up to twelve leases. Heartbeats renew the
-    /// lease while a task runs, so long tasks need no long lease.
+    /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Others get the
+    /// task after one to about two timeouts, or after up to twelve if most workers of a large queue stop at once. Workers send
+    /// heartbeats while a task runs, so long tasks need no long timeout.
     #[must_use]
-    pub fn lease(self, lease: Duration) -> Self {
-        Self { lease, ..self }
+    pub fn heartbeat_timeout(mut self, timeout: Duration) -> Self {
+        self.heartbeat_timeout = timeout;
+        self
     }
 
-    /// Sets the attempts per task, including the first. The default is 3. Lost leases do not count as attempts, but after
+    /// Sets the attempts per task, including the first. The default is 3. Heartbeat timeouts do not count as attempts, but after
     /// ten of them a task fails too, because it may have crashed its workers.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
@@ -187,7 +188,7 @@ impl<T, R> Tasks<T, R> {
                 host_name(),
                 std::process::id()
             ),
-            lease: self.lease,
+            heartbeat_timeout: self.heartbeat_timeout,
         }
     }
 }

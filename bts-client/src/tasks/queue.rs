@@ -151,7 +151,7 @@ impl Queue {
         Ok(removed)
     }
 
-    /// Takes a task from a holder that has sent no heartbeat for a whole lease. Returns whether the task was unchanged.
+    /// Takes a task from a holder that has exceeded its heartbeat timeout. Returns whether the task was unchanged.
     pub(crate) async fn expire(&self, silent: TaskTuple) -> Result<bool, Error> {
         let next = silent.clone().expired();
         self.replace(&silent, Some(&next)).await

@@ -79,7 +79,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
             claims,
         };
         let reaper = Reaper::new(&self.queue);
-        tokio::spawn(reader.run(uses, reaper, self.lease));
+        tokio::spawn(reader.run(uses, reaper, self.heartbeat_timeout));
         Results {
             claimed,
             used,
@@ -172,14 +172,14 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, mut uses: mpsc::UnboundedReceiver<Used>, reaper: Reaper, lease: Duration) {
+    async fn run(self, mut uses: mpsc::UnboundedReceiver<Used>, reaper: Reaper, timeout: Duration) {
         let mut removing = JoinSet::new();
         let mut claiming = JoinSet::new();
         for _ in 0..AHEAD {
             let (queue, claims) = (self.queue.clone(), self.claims.clone());
             claiming.spawn(claim_all(queue, Arc::clone(&self.claimer), claims));
         }
-        claiming.spawn(async move { match reaper.run(lease / 2).await {} });
+        claiming.spawn(async move { match reaper.run(timeout / 2).await {} });
         let mut done = pin!(until_done(&self.queue, true));
         let ended = loop {
             tokio::select! {

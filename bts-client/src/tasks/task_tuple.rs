@@ -22,10 +22,10 @@ const NOTES_BYTES: usize = 8 * 1024;
 const PADDED_BYTES: usize = 300;
 /// Maximum number of errors that are stored. The latest are kept.
 const ERRORS_MAX: usize = 10;
-/// A task fails after this many lost leases, because it may have crashed its workers.
-const LOST_LEASES_MAX: u32 = 10;
-/// Range to which a lease that is read from a tuple is clamped. A malicious client can write any value.
-const LEASES: std::ops::RangeInclusive<Duration> =
+/// A task fails after this many lost claims, because it may have crashed its workers.
+const LOST_CLAIMS_MAX: u32 = 10;
+/// Range to which a heartbeat timeout that is read from a tuple is clamped. A malicious client can write any value.
+const HEARTBEAT_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(24 * 60 * 60);
 
 /// The state of a task.
@@ -115,17 +115,17 @@ pub(crate) struct TaskTuple {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Notes {
-    #[serde(skip_serializing_if = "is_default")]
-    lease_ms: u64,
+    #[serde(rename = "lease_ms", skip_serializing_if = "is_default")]
+    heartbeat_timeout_ms: u64,
     /// When the holder got the task, in Unix milliseconds by its own clock. Only for display.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) since_ms: u64,
-    /// When the holder last renewed its lease. 0 if it has only claimed the task.
+    /// When the holder sent its last heartbeat. 0 if it has only claimed the task.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) renewed_ms: u64,
-    /// How many leases ended without a result.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(crate) lost_leases: u32,
+    /// How many claims ended in a heartbeat timeout.
+    #[serde(rename = "lost_leases", skip_serializing_if = "is_default")]
+    pub(crate) lost_claims: u32,
     /// How often the task has failed.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) failures: u32,
@@ -146,11 +146,11 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The worker or reader that claims a task, and its lease.
+/// The worker or reader that claims a task, and its heartbeat timeout.
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub(crate) name: String,
-    pub(crate) lease: Duration,
+    pub(crate) heartbeat_timeout: Duration,
 }
 
 impl TaskTuple {
@@ -225,12 +225,13 @@ impl TaskTuple {
             _ => State::Running,
         };
         let mut next = self.next(state, &holder.name);
-        next.notes.lease_ms = u64::try_from(holder.lease.as_millis()).unwrap_or(u64::MAX);
+        let timeout_ms = u64::try_from(holder.heartbeat_timeout.as_millis());
+        next.notes.heartbeat_timeout_ms = timeout_ms.unwrap_or(u64::MAX);
         next.notes.since_ms = now_ms;
         next.fitted()
     }
 
-    /// Renews the lease: the new version is a heartbeat.
+    /// Renews the claim: the new version is a heartbeat.
     pub(crate) fn renewed(self, progress: &str, now_ms: u64) -> Self {
         let (state, holder) = (self.state, self.holder.clone());
         let mut next = self.next(state, &holder);
@@ -246,20 +247,20 @@ impl TaskTuple {
             _ => State::Waiting,
         };
         let mut next = self.next(state, "");
-        (next.notes.lease_ms, next.notes.since_ms) = (0, 0);
+        (next.notes.heartbeat_timeout_ms, next.notes.since_ms) = (0, 0);
         next.notes.renewed_ms = 0;
         next.notes.progress = String::new();
         next
     }
 
-    /// Takes the task from a holder that has sent no heartbeat for a whole lease.
+    /// Takes the task from a holder that has exceeded its heartbeat timeout.
     pub(crate) fn expired(mut self) -> Self {
         if self.state == State::Reading {
             return self.returned();
         }
-        self.notes.lost_leases = self.notes.lost_leases.saturating_add(1);
-        let lost = self.notes.lost_leases;
-        match lost >= LOST_LEASES_MAX {
+        self.notes.lost_claims = self.notes.lost_claims.saturating_add(1);
+        let lost = self.notes.lost_claims;
+        match lost >= LOST_CLAIMS_MAX {
             true => self.failed_permanently(&format!(
                 "{lost} workers stopped responding while they worked on this task"
             )),
@@ -336,8 +337,9 @@ impl TaskTuple {
     }
 
     /// Returns how long the holder may send no heartbeat.
-    pub(crate) fn lease(&self) -> Duration {
-        Duration::from_millis(self.notes.lease_ms).clamp(*LEASES.start(), *LEASES.end())
+    pub(crate) fn heartbeat_timeout(&self) -> Duration {
+        let (min, max) = HEARTBEAT_TIMEOUTS.into_inner();
+        Duration::from_millis(self.notes.heartbeat_timeout_ms).clamp(min, max)
     }
 
     fn next(mut self, state: State, holder: &str) -> Self {
@@ -389,7 +391,7 @@ mod tests {
     fn worker() -> Holder {
         Holder {
             name: "bob".into(),
-            lease: Duration::from_secs(30),
+            heartbeat_timeout: Duration::from_secs(30),
         }
     }
 
@@ -400,10 +402,11 @@ mod tests {
             .renewed("half", 1_700_000_007_500);
         let again = TaskTuple::from_row(running.to_row()).expect("it is a task");
         assert_eq!(again, running);
-        assert_eq!((again.version, again.lease()), (2, Duration::from_secs(30)));
+        assert_eq!(again.version, 2);
+        assert_eq!(again.heartbeat_timeout(), Duration::from_secs(30));
     }
 
-    /// A worker that lost its lease names a version that no longer exists.
+    /// A worker that lost its claim names a version that no longer exists.
     #[test]
     fn task_tuple_each_step_makes_a_new_version() {
         let running = task().claimed(&worker(), 0);
@@ -439,11 +442,11 @@ mod tests {
     }
 
     #[test]
-    fn task_tuple_counts_failures_as_attempts_but_not_lost_leases() {
+    fn task_tuple_counts_failures_as_attempts_but_not_lost_claims() {
         let again = |tuple: TaskTuple| tuple.claimed(&worker(), 0);
         let once = again(task()).failed("first", 2);
         assert_eq!((once.state, once.notes.failures), (State::Waiting, 1));
-        let lost = (1..LOST_LEASES_MAX).fold(once, |task, _| again(task).expired());
+        let lost = (1..LOST_CLAIMS_MAX).fold(once, |task, _| again(task).expired());
         assert_eq!((lost.state, lost.notes.failures), (State::Waiting, 1));
         let failed = again(lost.clone()).failed("second", 2);
         assert!(failed.state == State::Finished && failed.notes.has_failed);

@@ -24,7 +24,7 @@ use super::task_tuple::State;
 use crate::tuple::Field;
 use crate::value::to_field;
 
-/// How long a worker that stops may take to return its tasks. After this time, they return when their leases expire.
+/// How long a worker that stops may take to return its tasks. The remaining ones return after the heartbeat timeout.
 const REQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a worker waits before it reports a failure. The time doubles with each further failure in a row.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
@@ -177,7 +177,7 @@ where
             let (claimer, run) = (Arc::clone(&claimer), Arc::clone(run));
             slots.spawn(slot(self.clone(), claimer, run, Arc::clone(counts)));
         }
-        let (reaper, pause) = (Reaper::new(&self.queue), self.lease / 2);
+        let (reaper, pause) = (Reaper::new(&self.queue), self.heartbeat_timeout / 2);
         slots.spawn(async move { match reaper.run(pause).await {} });
         let listening = Listening::begin();
         let ended = tokio::select! {
@@ -245,10 +245,10 @@ where
         let counter = match completion.end(result).await {
             Ok(true) => &counts.finished,
             Ok(false) => &counts.failed,
-            Err(TaskError::LeaseLost { .. }) => {
+            Err(TaskError::ClaimLost { .. }) => {
                 tracing::warn!(
                     task = id,
-                    "the lease has ended, so the result was not delivered"
+                    "the claim is lost, so the result was not delivered"
                 );
                 &counts.lost
             }
@@ -278,7 +278,7 @@ where
         let running = async {
             tokio::select! {
                 output = run(task, Progress(channels.clone())) => to_field(&output.into_result()?),
-                _ = is_lost.wait_for(|is_lost| *is_lost) => Err("the lease was lost".into()),
+                _ = is_lost.wait_for(|is_lost| *is_lost) => Err("the claim was lost".into()),
             }
         };
         let result = catch_unwind(AssertUnwindSafe(|| runtime.block_on(running)));

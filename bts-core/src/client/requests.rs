@@ -13,7 +13,7 @@ use crate::time::{Span, Time};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct OperationId(pub(super) u64);
 
-/// Maximum number of requests that [`Requests::owners_waiting`] looks at. More would not change the batching delay.
+/// Maximum number of requests that [`Requests::operations_waiting`] looks at. More would not change the batching delay.
 const COUNTED_MAX: usize = 512;
 
 /// A message to one replica.
@@ -22,7 +22,7 @@ pub(super) type Addressed = (ReplicaId, RequestId, Arc<ClientBody>);
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     drawn: u64,
-    owners: BTreeMap<RequestId, OperationId>,
+    operation_of: BTreeMap<RequestId, OperationId>,
     open: BTreeMap<(OperationId, RequestId), Exchange>,
 }
 
@@ -61,7 +61,7 @@ impl Requests {
     /// Opens a request. Returns the messages to send.
     pub(super) fn open(
         &mut self,
-        owner: OperationId,
+        operation: OperationId,
         request: RequestId,
         bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
         every: Span,
@@ -78,8 +78,8 @@ impl Requests {
             repeat: repeat_after(every, now),
             every,
         };
-        self.owners.insert(request, owner);
-        self.open.insert((owner, request), exchange);
+        self.operation_of.insert(request, operation);
+        self.open.insert((operation, request), exchange);
         messages
     }
 
@@ -125,17 +125,18 @@ impl Requests {
     }
 
     pub(super) fn count(&self) -> usize {
-        self.owners.len()
+        self.operation_of.len()
     }
 
     /// Returns how many operations wait for the answers of a quorum. Blocked `rd`s and `in`s do not count, because they wait for
     /// other clients.
-    pub(super) fn owners_waiting(&self, quorum: usize) -> usize {
+    pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
         let waiting = newest.filter(|(_, asked)| !asked.is_waiter && asked.answered.len() < quorum);
-        let mut owners: Vec<OperationId> = waiting.map(|((owner, _), _)| *owner).collect();
-        owners.dedup();
-        owners.len()
+        let mut operations: Vec<OperationId> =
+            waiting.map(|((operation, _), _)| *operation).collect();
+        operations.dedup();
+        operations.len()
     }
 
     /// Notes that a new request waited in a batch until now.
@@ -168,7 +169,7 @@ impl Requests {
         replica: ReplicaId,
         reply: &Reply,
     ) -> Option<(OperationId, Option<Asked>)> {
-        let owner = self.owners.get(&reply.request).copied()?;
+        let operation = self.operation_of.get(&reply.request).copied()?;
         let exchange = self.exchange(reply.request)?;
         if !exchange.bodies.contains_key(&replica) {
             return None;
@@ -180,7 +181,7 @@ impl Requests {
             .get(&replica)
             .is_some_and(|body| body.asks_for_change());
         let asked = |at| Asked { at, is_logged };
-        Some((owner, exchange.sent_at.filter(|_| tells).map(asked)))
+        Some((operation, exchange.sent_at.filter(|_| tells).map(asked)))
     }
 
     /// Returns whether all replicas that were asked have answered, or the request is not open.
@@ -194,18 +195,18 @@ impl Requests {
     }
 
     fn open_exchange(&self, request: RequestId) -> Option<&Exchange> {
-        let owner = self.owners.get(&request)?;
-        self.open.get(&(*owner, request))
+        let operation = self.operation_of.get(&request)?;
+        self.open.get(&(*operation, request))
     }
 
     pub(super) fn close(&mut self, request: RequestId) {
-        if let Some(owner) = self.owners.remove(&request) {
-            self.open.remove(&(owner, request));
+        if let Some(operation) = self.operation_of.remove(&request) {
+            self.open.remove(&(operation, request));
         }
     }
 
-    pub(super) fn close_all(&mut self, owner: OperationId) {
-        let requests: Vec<_> = self.of(owner).map(|(request, _)| request).collect();
+    pub(super) fn close_all(&mut self, operation: OperationId) {
+        let requests: Vec<_> = self.of(operation).map(|(request, _)| request).collect();
         requests.into_iter().for_each(|request| self.close(request));
     }
 
@@ -228,9 +229,9 @@ impl Requests {
     }
 
     /// Returns the messages that an operation must repeat now.
-    pub(super) fn repeat(&mut self, owner: OperationId, now: Time) -> Vec<Addressed> {
+    pub(super) fn repeat(&mut self, operation: OperationId, now: Time) -> Vec<Addressed> {
         let mut repeated = Vec::new();
-        let all = (owner, RequestId(0))..=(owner, RequestId(u64::MAX));
+        let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
         for ((_, request), exchange) in self.open.range_mut(all) {
             if exchange.is_complete() || !exchange.repeat.fires(now, exchange.every) {
                 continue;
@@ -242,23 +243,23 @@ impl Requests {
     }
 
     /// Returns when an operation must next repeat a message.
-    pub(super) fn repeat_at(&self, owner: OperationId) -> Option<Time> {
+    pub(super) fn repeat_at(&self, operation: OperationId) -> Option<Time> {
         let waiting = self
-            .of(owner)
+            .of(operation)
             .filter(|(_, exchange)| !exchange.is_complete());
         waiting.map(|(_, exchange)| exchange.repeat.due_at()).min()
     }
 
-    fn of(&self, owner: OperationId) -> impl Iterator<Item = (RequestId, &Exchange)> {
-        let all = (owner, RequestId(0))..=(owner, RequestId(u64::MAX));
+    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &Exchange)> {
+        let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
         self.open
             .range(all)
             .map(|((_, request), exchange)| (*request, exchange))
     }
 
     fn exchange(&mut self, request: RequestId) -> Option<&mut Exchange> {
-        let owner = *self.owners.get(&request)?;
-        self.open.get_mut(&(owner, request))
+        let operation = *self.operation_of.get(&request)?;
+        self.open.get_mut(&(operation, request))
     }
 }
 

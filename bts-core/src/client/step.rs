@@ -91,7 +91,7 @@ impl Shared {
         }
         let queues = batcher::delay(self.queueing()).is_some();
         let quorum = self.options.configuration.size().quorum();
-        let busy = queues.then(|| self.requests.owners_waiting(quorum));
+        let busy = queues.then(|| self.requests.operations_waiting(quorum));
         self.batcher.clear(busy.unwrap_or_default());
     }
 

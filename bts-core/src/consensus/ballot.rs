@@ -1,4 +1,4 @@
-//! The owners of ballots. Ballot 0 belongs to the clients. The higher ballots belong to `f+1` replicas in turn, so one of these
+//! The proposers of ballots. Clients propose in ballot 0. In the higher ballots, `f+1` replicas take turns, so one of the proposers
 //! is correct.
 
 use crate::codec;
@@ -7,11 +7,11 @@ use crate::ids::{Ballot, EntryId, ReplicaId};
 use crate::quorum::ClusterSize;
 
 /// Returns the replica that may propose in this ballot of the entry's instance. The ballot must be at least 1.
-pub fn owner(size: ClusterSize, id: &EntryId, ballot: Ballot) -> ReplicaId {
-    debug_assert!(ballot > Ballot::ZERO, "ballot 0 belongs to the clients");
+pub fn proposer(size: ClusterSize, id: &EntryId, ballot: Ballot) -> ReplicaId {
+    debug_assert!(ballot > Ballot::ZERO, "only clients propose in ballot 0");
     let n = size.replicas() as u64;
-    let hasher = Hasher::new(Domain::Owner).part(&codec::encode(id));
-    let turn = u64::from(ballot.0.saturating_sub(1)) % size.ballot_owners() as u64;
+    let hasher = Hasher::new(Domain::Proposer).part(&codec::encode(id));
+    let turn = u64::from(ballot.0.saturating_sub(1)) % size.ballot_proposers() as u64;
     ReplicaId(((hasher.finish().head() % n + turn) % n) as u16)
 }
 
@@ -21,12 +21,12 @@ mod tests {
     use crate::ids::{PublicKey, Seq, Session, SpaceName};
 
     #[test]
-    fn ballot_owners_are_f_plus_1_in_turn() {
+    fn ballot_proposers_are_f_plus_1_in_turn() {
         let size = ClusterSize::new(7, 2).expect("legal");
         let space = SpaceName::new("s").expect("legal");
         for seq in 0..50 {
             let id = EntryId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
-            let at = |b| owner(size, &id, Ballot(b));
+            let at = |b| proposer(size, &id, Ballot(b));
             assert_eq!(at(1), at(4));
             assert_eq!(at(2), at(5));
             assert_eq!(at(3), at(u32::MAX / 3 * 3));

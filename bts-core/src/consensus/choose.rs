@@ -1,4 +1,4 @@
-//! which value a ballot may propose, given exactly `P` valid promises for it. The owner of the ballot and the replicas
+//! which value a ballot may propose, given exactly `P` valid promises for it. The proposer of the ballot and the replicas
 //! that check its proposal run the same code.
 //!
 //! The section "Why one value" in docs/protocol.md says why this is safe.
@@ -33,7 +33,7 @@ impl<V: Value> Choice<V> {
         }
     }
 
-    /// Returns the value that a correct owner proposes: the permitted one with the lowest rank.
+    /// Returns the value that a correct proposer proposes: the permitted one with the lowest rank.
     pub fn pick<R: Ord>(&self, rank: impl Fn(&V) -> R) -> TakeHash {
         match self {
             Self::Forced(hash) => *hash,
@@ -83,7 +83,7 @@ pub fn forced(size: ClusterSize, reported: &[ReportedVotes]) -> Option<TakeHash>
     highest_prepared(reported).or_else(|| enough_first_votes(size, reported))
 }
 
-/// Returns the values that the owner of a ballot may propose, given promises for this ballot.
+/// Returns the values that the proposer of a ballot may propose, given promises for this ballot.
 pub fn choose<V: Value>(
     size: ClusterSize,
     promises: &[ValidPromise<V>],
@@ -109,7 +109,7 @@ pub fn choose<V: Value>(
 }
 
 /// Returns the values that a choice on these promises depends on. A proposal carries them, and a replica that checks the
-/// proposal looks at no others, so that it sees what the owner saw.
+/// proposal looks at no others, so that it sees what the proposer saw.
 pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHash, V> {
     let values = promises.iter().flat_map(|promise| {
         let first = promise.first().into_iter();

@@ -1,4 +1,4 @@
-//! Proposals of higher ballots: a replica that checks one applies the rule for owners to the owner's promises.
+//! Proposals of higher ballots: a replica checks a proposal by applying to the promises that come with it.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use crate::verified::Verifier;
 /// The reason why a replica does not vote for a proposal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Unjustified {
-    /// The owner is at fault.
+    /// The proposer is at fault.
     Forged(InvalidMessage),
     /// The policy allows none of the values that a promise names, as far as this replica knows them.
     NothingAllowed,
-    /// The owner knows other values than this replica. Neither need be at fault.
+    /// The proposer knows other values than this replica. Neither need be at fault.
     OtherValues,
 }
 
@@ -38,8 +38,8 @@ impl From<InvalidMessage> for Unjustified {
     }
 }
 
-/// Checks that the promises permit the proposed value. Also returns the choice that they leave to the owner. `values` came with the
-/// proposal. No others count, so that the replica judges by the same values as the owner.
+/// Checks that the promises permit the proposed value. Also returns the choice that they leave to the proposer. `values` came with
+/// the proposal. No others count, so that the replica judges by the same values as the proposer.
 pub fn justify<V: Value>(
     verifier: &Verifier,
     proposed: Statement,

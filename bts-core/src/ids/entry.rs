@@ -172,7 +172,7 @@ pub(crate) struct IdParts<'a> {
 
 impl Ord for IdParts<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // In a large store, most of the ids to compare share the space and the writer in memory.
+        // In a large space, most of the ids to compare share the space and the writer in memory.
         let same_names =
             std::ptr::eq(self.space, other.space) && std::ptr::eq(self.writer, other.writer);
         let by_names = match same_names {

@@ -8,7 +8,7 @@ use super::context::Context;
 use super::id_map::{HashedId, IdMap};
 use super::ranges::{RemovedRanges, WriterSession};
 use super::record::Change;
-use super::store::Kept;
+use super::state::Kept;
 use super::timers::Timer;
 use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
 use crate::limits::RANGES_PER_RECORD_MAX;
@@ -60,7 +60,7 @@ impl Collector {
         // Decisions about earlier Takes were checked when they were applied.
         let before = std::mem::replace(known, below);
         let won: Vec<_> = ctx
-            .store
+            .state
             .won_between(&client, before..below)
             .cloned()
             .collect();
@@ -75,12 +75,12 @@ impl Collector {
 
     fn has_won_below(&self, ctx: &Context, client: &ClientRef, below: TakeNumber) -> bool {
         let all = TakeNumber(0)..below;
-        ctx.store.won_between(client, all).next().is_some()
+        ctx.state.won_between(client, all).next().is_some()
     }
 
     /// Drops a disconnected client's settled watermark, unless the replica keeps a decision that the client won.
     pub(super) fn forget_session(&mut self, ctx: &Context, client: &ClientRef) {
-        if !ctx.store.has_won(client) {
+        if !ctx.state.has_won(client) {
             self.watermarks.remove(client);
         }
     }
@@ -93,7 +93,7 @@ impl Collector {
 
     /// Checks a decision after its state or its replacement has changed.
     pub(super) fn check(&mut self, ctx: &mut Context, id: EntryId) {
-        let Some(kept) = ctx.store.kept(&id) else {
+        let Some(kept) = ctx.state.kept(&id) else {
             return;
         };
         match self.waits_for(ctx, &id, kept) {
@@ -116,7 +116,7 @@ impl Collector {
             let Some(id) = self.changed.pop_first() else {
                 break;
             };
-            let Some(kept) = ctx.store.kept(id.id()) else {
+            let Some(kept) = ctx.state.kept(id.id()) else {
                 continue;
             };
             sessions.insert(kept.decided.take().taker());
@@ -129,7 +129,7 @@ impl Collector {
         }
         for (session, ranges) in gone.into_ranges() {
             ctx.log(Change::Forgot(session.clone(), ranges));
-            let all = ctx.store.scattered(&session).unwrap_or_default();
+            let all = ctx.state.scattered(&session).unwrap_or_default();
             for part in all.chunks(RANGES_PER_RECORD_MAX) {
                 ctx.log(Change::Forgot(session.clone(), part.to_vec()));
             }
@@ -145,20 +145,20 @@ impl Collector {
 
     /// Notes that a peer has logged a decision.
     pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &EntryId, from: ReplicaId) {
-        ctx.store.note_applied_by(id, [from]);
+        ctx.state.note_applied_by(id, [from]);
         self.check(ctx, id.clone());
     }
 
     fn forget(&mut self, ctx: &mut Context, id: EntryId, gone: &mut RemovedRanges) {
         ctx.count("forgotten");
         self.ask_no_more(&id);
-        let kept = ctx.store.kept(&id);
+        let kept = ctx.state.kept(&id);
         if kept.is_some_and(|kept| kept.decided.take().replacement.is_none()) {
             let (session, seq) = WriterSession::of(&id);
             gone.insert_range(&session, seq.0, seq.0);
             return;
         }
-        ctx.store.drop_decision(&id);
+        ctx.state.drop_decision(&id);
     }
 
     fn waits_for(&self, ctx: &Context, id: &EntryId, kept: &Kept) -> WaitsFor {
@@ -166,13 +166,13 @@ impl Collector {
             return WaitsFor::Disk;
         }
         let take = kept.decided.take();
-        if take.replacement.is_some() && ctx.store.is_replacement_present(id) {
+        if take.replacement.is_some() && ctx.state.is_replacement_present(id) {
             return WaitsFor::Replacement;
         }
         let winner = take.taker();
-        let settled = self.settled_by(&winner).max(ctx.store.settled(&winner));
+        let settled = self.settled_by(&winner).max(ctx.state.settled(&winner));
         // No client waits for the outcome of an expiry.
-        let has_ended = take.is_expiry() || ctx.store.has_ended(&winner);
+        let has_ended = take.is_expiry() || ctx.state.has_ended(&winner);
         let is_settled = take.number < settled || has_ended;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= ctx.size.promise_quorum();
@@ -187,7 +187,7 @@ impl Collector {
     fn log_settled(&mut self, ctx: &mut Context, sessions: &BTreeSet<ClientRef>) {
         for session in sessions {
             let settled = self.settled_by(session);
-            let is_news = settled > ctx.store.settled(session);
+            let is_news = settled > ctx.state.settled(session);
             if is_news && self.has_won_below(ctx, session, settled) {
                 ctx.log(Change::Settled(*session, settled));
             }
@@ -195,8 +195,8 @@ impl Collector {
                 self.forget_session(ctx, session);
             }
         }
-        ctx.store.drop_unused_watermarks();
-        ctx.effects.discard(ctx.store.take_obsolete());
+        ctx.state.drop_unused_watermarks();
+        ctx.effects.discard(ctx.state.take_obsolete());
     }
 
     fn ask_later(&mut self, ctx: &mut Context, id: HashedId) {
@@ -228,7 +228,7 @@ impl Collector {
             };
             let after = self.asked.get(id.id()).map_or(ASK_AFTER, |(_, a)| *a);
             self.ask_no_more(id.id());
-            let Some(kept) = ctx.store.kept(id.id()) else {
+            let Some(kept) = ctx.state.kept(id.id()) else {
                 continue;
             };
             if self.waits_for(ctx, id.id(), kept) != WaitsFor::Peers {

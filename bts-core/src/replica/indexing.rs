@@ -152,8 +152,8 @@ impl Replica {
     ) -> bool {
         let (from, request) = read;
         let chunk = self.ctx.options.limits.index_chunk;
-        let store = &mut self.ctx.store;
-        if store.is_indexed(space, template, from.key, chunk) {
+        let state = &mut self.ctx.state;
+        if state.is_indexed(space, template, from.key, chunk) {
             return false;
         }
         if !self.indexing.has_room(&from, request) {
@@ -185,9 +185,9 @@ impl Replica {
         let chunk = self.ctx.options.limits.index_chunk;
         if let (Some((space, shape)), Some(client)) =
             (&self.indexing.current, self.indexing.last_client)
-            && self.ctx.store.build_index(space, shape, client, chunk)
+            && self.ctx.state.build_index(space, shape, client, chunk)
         {
-            let replaces = self.ctx.store.replaces_index(space, shape);
+            let replaces = self.ctx.state.replaces_index(space, shape);
             self.indexing.on_complete(self.ctx.now, replaces);
         }
         for _ in 0..ANSWERS_AT_ONCE {

@@ -29,8 +29,8 @@ pub mod record;
 mod replay;
 mod report;
 mod round_robin;
+mod state;
 mod stop;
-mod store;
 mod streams;
 mod timers;
 mod usage;
@@ -336,7 +336,7 @@ impl Replica {
                 Timer::Fetch(key) => self.ctx.on_fetch_timer(&key, self.has_fetched(&key)),
                 Timer::Expiry(author) => self.on_expiry_timer(author),
                 Timer::Forget => self.collector.on_timer(&mut self.ctx),
-                Timer::Instance(id) if self.ctx.store.is_removed(id.id()) => {
+                Timer::Instance(id) if self.ctx.state.is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }
                 Timer::Instance(id) => self.instances.advance(&mut self.ctx, id.id()),

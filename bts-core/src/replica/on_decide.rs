@@ -62,7 +62,7 @@ impl Replica {
     /// that, the decisions about all earlier versions must be applied, or forgotten by `f+1` peers (R-4.5a).
     pub(super) fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
         let id = decided.id();
-        if let Some(known) = self.ctx.store.decision(id) {
+        if let Some(known) = self.ctx.state.decision(id) {
             assert_eq!(
                 known.hash(),
                 decided.hash(),
@@ -70,10 +70,10 @@ impl Replica {
             );
             return Applied::Done;
         }
-        if self.ctx.store.is_removed(id) {
+        if self.ctx.state.is_removed(id) {
             return Applied::Done;
         }
-        let current = self.ctx.store.current(id);
+        let current = self.ctx.state.current(id);
         if !self.are_forgotten(&current, id) {
             return Applied::Lacks(current);
         }

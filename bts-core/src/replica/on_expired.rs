@@ -29,7 +29,7 @@ impl Replica {
         };
         let ctx = &mut self.ctx;
         let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
-        let due = match ctx.store.has_announced_expiry(&content.id, &content.hash) {
+        let due = match ctx.state.has_announced_expiry(&content.id, &content.hash) {
             true => ctx.now,
             false => ctx.now + expiry.remaining(wall_clock),
         };
@@ -40,11 +40,11 @@ impl Replica {
 
     /// Starts all timers again after a restart. A logged expiry Take proves that the replicas had agreed on the expiry.
     pub(super) fn restart_expiry_timers(&mut self) {
-        for (id, hash) in self.ctx.store.expiring() {
-            if let Some(content) = self.ctx.store.content(&id, &hash) {
+        for (id, hash) in self.ctx.state.expiring() {
+            if let Some(content) = self.ctx.state.content(&id, &hash) {
                 self.start_expiry_timer(&content);
             }
-            let state = self.ctx.store.acceptor_state(&id);
+            let state = self.ctx.state.acceptor_state(&id);
             let is_logged = state.is_some_and(|state| {
                 state
                     .takes()
@@ -58,7 +58,7 @@ impl Replica {
 
     /// Announces the contents of an author that have expired by this replica's clock.
     pub(super) fn on_expiry_timer(&mut self, author: PublicKey) {
-        let batch = BATCH_MAX.saturating_sub(self.ctx.store.open_votes_of(&author));
+        let batch = BATCH_MAX.saturating_sub(self.ctx.state.open_votes_of(&author));
         for _ in 0..batch.max(1) {
             match self.ctx.expiries.next_of(&author) {
                 Some((due, id, hash)) if due <= self.ctx.now => self.announce_expired(&id, hash),
@@ -89,7 +89,7 @@ impl Replica {
 
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
         // Peers count the announcement, so it must survive a restart.
-        if !self.ctx.store.has_announced_expiry(id, &hash) {
+        if !self.ctx.state.has_announced_expiry(id, &hash) {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }
         let again = self.ctx.now + REPEAT_AFTER;
@@ -103,7 +103,7 @@ impl Replica {
 
     fn vote_for_expiry(&mut self, id: &EntryId, hash: ContentHash) {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
-        let content = ctx.store.content(id, &hash);
+        let content = ctx.state.content(id, &hash);
         let Some(take) = content.and_then(|it| ctx.allow(&ctx.verifier.expiry_take(&it))) else {
             return;
         };

@@ -18,10 +18,10 @@ impl Replica {
         if self.ctx.hides_key(&from, &id) {
             return self.ctx.refuse_key(from, request, &id);
         }
-        if self.ctx.store.is_removed(&id) {
+        if self.ctx.state.is_removed(&id) {
             return self.ctx.reply_removed(from, request, &id);
         }
-        let content = self.ctx.store.content(&id, &hash);
+        let content = self.ctx.state.content(&id, &hash);
         let content = content.and_then(|content| self.ctx.disclose_content(&from, &content));
         let answer = match content {
             Some(content) => ReplyBody::FetchReply { id, content },
@@ -34,7 +34,7 @@ impl Replica {
         let id = entry_of(&key).clone();
         if let Some(kept) = self
             .ctx
-            .store
+            .state
             .kept(&id)
             .filter(|kept| kept.applied.contains(from))
         {
@@ -45,7 +45,7 @@ impl Replica {
                 .applied_news(lsn.saturating_sub(1), vec![(lsn, id, hash)]);
             return self.ctx.effects.send_peer(from, news);
         }
-        if self.ctx.store.is_removed(&id) {
+        if self.ctx.state.is_removed(&id) {
             return self.ctx.tell_removed(from, &id);
         }
         let answer = match self.fetch_reply(&key) {
@@ -55,7 +55,7 @@ impl Replica {
         self.ctx.effects.send_peer(from, answer);
     }
 
-    /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the store.
+    /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the disk.
     pub(super) fn on_fetch_reply(&mut self, from: ReplicaId, reply: FetchReply) {
         let by = Principal::Replica(from);
         match reply {
@@ -79,7 +79,7 @@ impl Replica {
     /// passed. To forget it again, the replica may need this peer's acknowledgement.
     pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchKey) {
         if let FetchKey::Decision(id) = &key
-            && self.ctx.store.kept(id).is_some()
+            && self.ctx.state.kept(id).is_some()
         {
             self.ctx.tell_removed(from, id);
         }
@@ -107,7 +107,7 @@ impl Replica {
 
     /// Asks the peers for the decision about an entry that this replica reported, and that is gone according to a client (E5).
     pub(super) fn on_dropped(&mut self, from: ClientRef, id: &EntryId) {
-        if self.ctx.store.is_known(id) {
+        if self.ctx.state.is_known(id) {
             let key = FetchKey::Decision(id.clone());
             self.ctx.want(key, Principal::Client(from));
         }
@@ -123,27 +123,27 @@ impl Replica {
     /// Returns whether the replica has what it asked for, or no longer needs it.
     pub(super) fn has_fetched(&self, key: &FetchKey) -> bool {
         match key {
-            FetchKey::Content(id, hash) => !self.ctx.store.lacks(id, hash),
+            FetchKey::Content(id, hash) => !self.ctx.state.lacks(id, hash),
             FetchKey::Take(id, hash) => {
-                self.ctx.store.is_removed(id)
+                self.ctx.state.is_removed(id)
                     || self
                         .instances
-                        .known_take(&self.ctx.store, id, hash)
+                        .known_take(&self.ctx.state, id, hash)
                         .is_some()
             }
-            FetchKey::Decision(id) => self.ctx.store.is_removed(id),
+            FetchKey::Decision(id) => self.ctx.state.is_removed(id),
         }
     }
 
     pub(super) fn fetch_reply(&self, key: &FetchKey) -> Option<FetchReply> {
         match key {
             FetchKey::Content(id, hash) => {
-                let content = self.ctx.store.content(id, hash)?;
+                let content = self.ctx.state.content(id, hash)?;
                 Some(FetchReply::Content(id.clone(), content.to_wire()))
             }
             FetchKey::Take(id, hash) => Some(FetchReply::Take(
                 self.instances
-                    .known_take(&self.ctx.store, id, hash)?
+                    .known_take(&self.ctx.state, id, hash)?
                     .signed()
                     .clone(),
             )),

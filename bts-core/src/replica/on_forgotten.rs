@@ -17,21 +17,21 @@ impl Replica {
     /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
     pub(super) fn on_forgotten(&mut self, from: ReplicaId, id: &EntryId, until: u64) {
         self.anti_entropy.note_answer(from);
-        if self.ctx.store.kept(id).is_some() {
-            self.ctx.store.note_forgotten_by(id, from);
+        if self.ctx.state.kept(id).is_some() {
+            self.ctx.state.note_forgotten_by(id, from);
             return self.collector.on_peer_applied(&mut self.ctx, id, from);
         }
-        if self.ctx.store.is_removed(id) {
+        if self.ctx.state.is_removed(id) {
             return;
         }
         let key = FetchKey::Decision(id.clone());
-        if self.ctx.store.is_known(id) {
+        if self.ctx.state.is_known(id) {
             self.ctx.want(key.clone(), Principal::Replica(from));
         }
         if let Some(claims) = self.ctx.fetches.claims_mut(&key) {
             claims.insert(from, until);
         }
-        let current = self.ctx.store.current(id);
+        let current = self.ctx.state.current(id);
         match self.forgotten_until(id) {
             u64::MAX if *id == current => self.drop_entry(id),
             // Some peers may still keep the decision about the version that is present here, because its winner has not settled
@@ -82,11 +82,11 @@ impl Replica {
 
     /// Closes the instances of versions that can never become present any more.
     pub(super) fn drop_skipped_instances(&mut self) {
-        self.ctx.store.drop_leftovers();
+        self.ctx.state.drop_leftovers();
         let gone = self
             .instances
             .ids()
-            .filter(|id| self.ctx.store.is_removed(id));
+            .filter(|id| self.ctx.state.is_removed(id));
         let gone: Vec<_> = gone.cloned().collect();
         gone.iter().for_each(|id| self.end_instance(id));
     }

@@ -33,12 +33,12 @@ impl Replica {
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
         }
         let content = HeldContent::from_entry(entry);
-        if self.ctx.store.lacks(&content.id, &content.hash) {
-            let bytes = self.ctx.store.charge_of_new(&content);
+        if self.ctx.state.lacks(&content.id, &content.hash) {
+            let bytes = self.ctx.state.charge_of_new(&content);
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Own(from.key), bytes) {
                 return self.ctx.refuse(from, request, refused);
             }
-            if self.ctx.store.hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
+            if self.ctx.state.hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
                 let why = format!(
                     "at most {CONTENTS_PER_ID_MAX} different tuples for entry {}",
                     content.id
@@ -73,7 +73,7 @@ impl Replica {
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
         }
         let (wire, hash) = (held.to_wire(), held.hash);
-        if self.ctx.store.lacks(id, &hash) {
+        if self.ctx.state.lacks(id, &hash) {
             let proof = held.proof.clone();
             if let Err(refused) = self.store_copy(Principal::Client(from), held) {
                 return self.ctx.refuse(from, request, refused);
@@ -82,22 +82,22 @@ impl Replica {
             // No quota limits what peers do with the entry, so a client that signs many contents must not cause much of this
             // work. Anti-entropy finds the further contents.
             if let ContentProof::Entry(entry) = proof
-                && self.ctx.store.hashes(id).nth(CONTENTS_PER_ID_MAX).is_none()
+                && self.ctx.state.hashes(id).nth(CONTENTS_PER_ID_MAX).is_none()
             {
                 let entry = entry.signed().clone();
                 self.ctx
                     .send_peers(&self.ctx.peers(), &PeerMessage::Relay { entry });
             }
         }
-        if self.ctx.store.is_removed(id) {
+        if self.ctx.state.is_removed(id) {
             return self.ctx.reply_removed(from, request, id);
         }
-        if self.ctx.store.holds(id, &hash) && !self.ctx.store.is_contested(id) {
+        if self.ctx.state.holds(id, &hash) && !self.ctx.state.is_contested(id) {
             return self.ctx.reply(from, request, ReplyBody::Ack);
         }
         // The present version is contested, or it is an earlier one.
         let (id, content) = (id.clone(), wire);
-        let current = self.ctx.store.current(&id);
+        let current = self.ctx.state.current(&id);
         let again = Deferred::again(from, request, ClientBody::WriteBack { id, content });
         self.ctx.defer(&current, again, "write-back deferred");
     }
@@ -162,11 +162,11 @@ impl Replica {
         by: Principal,
         content: HeldContent,
     ) -> Result<(), Refused> {
-        if !self.ctx.store.lacks(&content.id, &content.hash) {
+        if !self.ctx.state.lacks(&content.id, &content.hash) {
             return Ok(());
         }
         let writer = content.author();
-        let bytes = self.ctx.store.charge_of_new(&content);
+        let bytes = self.ctx.state.charge_of_new(&content);
         let mut copied_for = None;
         if self.ctx.refuse_bytes(Quota::Own(writer), bytes).is_some() {
             let key = match by {
@@ -188,10 +188,10 @@ impl Replica {
     /// key to which the content is charged instead.
     pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
-        if !self.ctx.store.lacks(id, &content.hash) {
+        if !self.ctx.state.lacks(id, &content.hash) {
             return;
         }
-        let first = self.ctx.store.contents(id).next();
+        let first = self.ctx.state.contents(id).next();
         if let Some(other) = first
             && let (ContentProof::Entry(one), ContentProof::Entry(two)) =
                 (&other.proof, &content.proof)

@@ -75,7 +75,7 @@ impl Replica {
         let mut brought = None;
         if let Some(content) = content
             && !self.ctx.is_votable(&take)
-            && !self.ctx.store.is_removed(&take.id)
+            && !self.ctx.state.is_removed(&take.id)
         {
             let content = match self.ctx.verifier.content(content, &take.id) {
                 Ok(content) => content,
@@ -90,18 +90,18 @@ impl Replica {
                 return None;
             }
         }
-        if self.ctx.store.is_removed(&take.id) {
+        if self.ctx.state.is_removed(&take.id) {
             // The client may have won, because replicas forget its decisions when its session ends. `Removed` would tell it that
             // another client took the entry.
-            let is_forgotten = self.ctx.store.kept(&take.id).is_none();
-            match is_forgotten && take.taker() == from && self.ctx.store.has_ended(&from) {
+            let is_forgotten = self.ctx.state.kept(&take.id).is_none();
+            match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {
                 true => self.ctx.refuse(from, request, Refused::SessionEnded),
                 false => self.ctx.reply_outcome(from, request, &take.id, take.hash()),
             }
             return None;
         }
         if !self.ctx.is_votable(&take) {
-            if let Some(earlier) = self.ctx.store.undecided_before(&take.id) {
+            if let Some(earlier) = self.ctx.state.undecided_before(&take.id) {
                 let checked = TakeRequest {
                     take: take.signed().clone(),
                     content: brought,
@@ -129,7 +129,7 @@ impl Replica {
     /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,
     /// because refusing a first vote is always safe (C6).
     fn over_limit(&self, take: &Verified<TakePayload>, settled: TakeNumber) -> Option<Refused> {
-        if self.ctx.store.acceptor(&take.id).first() == Some(take.hash()) {
+        if self.ctx.state.acceptor(&take.id).first() == Some(take.hash()) {
             return None;
         }
         if let Some(refusal) = self.refuses_session(take.taker()) {
@@ -143,7 +143,7 @@ impl Replica {
         let same_number = take.number..TakeNumber(take.number.0.saturating_add(1));
         if self
             .ctx
-            .store
+            .state
             .won_between(&take.taker(), same_number)
             .next()
             .is_some()
@@ -154,7 +154,7 @@ impl Replica {
             );
             return Some(Refused::IllFormed(why));
         }
-        if self.ctx.store.open_votes_of(&take.client) >= limits.open_votes_per_client {
+        if self.ctx.state.open_votes_of(&take.client) >= limits.open_votes_per_client {
             let why = format!(
                 "at most {} undecided takes for each client key",
                 limits.open_votes_per_client

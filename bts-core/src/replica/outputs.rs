@@ -99,7 +99,7 @@ enum Unsynced {
     Vote(VoteKind, Statement),
 }
 
-/// A change of the durable state whose record is in the write-ahead log. The store applies no other changes.
+/// A change of the durable state whose record is in the write-ahead log. The replica applies no other changes.
 #[derive(Debug)]
 pub(super) struct LoggedChange {
     lsn: Lsn,

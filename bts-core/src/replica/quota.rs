@@ -44,21 +44,21 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. It counts for `copied_for` instead of its owner if that is given.
+    /// Counts a content that became present. It counts against the client key `charged`, unless `copied_for` names another one.
     pub(super) fn add(
         &mut self,
-        owner: PublicKey,
+        charged: PublicKey,
         content: &ContentHash,
         bytes: u64,
         copied_for: Option<PublicKey>,
     ) {
         self.copies.extend(copied_for.map(|key| (*content, key)));
-        self.charge(self.quota_of(owner, content), bytes);
+        self.charge(self.quota_of(charged, content), bytes);
     }
 
     /// Releases a content that was removed.
-    pub(super) fn remove(&mut self, owner: PublicKey, content: &ContentHash, bytes: u64) {
-        self.release(self.quota_of(owner, content), bytes);
+    pub(super) fn remove(&mut self, charged: PublicKey, content: &ContentHash, bytes: u64) {
+        self.release(self.quota_of(charged, content), bytes);
         self.copies.remove(content);
     }
 
@@ -86,9 +86,9 @@ impl Quotas {
         }
     }
 
-    pub(super) fn quota_of(&self, owner: PublicKey, content: &ContentHash) -> Quota {
+    pub(super) fn quota_of(&self, charged: PublicKey, content: &ContentHash) -> Quota {
         let copied_for = self.copies.get(content).copied();
-        copied_for.map_or(Quota::Own(owner), Quota::Copies)
+        copied_for.map_or(Quota::Own(charged), Quota::Copies)
     }
 }
 

@@ -9,7 +9,7 @@ use thiserror::Error;
 use super::outputs::LoggedChange;
 use super::ranges::WriterSession;
 use super::record::{Change, Record};
-use super::store::{Admitted, PackedWritten};
+use super::state::{Admitted, PackedWritten};
 use super::{Options, Outputs, Replica};
 use crate::configuration::Configuration;
 use crate::ids::{Lsn, PublicKey};
@@ -115,18 +115,18 @@ impl Replica {
     ) -> Result<Self, Unreplayable> {
         let mut replica = Self::new(options);
         replica.ctx.now = now;
-        replica.ctx.store.begin_replay();
+        replica.ctx.state.begin_replay();
         for (lsn, logged) in log {
             replica
                 .replay(lsn, logged)
                 .map_err(|why| Unreplayable { lsn, why })?;
         }
-        replica.ctx.store.end_replay();
+        replica.ctx.state.end_replay();
         if replica.stopped().is_some() {
             return Ok(replica);
         }
-        replica.ctx.store.drop_leftovers();
-        replica.ctx.store.drop_unused_watermarks();
+        replica.ctx.state.drop_leftovers();
+        replica.ctx.state.drop_unused_watermarks();
         replica.ctx.count("restart");
         replica.restart_expiry_timers();
         replica.instances.reopen(&mut replica.ctx);
@@ -134,7 +134,7 @@ impl Replica {
         replica
             .ctx
             .effects
-            .discard(replica.ctx.store.take_obsolete());
+            .discard(replica.ctx.state.take_obsolete());
         replica.ctx.effects.drain_into(out);
         Ok(replica)
     }
@@ -145,26 +145,26 @@ impl Replica {
             return Err(BadRecord::OutOfOrder(last));
         }
         if lsn.0 > last.0 + 1 {
-            self.ctx.store.journal.on_missing_record(Lsn(lsn.0 - 1));
+            self.ctx.state.journal.on_missing_record(Lsn(lsn.0 - 1));
         }
         let step = step?;
         let admitted = match &step {
-            Step::Entry(entry, _) => self.ctx.store.admits_entry(&entry.id()),
-            Step::Other(change) => self.ctx.store.admits(change),
+            Step::Entry(entry, _) => self.ctx.state.admits_entry(&entry.id()),
+            Step::Other(change) => self.ctx.state.admits(change),
         };
         match (admitted.map_err(BadRecord::Contradicts)?, step) {
             (Admitted::Fits, Step::Entry(entry, copied_for)) => {
-                self.ctx.store.load(lsn, entry, copied_for);
+                self.ctx.state.load(lsn, entry, copied_for);
             }
             (Admitted::Fits, Step::Other(change)) => self.redo(lsn, change),
-            (Admitted::Leftover, _) => self.ctx.store.discard(vec![lsn]),
+            (Admitted::Leftover, _) => self.ctx.state.discard(vec![lsn]),
         }
         Ok(())
     }
 
     fn redo(&mut self, lsn: Lsn, change: Change) {
         let logged = LoggedChange::from_log(lsn, change);
-        self.ctx.store.apply(&logged);
+        self.ctx.state.apply(&logged);
 
         if let Change::Decided(decided) = logged.change() {
             self.applied(decided);

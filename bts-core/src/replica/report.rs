@@ -11,7 +11,7 @@ impl Replica {
     pub fn live(&self) -> impl Iterator<Item = (EntryId, ContentHash)> {
         let contents = self
             .ctx
-            .store
+            .state
             .live_after(None)
             .flat_map(|(_, contents)| contents);
         contents.map(|held| (held.id(), held.hash()))
@@ -33,7 +33,7 @@ impl Replica {
                 .take(1000)
                 .collect()
         };
-        let spaces = self.ctx.store.space_sizes();
+        let spaces = self.ctx.state.space_sizes();
         let spaces = spaces.filter(|(name, _)| is_operator || policy.may_read(&to.key, name, None));
         let counters = self
             .ctx
@@ -44,12 +44,12 @@ impl Replica {
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_us: self.ctx.now.as_micros(),
-            entries: self.ctx.store.entries(),
+            entries: self.ctx.state.entries(),
             spaces: spaces
                 .map(|(name, size)| (name.clone(), size as u64))
                 .take(1000)
                 .collect(),
-            kept_decisions: self.ctx.store.removed(),
+            kept_decisions: self.ctx.state.removed(),
             waiters: self.readers.blocked() as u64,
             sessions: self.ctx.clients.len() as u64,
             peers: self.ctx.connected.iter().collect(),

@@ -12,7 +12,7 @@ impl Replica {
     /// Returns the id of the reconfiguration for which the replica stopped, if it did. Its log is complete when all records are
     /// durable.
     pub fn stopped(&self) -> Option<Digest> {
-        self.ctx.store.stopped()
+        self.ctx.state.stopped()
     }
 
     /// Stops the replica for good. Does nothing if the disk is full, because the operator repeats the request.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Principal;
 use super::collector::Collector;
 use super::context::{Asked, Context};
-use super::store::Kept;
+use super::state::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
 use crate::ids::{EntryId, Lsn, ReplicaId, TakeHash};
@@ -76,10 +76,10 @@ impl Streams {
     pub(super) fn add(&mut self, ctx: &mut Context, decided: &Arc<DecidedTake>) {
         let (id, hash) = (decided.id().clone(), decided.hash());
         let early = self.take_early(&id);
-        if let Some(kept) = ctx.store.kept(&id) {
+        if let Some(kept) = ctx.state.kept(&id) {
             self.last = kept.lsn;
             let same_take = early.into_iter().filter(|(_, said)| *said == hash);
-            ctx.store
+            ctx.state
                 .note_applied_by(&id, same_take.map(|(peer, _)| peer));
         }
     }
@@ -150,7 +150,7 @@ impl Streams {
         if self.note_if_kept(ctx, collector, from, id, hash) {
             return true;
         }
-        if !ctx.store.is_removed(id) {
+        if !ctx.state.is_removed(id) {
             let key = FetchKey::Decision(id.clone());
             let by = Principal::Replica(from);
             if ctx.want_later(key, by, EXPECT_WITHIN) == Asked::NoRoom {
@@ -170,7 +170,7 @@ impl Streams {
         id: &EntryId,
         hash: TakeHash,
     ) -> bool {
-        let known = ctx.store.decision(id).map(|decided| decided.hash());
+        let known = ctx.state.decision(id).map(|decided| decided.hash());
         match known {
             Some(known) if known == hash => collector.on_peer_applied(ctx, id, from),
             Some(_) => ctx.count("peer applied another decision"),
@@ -197,7 +197,7 @@ impl Streams {
             let item = |(number, kept): (Lsn, &Kept)| {
                 (number.0, kept.decided.id().clone(), kept.decided.hash())
             };
-            let news = ctx.store.numbered(Lsn(sent.0 + 1)).map(item);
+            let news = ctx.state.numbered(Lsn(sent.0 + 1)).map(item);
             let items: Vec<_> = news.take(batch).collect();
             let Some((last, _, _)) = items.last() else {
                 continue;

@@ -1,7 +1,7 @@
-//! Compares Merkle batches of any size, and the owners of ballots, with their definitions.
+//! Compares Merkle batches of any size, and the proposers of ballots, with their definitions.
 
 use bts_core::codec;
-use bts_core::consensus::ballot::owner;
+use bts_core::consensus::ballot::proposer;
 use bts_core::crypto::batch::{PathStep, build, root};
 use bts_core::hash::{Digest, Domain, Hasher};
 use bts_core::ids::{Ballot, PublicKey, ReplicaId};
@@ -95,20 +95,20 @@ fn batch_a12_inner_nodes_and_messages_have_different_hashes() {
     assert_ne!(top, as_leaf);
 }
 
-/// The owner of ballot `b` is replica `((h(id) mod n) + (b-1) mod (f+1)) mod n`. The test computes this with 128 bits, so that
+/// The proposer of ballot `b` is replica `((h(id) mod n) + (b-1) mod (f+1)) mod n`. The test computes this with 128 bits, so that
 /// nothing overflows.
 #[test]
-fn ballot_owner_is_as_defined() {
+fn ballot_proposer_is_as_defined() {
     for (n, f) in [(1, 0), (4, 1), (6, 1), (7, 2), (40, 13)] {
         let size = ClusterSize::new(n, f).unwrap();
         for seq in 0..20 {
             let id = id_in("jobs", PublicKey([7; 32]), seq);
-            let hash = Hasher::new(Domain::Owner).part(&codec::encode(&id));
+            let hash = Hasher::new(Domain::Proposer).part(&codec::encode(&id));
             let hash = hash.finish();
             for ballot in [1, 2, 3, 4, u32::MAX] {
                 let turn = u128::from(ballot - 1) % (f as u128 + 1);
                 let expected = (u128::from(hash.head()) + turn) % n as u128;
-                let built = owner(size, &id, Ballot(ballot));
+                let built = proposer(size, &id, Ballot(ballot));
                 assert_eq!(built, ReplicaId(expected as u16));
             }
         }

@@ -15,7 +15,7 @@ use crate::missed::comparing;
 use crate::signed_messages::{Client, Target, task};
 use crate::support::{Plan, World};
 
-/// Time for a pass over a small store with every peer.
+/// Time for a pass over a few entries with every peer.
 pub(crate) const PASS_TIME: Span = Span::from_millis(5_000);
 
 pub(crate) fn is_held(world: &mut World, client: &Client, at: u16, target: &Target) -> bool {

@@ -184,7 +184,7 @@ fn durability_a9_promise_waits() {
 fn durability_a9_proposal_and_prepare_vote_wait() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let (target, take) = owned_by(&mut world, &client, 0);
+    let (target, take) = with_proposer(&mut world, &client, 0);
     world.send(&client, 0, ClientBody::Take(bare(&take)));
     world.slow.insert(0);
     let hash = world.hash(&take);
@@ -205,7 +205,7 @@ fn durability_a9_proposal_and_prepare_vote_wait() {
 
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let (target, take) = owned_by(&mut world, &client, 1);
+    let (target, take) = with_proposer(&mut world, &client, 1);
     world.slow.insert(0);
     let proposal = crate::signed_messages::proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(proposal));
@@ -214,13 +214,13 @@ fn durability_a9_proposal_and_prepare_vote_wait() {
     assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), 1);
 }
 
-/// Returns an entry at replica 0 whose ballot 1 belongs to `owner`, and a Take of it.
-fn owned_by(
+/// Returns an entry at replica 0 with this proposer in ballot 1, and a Take of it.
+fn with_proposer(
     world: &mut World,
     client: &Client,
-    owner: u16,
+    proposer: u16,
 ) -> (Target, bts_core::crypto::sign::SignedBytes) {
-    let target = crate::signed_messages::owned_by(world, client, owner, &[0]);
+    let target = crate::signed_messages::with_proposer(world, client, proposer, &[0]);
     let take = client.take(&target, 1);
     (target, take)
 }

@@ -136,7 +136,7 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     }));
     world.submit(&client, expiry.signed(), &[0]);
     for take in [&of_other_author, expiry.signed()] {
-        // The test plays the owner of at least one of these ballots.
+        // The test plays the proposer of at least one of these ballots.
         for (ballot, by) in [1, 2].into_iter().flat_map(|b| [(b, 1), (b, 2), (b, 3)]) {
             let proposal = proposal(&world, &target.id, ballot, take, &[1, 2, 3]);
             let (promise, takes) = (proposal.promises[by - 1].clone(), vec![take.clone()]);

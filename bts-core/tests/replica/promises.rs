@@ -11,7 +11,7 @@ use bts_core::replica::{Event, Input, Principal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
-use crate::signed_messages::{Client, Target, bare, owned_by, promise_of, proposal, task};
+use crate::signed_messages::{Client, Target, bare, promise_of, proposal, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 pub(crate) fn send_take(world: &mut World, client: &Client, at: &[u16], take: &SignedBytes) {
@@ -66,7 +66,7 @@ fn recover_r51_split_votes_enter_ballot_1_at_once() {
 fn recover_e3_proposal_causes_a_promise() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 1, &[0]);
+    let target = with_proposer(&mut world, &client, 1, &[0]);
     let take = client.take(&target, 1);
     world.ask(&client, 0, ClientBody::Take(bare(&take)));
     let hash = world.hash(&take);
@@ -148,7 +148,7 @@ fn recover_promise_of_another_replica_and_forged_take_are_reported() {
 fn recover_proposal_with_too_many_promises_is_refused_unchecked() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 1, &[0]);
+    let target = with_proposer(&mut world, &client, 1, &[0]);
     let take = client.take(&target, 1);
     let mut proposed = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
     for ballot in 2..200 {
@@ -169,12 +169,12 @@ fn proposals(world: &World) -> usize {
         .count()
 }
 
-/// D2: the owner of a ballot repeats its proposal and its votes on a new connection.
+/// D2: the proposer of a ballot repeats its proposal and its votes on a new connection.
 #[test]
-fn recover_d2_owner_repeats_proposal_and_votes() {
+fn recover_d2_proposer_repeats_proposal_and_votes() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 0, &[0]);
+    let target = with_proposer(&mut world, &client, 0, &[0]);
     let take = client.take(&target, 1);
     let hash = world.hash(&take);
     send_take(&mut world, &client, &[0], &take);
@@ -196,12 +196,12 @@ fn recover_d2_owner_repeats_proposal_and_votes() {
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
-/// The owner of a ballot repeats its proposal while the ballot lasts, also without a new connection.
+/// The proposer of a ballot repeats its proposal while the ballot lasts, also without a new connection.
 #[test]
-fn recover_d2_owner_without_votes_repeats_its_proposal() {
+fn recover_d2_proposer_without_votes_repeats_its_proposal() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 0, &[0]);
+    let target = with_proposer(&mut world, &client, 0, &[0]);
     let take = client.take(&target, 1);
     let hash = world.hash(&take);
     send_take(&mut world, &client, &[0], &take);
@@ -267,13 +267,13 @@ fn recover_d2_late_timer_is_rescheduled() {
     world.step(0, Input::Tick);
 }
 
-/// R-5.1a: no replica waits for the owner of a ballot if the owner cannot be reached, because nobody else may propose.
+/// R-5.1a: no replica waits for the proposer of a ballot if the proposer cannot be reached, because nobody else may propose.
 #[test]
-fn recover_r51_ballot_of_an_unreachable_owner_is_skipped() {
+fn recover_r51_ballot_of_an_unreachable_proposer_is_skipped() {
     for is_reachable in [true, false] {
         let mut world = World::with_real(&[0]);
         let client = world.client(1);
-        let target = owned_by(&mut world, &client, 1, &[0]);
+        let target = with_proposer(&mut world, &client, 1, &[0]);
         let take = client.take(&target, 1);
         if !is_reachable {
             world.step(0, Input::PeerGone(ReplicaId(1)));
@@ -291,13 +291,13 @@ fn recover_r51_ballot_of_an_unreachable_owner_is_skipped() {
     }
 }
 
-/// R-5.1a: a faulty replica promises a high ballot and disconnects, and the other owner is restarting. The remaining replicas
+/// R-5.1a: a faulty replica promises a high ballot and disconnects, and the other proposer is restarting. The remaining replicas
 /// must not race through the ballots.
 #[test]
-fn recover_r51_unreachable_owners_are_skipped_once() {
+fn recover_r51_unreachable_proposers_are_skipped_once() {
     let mut world = World::with_real(&[0, 1]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 2, &[0, 1]);
+    let target = with_proposer(&mut world, &client, 2, &[0, 1]);
     let take = client.take(&target, 1);
     send_take(&mut world, &client, &[0, 1], &take);
     let promise = promise_of(&target.id, 4_000_000_000, &[world.hash(&take)]);

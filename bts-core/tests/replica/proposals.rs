@@ -9,7 +9,7 @@ use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, Proposal};
 
 use crate::anti_entropy::counter;
-use crate::signed_messages::{Client, Target, bare, owned_by, promise_of, task};
+use crate::signed_messages::{Client, Target, bare, promise_of, task, with_proposer};
 use crate::support::World;
 
 /// Returns whether replica 0 has given a prepare vote.
@@ -42,7 +42,7 @@ fn proposal(
     }
 }
 
-/// The promise of a faulty replica names the first Take in order. A faulty client gave this Take to one voter only. The owner
+/// The promise of a faulty replica names the first Take in order. A faulty client gave this Take to one voter only. The proposer
 /// cannot know it, and proposes the next one.
 #[test]
 fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
@@ -60,23 +60,23 @@ fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     world.ask(client, 0, ClientBody::Take(bare(least)));
 
     let size = world.keys.configuration.size();
-    let owner = |ballot| ballot::owner(size, &target.id, Ballot(ballot));
+    let proposer = |ballot| ballot::proposer(size, &target.id, Ballot(ballot));
     let ballot = (1..3)
-        .find(|ballot| owner(*ballot) != ReplicaId(0))
-        .expect("two owners");
+        .find(|ballot| proposer(*ballot) != ReplicaId(0))
+        .expect("two proposers");
     let proposal = proposal(&world, &target, ballot, &[next, least], &[next]);
-    world.peer(owner(ballot).0, 0, PeerMessage::Propose(proposal));
+    world.peer(proposer(ballot).0, 0, PeerMessage::Propose(proposal));
     assert!(voted(&world), "{:?}", world.events);
     assert_eq!(world.events, [], "nobody is blamed");
 }
 
-/// (A2) A faulty writer signed two contents. The owner proposes a Take of the content that a voter lacks. The voter asks the
-/// owner for the content, and then votes.
+/// (A2) A faulty writer signed two contents. The proposer proposes a Take of the content that a voter lacks. The voter asks the
+/// proposer for the content, and then votes.
 #[test]
 fn proposal_a2_voter_requests_missing_content() {
     let mut world = World::with_real(&[0]);
     let (writer, other) = (world.client(1), world.client(2));
-    let held = owned_by(&mut world, &writer, 1, &[0]);
+    let held = with_proposer(&mut world, &writer, 1, &[0]);
     let seq = (1000..2000).find(|seq| world.target(writer.entry(*seq, task(*seq))).id == held.id);
     let lacked = world.target(writer.entry(seq.expect("written above"), task(0)));
     let (wanted, rival) = (other.take(&lacked, 1), other.take(&held, 2));
@@ -95,9 +95,9 @@ fn proposal_a2_voter_requests_missing_content() {
 }
 
 /// (A2) A replica requests the missing contents of all Takes in a promise, even if the promise is valid because of another Take.
-/// Otherwise an owner could not propose the Take that all others allow.
+/// Otherwise a proposer could not propose the Take that all others allow.
 #[test]
-fn promise_a2_owner_requests_missing_content() {
+fn promise_a2_proposer_requests_missing_content() {
     let mut world = World::with_real(&[0]);
     let (writer, other) = (world.client(1), world.client(2));
     let held = world.out(&writer, 1, task(1), &[0]);
@@ -121,11 +121,13 @@ fn proposal_d3_late_content_does_not_invalidate_the_choice() {
     let mut world = World::with_real(&[0]);
     let client = world.client(1);
     let size = world.keys.configuration.size();
-    let is_owned = |seq: &u64| {
+    let is_proposer = |seq: &u64| {
         let id = world.target(client.entry(*seq, task(1))).id;
-        ballot::owner(size, &id, Ballot(1)) == ReplicaId(0)
+        ballot::proposer(size, &id, Ballot(1)) == ReplicaId(0)
     };
-    let seq = (1..).find(is_owned).expect("it owns some");
+    let seq = (1..)
+        .find(is_proposer)
+        .expect("replica 0 is the proposer for some entry");
     let held = world.out(&client, seq, task(1), &[0]);
     let late = world.target(client.entry(seq, task(2)));
     let known = client.take(&held, 1);

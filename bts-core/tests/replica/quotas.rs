@@ -201,7 +201,7 @@ fn forgotten_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
     panic!("200 ranges count nothing");
 }
 
-/// A malicious writer and a faulty replica cannot fill the store. If the quota of a writer is full, further entries count for the
+/// A malicious writer and a faulty replica cannot fill the disk. If the quota of a writer is full, further entries count for the
 /// reader that writes them back, or for the writer if a peer sends them. The reader loses no room for its own entries.
 #[test]
 fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {

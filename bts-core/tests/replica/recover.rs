@@ -10,7 +10,7 @@ use bts_core::tuple::{Field, Tuple};
 use bts_test_signing::statement;
 
 use crate::promises::{promised, send_take};
-use crate::signed_messages::{Target, bare, owned_by, promise_of, task};
+use crate::signed_messages::{Target, bare, promise_of, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 /// Returns the Take that won, for each real replica that knows it.
@@ -94,14 +94,14 @@ fn recover_q_first_votes_are_decided_without_their_client() {
     assert_eq!(world.ballot(0, &target.id), Ballot(0));
 }
 
-/// The owner of ballot 1 is silent. After the timeout of this ballot, the next owner decides.
+/// The proposer of ballot 1 is silent. After the timeout of this ballot, the next proposer decides.
 #[test]
-fn recover_silent_owner_costs_one_ballot() {
+fn recover_silent_proposer_costs_one_ballot() {
     for silent in 0..4 {
         let real: Vec<_> = (0..4).filter(|i| *i != silent).collect();
         let mut world = World::with_real(&real);
         let client = world.client(1);
-        let target = owned_by(&mut world, &client, silent, &real);
+        let target = with_proposer(&mut world, &client, silent, &real);
         let won = split_votes(&mut world, &target, &real);
         world.pass(BALLOT_TIMEOUT);
         assert_eq!(ends(&world, &target), vec![None; 3]);
@@ -126,12 +126,12 @@ fn recover_b1_replica_enters_a_ballot_after_f_plus_1_promises() {
     assert_eq!(world.ballot(0, &target.id), Ballot(5));
 }
 
-/// B1: a faulty replica that is always one ballot ahead cannot stop the owner of ballot 1.
+/// B1: a faulty replica that is always one ballot ahead cannot stop the proposer of ballot 1.
 #[test]
 fn recover_b1_faulty_replica_ahead_preempts_nobody() {
     let mut world = World::with_real(&[0, 1, 2]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 0, &[0, 1, 2]);
+    let target = with_proposer(&mut world, &client, 0, &[0, 1, 2]);
     let won = split_votes(&mut world, &target, &[0, 1, 2]);
     let take = client.take(&target, 1);
     for ballot in [2, 3, 4, 60, u32::MAX] {
@@ -192,12 +192,12 @@ fn recover_d2_missed_decision_is_answered() {
     );
 }
 
-/// R-5.1b, D2: replicas repeat their promises and votes. The owner of ballot 1 misses all of them at first.
+/// R-5.1b, D2: replicas repeat their promises and votes. The proposer of ballot 1 misses all of them at first.
 #[test]
 fn recover_d2_everything_is_repeated() {
     let mut world = World::with_real(&[0, 1, 2]);
     let client = world.client(1);
-    let target = owned_by(&mut world, &client, 0, &[0, 1, 2]);
+    let target = with_proposer(&mut world, &client, 0, &[0, 1, 2]);
     world.cut.extend([(1, 0), (2, 0)]);
     let won = split_votes(&mut world, &target, &[0, 1, 2]);
     world.pass(BALLOT_TIMEOUT.times(2));
@@ -209,13 +209,13 @@ fn recover_d2_everything_is_repeated() {
     assert_eq!(ends(&world, &target), vec![Some(won); 3]);
 }
 
-/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its Take secret. The owner uses
+/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its Take secret. The proposer uses
 /// the promises of the others.
 #[test]
 fn recover_prepared_certificate_without_its_take_is_ignored() {
     let mut world = World::with_real(&[1, 2, 3]);
     let (client, hidden) = (world.client(1), world.client(2));
-    let target = owned_by(&mut world, &client, 1, &[1, 2, 3]);
+    let target = with_proposer(&mut world, &client, 1, &[1, 2, 3]);
     let take = client.take(&target, 1);
     let secret = hidden.take(&target, 1);
     let said = statement(&target.id, 0, world.hash(&secret));

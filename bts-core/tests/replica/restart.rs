@@ -11,7 +11,7 @@ use bts_test_signing::statement;
 
 use crate::forget::{A_WHILE, ALL, swap};
 use crate::random_history::said as statement_of;
-use crate::signed_messages::{Client, any, bare, owned_by, proposal, read, task};
+use crate::signed_messages::{Client, any, bare, proposal, read, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
 fn alone() -> (World, Client, Client) {
@@ -48,12 +48,12 @@ fn restart_vote_that_was_not_durable_may_be_lost() {
     assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
 }
 
-/// A10: a replica gives a prepare vote and restarts. Then the faulty owner proposes another Take in the same ballot. The replica
+/// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another Take in the same ballot. The replica
 /// repeats its vote, and gives no other.
 #[test]
 fn restart_a10_prepare_vote_is_kept() {
     let (mut world, one, other) = alone();
-    let target = owned_by(&mut world, &one, 1, &[0]);
+    let target = with_proposer(&mut world, &one, 1, &[0]);
     let takes = [one.take(&target, 1), other.take(&target, 1)];
     let first = proposal(&world, &target.id, 1, &takes[0], &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(first.clone()));

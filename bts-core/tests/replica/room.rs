@@ -11,7 +11,7 @@ use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
 
 use crate::anti_entropy::is_held;
-use crate::signed_messages::{Client, Target, any, bare, owned_by, proposal, read, task};
+use crate::signed_messages::{Client, Target, any, bare, proposal, read, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, Plan, World};
 
 /// Creates two real replicas with an entry. The store of the first one has only this room left.
@@ -72,7 +72,7 @@ fn reserve_r33_catches_up_when_there_is_room() {
     world.out(&client, 3, task(3), &[0]);
 }
 
-/// A faulty owner of a ballot cannot use up the reserve by choosing a Take that stores more than it removes.
+/// A faulty proposer of a ballot cannot use up the reserve by choosing a Take that stores more than it removes.
 #[test]
 fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
     let votes = |room: Room, replacement: Tuple| {
@@ -87,7 +87,7 @@ fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
             ..Plan::default()
         });
         let client = world.client(1);
-        let target = owned_by(&mut world, &client, 1, &[0]);
+        let target = with_proposer(&mut world, &client, 1, &[0]);
         let take = client.take_and_replace(&target, 1, replacement);
         world.step(0, Input::Room(room));
         let proposal = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);

@@ -153,14 +153,21 @@ pub(crate) fn promise_of(id: &EntryId, ballot: u32, takes: &[TakeHash]) -> Promi
     }
 }
 
-/// Writes an entry whose ballot 1 belongs to `owner`, at these replicas.
-pub(crate) fn owned_by(world: &mut World, client: &Client, owner: u16, at: &[u16]) -> Target {
+/// Writes an entry with this proposer in ballot 1, at these replicas.
+pub(crate) fn with_proposer(
+    world: &mut World,
+    client: &Client,
+    proposer: u16,
+    at: &[u16],
+) -> Target {
     let size = world.keys.configuration.size();
-    let owned = |seq: &u64| {
+    let fits = |seq: &u64| {
         let id = client.id_in("jobs", *seq);
-        ballot::owner(size, &id, Ballot(1)) == ReplicaId(owner)
+        ballot::proposer(size, &id, Ballot(1)) == ReplicaId(proposer)
     };
-    let seq = (1000..).find(owned).expect("every replica owns some");
+    let seq = (1000..)
+        .find(fits)
+        .expect("each replica is the proposer for some entry");
     world.out(client, seq, task(seq), at)
 }
 

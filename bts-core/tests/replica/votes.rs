@@ -16,7 +16,7 @@ use bts_test_signing::statement;
 
 use crate::anti_entropy::is_held;
 use crate::signed_messages::{
-    Client, Target, any, bare, owned_by, promise_of, proposal, read, task,
+    Client, Target, any, bare, promise_of, proposal, read, task, with_proposer,
 };
 use crate::support::{Plan, VOTE_IS_LATE, World};
 
@@ -115,28 +115,28 @@ fn votes_a3_take_of_another_signer_gets_no_vote() {
     );
 }
 
-/// A cluster where only `owner` may take from the space: the space admits no other client, or the cluster does not.
+/// A cluster where only `writer` may take from the space: the space admits no other client, or the cluster does not.
 fn closed_space(of_cluster: bool) -> (World, Client, Client) {
-    let owner = World::with_real(&[0]).client(1).at.key;
-    let owner = Allow::Keys([owner].into());
+    let writer = World::with_real(&[0]).client(1).at.key;
+    let writer = Allow::Keys([writer].into());
     let mut policy = Policy::default();
     if of_cluster {
-        policy.clients = owner;
+        policy.clients = writer;
     } else {
         let name = bts_core::ids::SpaceName::new("jobs").expect("a good name");
-        policy.spaces.entry(name).or_default().take = owner;
+        policy.spaces.entry(name).or_default().take = writer;
     }
     let mut world = World::new(Plan {
         real: vec![0],
         policy,
         ..Plan::default()
     });
-    let (owner, thief) = (world.client(1), world.client(2));
-    (world, owner, thief)
+    let (writer, thief) = (world.client(1), world.client(2));
+    (world, writer, thief)
 }
 
-/// A4: in a free choice the policy counts. A faulty owner of ballot 1 proposes a Take of a client without the right to take, with
-/// promises that name this Take.
+/// A4: in a free choice the policy counts. A faulty proposer of ballot 1 proposes a Take of a client without the right to take,
+/// with promises that name this Take.
 #[test]
 fn votes_a4_free_choice_obeys_the_policy() {
     check_theft(closed_space(false));
@@ -148,8 +148,8 @@ fn votes_a4_invented_key_has_no_rights() {
     check_theft(closed_space(true));
 }
 
-fn check_theft((mut world, owner, thief): (World, Client, Client)) {
-    let target = owned_by(&mut world, &owner, 1, &[0]);
+fn check_theft((mut world, writer, thief): (World, Client, Client)) {
+    let target = with_proposer(&mut world, &writer, 1, &[0]);
     let theft = thief.take(&target, 1);
     let answer = ask_vote(&mut world, &thief, &theft);
     assert!(
@@ -159,7 +159,7 @@ fn check_theft((mut world, owner, thief): (World, Client, Client)) {
     let stolen = proposal(&world, &target.id, 1, &theft, &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(stolen));
     assert_eq!(prepared(&world), 0);
-    let bought = owner.take(&target, 1);
+    let bought = writer.take(&target, 1);
     let good = proposal(&world, &target.id, 1, &bought, &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(good));
     assert_eq!(prepared(&world), 1);
@@ -169,7 +169,7 @@ fn check_theft((mut world, owner, thief): (World, Client, Client)) {
 #[test]
 fn votes_a4_content_must_be_held_to_prepare() {
     let (mut world, client) = alone();
-    let target = owned_by(&mut world, &client, 1, &[]);
+    let target = with_proposer(&mut world, &client, 1, &[]);
     let take = client.take(&target, 1);
     let good = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(good));
@@ -223,12 +223,12 @@ fn enter(world: &mut World, target: &Target, ballot: u32, take: &SignedBytes) {
     }
 }
 
-/// A10: a replica gives one prepare vote per ballot, even if a faulty owner proposes two Takes.
+/// A10: a replica gives one prepare vote per ballot, even if a faulty proposer proposes two Takes.
 #[test]
 fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
     let (mut world, client) = alone();
     let other = world.client(2);
-    let target = owned_by(&mut world, &client, 1, &[0]);
+    let target = with_proposer(&mut world, &client, 1, &[0]);
     let takes = [client.take(&target, 1), other.take(&target, 1)];
     for (take, votes) in takes.iter().zip([1, 1]) {
         let proposed = proposal(&world, &target.id, 1, take, &[1, 2, 3]);
@@ -242,7 +242,7 @@ fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
 fn votes_a11_choice_is_checked() {
     let (mut world, client) = alone();
     let other = world.client(2);
-    let target = owned_by(&mut world, &client, 1, &[0]);
+    let target = with_proposer(&mut world, &client, 1, &[0]);
     let (mine, theirs) = (client.take(&target, 1), other.take(&target, 1));
     let hash = world.hash(&mine);
     // Two of three gave their first vote to `mine`.
@@ -268,7 +268,7 @@ fn votes_a11_choice_is_checked() {
     assert_eq!(prepared(&world), 0);
     forced.hash = hash;
     world.peer(2, 0, PeerMessage::Propose(forced.clone()));
-    assert_eq!(prepared(&world), 0, "not from the owner of the ballot");
+    assert_eq!(prepared(&world), 0, "not from the proposer of the ballot");
     world.peer(1, 0, PeerMessage::Propose(forced));
     assert_eq!(prepared(&world), 1);
 }

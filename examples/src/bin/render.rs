@@ -17,7 +17,7 @@ use bts_examples::{Result, Target};
 use clap::Parser;
 
 /// After this time others get the task of a worker that stopped responding.
-const LEASE: Duration = Duration::from_secs(2);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     match settings_of_worker() {
@@ -28,7 +28,10 @@ fn main() -> ExitCode {
 
 /// The tasks are tiles, and their results are pixels.
 fn tiles(client: &Client) -> Result<Tasks<Tile, Vec<u8>>> {
-    Ok(client.space("render")?.tasks("tiles").lease(LEASE))
+    Ok(client
+        .space("render")?
+        .tasks("tiles")
+        .heartbeat_timeout(HEARTBEAT_TIMEOUT))
 }
 
 /// Computes tiles, one at a time, until there are no more.

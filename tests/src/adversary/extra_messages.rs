@@ -289,21 +289,21 @@ fn false_prepared_certificate(context: &mut LiarContext, id: &EntryId) -> Option
         .map(|certificate| (*certificate).clone())
 }
 
-/// Sends each peer a proposal with a random Take and random promises, in a ballot that this replica owns.
+/// Sends each peer a proposal with a random Take and random promises, in a ballot whose proposer is this replica.
 fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
     let size = context.adversaries.configuration().size();
     let knowledge = context.adversaries.knowledge();
-    let owned = knowledge
+    let mine = knowledge
         .promises
         .iter()
         .filter(|((id, ballot), promises)| {
-            // Another liar may have promised for ballot 0, which no replica owns.
-            let owned = (*ballot).max(Ballot(1));
-            let is_mine = ballot::owner(size, id, owned) == context.me;
+            // Another liar may have promised for ballot 0, in which no replica proposes.
+            let proposed = (*ballot).max(Ballot(1));
+            let is_mine = ballot::proposer(size, id, proposed) == context.me;
             is_mine && promises.len() + 1 >= size.promise_quorum()
         });
-    let owned: Vec<_> = owned.collect();
-    let Some(((id, ballot), promises)) = context.rng.pick(&owned) else {
+    let mine: Vec<_> = mine.collect();
+    let Some(((id, ballot), promises)) = context.rng.pick(&mine) else {
         return Vec::new();
     };
     let of_entry = knowledge.takes.values().filter(|(_, take)| take.id == *id);

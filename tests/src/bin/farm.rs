@@ -22,7 +22,7 @@ struct Arguments {
     kill_every: usize,
     /// Seconds after which others get the tasks of a silent worker.
     #[arg(long, default_value_t = 5.0)]
-    lease: f64,
+    heartbeat_timeout: f64,
 }
 
 #[tokio::main]
@@ -32,7 +32,7 @@ async fn main() -> ExitCode {
         tasks: arguments.tasks,
         workers: arguments.workers as usize,
         kill_every: arguments.kill_every,
-        lease: Duration::from_secs_f64(arguments.lease),
+        heartbeat_timeout: Duration::from_secs_f64(arguments.heartbeat_timeout),
     };
     let program = std::env::current_exe().expect("a program that runs has a file");
     let program = program.with_file_name("bts-node");

@@ -2,7 +2,7 @@
 
 use bts_core::client::Outcome;
 use bts_core::configuration::{Allow, SpacePolicy};
-use bts_core::consensus::ballot::owner;
+use bts_core::consensus::ballot::proposer;
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, TakeNumber};
@@ -77,7 +77,7 @@ fn a3_take_by_nobody() {
     });
 }
 
-/// A Take of the entry that a correct client will write next, with an invented content (A4). Ballot 1 belongs to the faulty
+/// A Take of the entry that a correct client will write next, with an invented content (A4). The proposer of ballot 1 is the faulty
 /// replica or to a correct one. The correct client can still write and take this entry.
 fn a4_entry_not_held() {
     for ballot_of in [FAULTY, 0] {
@@ -88,7 +88,7 @@ fn a4_entry_not_held() {
                 let client = s.c.client();
                 let key = public(&s.c.world.setup.client_key(client));
                 item.id = EntryId::written(space(), key, Session(client as u64 + 1), Seq(0));
-                if owner(size, &item.id, Ballot(1)) == ReplicaId(ballot_of) {
+                if proposer(size, &item.id, Ballot(1)) == ReplicaId(ballot_of) {
                     break client;
                 }
             };

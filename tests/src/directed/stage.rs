@@ -1,13 +1,13 @@
-//! A stage for attacks on one instance: four replicas, one of which is faulty and owns ballot 1, and two malicious clients. The
-//! faulty replica receives every vote and promise of the correct replicas. The correct replicas receive nothing from each other
-//! unless the schedule lets it pass.
+//! A stage for attacks on one instance: four replicas, one of which is faulty and the proposer of ballot 1, and two malicious
+//! clients. The faulty replica receives every vote and promise of the correct replicas. The correct replicas receive nothing from
+//! each other unless the schedule lets it pass.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bts_core::codec;
-use bts_core::consensus::ballot::owner;
+use bts_core::consensus::ballot::proposer;
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
@@ -100,13 +100,13 @@ impl Stage {
         self.connected.store(bits(of), Ordering::Relaxed);
     }
 
-    /// Writes an entry whose ballot 1 the faulty replica owns, to all correct replicas.
+    /// Writes an entry to all correct replicas. The faulty replica is the proposer of its ballot 1.
     pub fn item(&mut self) -> Item {
         let size = self.c.world.configuration.size();
         let item = loop {
             let item = self.clients[0].item(self.written, "prize 1");
             self.written += 1;
-            if owner(size, &item.id, Ballot(1)) == ReplicaId(FAULTY) {
+            if proposer(size, &item.id, Ballot(1)) == ReplicaId(FAULTY) {
                 break item;
             }
         };

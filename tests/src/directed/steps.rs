@@ -90,7 +90,7 @@ pub(super) fn prepared_carried_on(s: &mut Stage, between: impl FnOnce(&mut Stage
     Some(())
 }
 
-/// s0 and s1 enter ballot 1. The faulty replica, who owns this ballot, proposes first A to them and then B.
+/// s0 and s1 enter ballot 1. The faulty replica is its proposer. It proposes first A to them and then B.
 pub(super) fn propose_both(s: &mut Stage, after_each: impl Fn(&mut Stage)) -> Option<()> {
     let item = s.item();
     let (a, b) = s.rivals(&item);

@@ -206,7 +206,7 @@ fn d1_climbing_alone() {
     }
 }
 
-/// E3: s0 and s1 enter ballot 1, with or without first votes. The faulty replica owns this ballot. It sends its proposal to s2
+/// E3: s0 and s1 enter ballot 1, with or without first votes. The faulty replica is its proposer. It sends its proposal to s2
 /// only, and nothing afterwards. s2 gives a prepare vote, and so enters the ballot. It must also send a promise, because s0 and s1
 /// need one to go on.
 fn e3_joined_by_propose() {

@@ -18,7 +18,7 @@ pub(crate) const QUEUE: &str = "squares";
 pub(crate) type Squares = Tasks<u64, (u64, u32)>;
 
 /// Environment variables of workers.
-pub(crate) const LEASE: &str = "BTS_FARM_LEASE_MS";
+pub(crate) const HEARTBEAT_TIMEOUT: &str = "BTS_FARM_HEARTBEAT_TIMEOUT_MS";
 pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
 /// First fields of the tuples that the paused worker writes: its first task, and how many of its results were refused.
 pub(crate) const STUCK: &str = "stuck";
@@ -37,8 +37,8 @@ pub(super) fn run(settings: &Path) -> ExitCode {
 }
 
 async fn work(settings: &Path) -> Result<(), String> {
-    let lease = std::env::var(LEASE).map_err(|error| error.to_string())?;
-    let lease = Duration::from_millis(lease.parse().map_err(|error| format!("{error}"))?);
+    let timeout = std::env::var(HEARTBEAT_TIMEOUT).map_err(|error| error.to_string())?;
+    let timeout = Duration::from_millis(timeout.parse().map_err(|error| format!("{error}"))?);
     let space = space(settings).await?;
     let hesitates = std::env::var_os(HESITATES).is_some();
     let (process, is_first) = (std::process::id(), AtomicBool::new(hesitates));
@@ -50,12 +50,12 @@ async fn work(settings: &Path) -> Result<(), String> {
         async move {
             if let Some(space) = stuck {
                 space.out((STUCK, number)).await?;
-                until_paused(lease).await;
+                until_paused(timeout).await;
             }
             Ok::<_, bts_client::Error>((number * number, process))
         }
     };
-    let queue: Squares = space.tasks(QUEUE).lease(lease);
+    let queue: Squares = space.tasks(QUEUE).heartbeat_timeout(timeout);
     let worked = queue.work(AT_ONCE, square).await;
     let worked = worked.map_err(|error| error.to_string())?;
     if hesitates {
@@ -65,12 +65,12 @@ async fn work(settings: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Waits until this process has been paused for a lease.
-async fn until_paused(lease: Duration) {
+/// Waits until this process has been paused for this time.
+async fn until_paused(timeout: Duration) {
     let mut last = Instant::now();
-    while last.elapsed() < lease {
+    while last.elapsed() < timeout {
         last = Instant::now();
-        sleep(lease / 100).await;
+        sleep(timeout / 100).await;
     }
 }
 

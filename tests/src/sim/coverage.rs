@@ -181,7 +181,7 @@ impl Coverage {
         }
     }
 
-    /// Counts the case of by which the owner of a ballot chose a Take.
+    /// Counts the case of by which the proposer of a ballot chose a Take.
     fn note_choice(&mut self, size: ClusterSize, proposal: &Proposal) {
         let promises = proposal.promises.iter();
         let promises =

@@ -12,7 +12,7 @@ async fn farm_every_task_has_one_result() {
         tasks: 300,
         workers: 3,
         kill_every: 20,
-        lease: Duration::from_secs(2),
+        heartbeat_timeout: Duration::from_secs(2),
     };
     let report = farm::run(NODE.as_ref(), &plan, |_| {}).await;
     let report = report.expect("the farm works");

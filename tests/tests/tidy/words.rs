@@ -56,7 +56,7 @@ const PRIVILEGED: &[(&str, &[&str])] = &[
     ("Disclosed(", &["disclose.rs"]),
     // votes and promises follow from the state of the acceptor.
     ("Checked::assertion(", &["context/voting.rs", "record.rs"]),
-    // the store applies only changes that are in a write-ahead log.
+    // the durable state accepts only changes that are in a write-ahead log.
     (
         "LoggedChange::from_log(",
         &["replay.rs", "reconfiguration/snapshot.rs"],

@@ -120,9 +120,9 @@ impl AntiEntropy {
             return;
         };
         if pass.after.is_none() {
-            pass.began_with = ctx.store.entries();
+            pass.began_with = ctx.state.entries();
         }
-        let range = OwnRange::new(&ctx.store, pass.after.as_ref(), None);
+        let range = OwnRange::new(&ctx.state, pass.after.as_ref(), None);
         let digest = PeerMessage::RangeDigest(range.digest());
         let to = range.to;
         pass.stage = Stage::Answer { to, tries };
@@ -142,7 +142,7 @@ impl AntiEntropy {
         if !self.passes.entry(from).or_default().may_ask(ctx.now) {
             return ctx.count("anti-entropy: asked too often");
         }
-        let range = OwnRange::new(&ctx.store, digest.from.as_ref(), digest.to.as_ref());
+        let range = OwnRange::new(&ctx.state, digest.from.as_ref(), digest.to.as_ref());
         let is_same = range.digest() == digest;
         let answer = RangeContents {
             from: digest.from,
@@ -169,7 +169,7 @@ impl AntiEntropy {
         }
         ctx.count("ranges compared");
         let upto = answer.upto;
-        let own = ctx.store.live_after(pass.after.as_ref());
+        let own = ctx.state.live_after(pass.after.as_ref());
         let own = own.map(|(id, _)| id);
         let own = own.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
         let own: Vec<_> = own.collect();
@@ -189,7 +189,7 @@ impl AntiEntropy {
             }
             let missing = items.into_iter();
             let missing =
-                missing.filter(|(id, hash)| ctx.store.lacks(id, hash) && pass.has_room(id));
+                missing.filter(|(id, hash)| ctx.state.lacks(id, hash) && pass.has_room(id));
             // Without room for new entries, nothing is fetched. A new pass begins when there is room again.
             match ctx.room {
                 Room::Enough => fetching.waiting = in_turns(missing, share, shares),
@@ -213,13 +213,13 @@ impl AntiEntropy {
             return;
         };
         let mut fetching = std::mem::take(fetching);
-        let got = fetching.note_received(&ctx.store);
+        let got = fetching.note_received(&ctx.state);
         if got > 0 {
             pass.due = ctx.now + FETCH_WITHIN;
             ctx.effects.count(counters::FETCHED_BY_ANTI_ENTROPY, got);
         }
         let is_elsewhere = |item: &Item| self.passes.values().any(|other| other.fetches(item));
-        let requests = fetching.next_requests(&ctx.store, ctx.now, is_elsewhere);
+        let requests = fetching.next_requests(&ctx.state, ctx.now, is_elsewhere);
         let is_idle = fetching.asked.is_empty();
         if is_idle && fetching.waiting.is_empty() {
             return self.end_range(ctx, peer, fetching);
@@ -300,7 +300,7 @@ impl AntiEntropy {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;
         };
-        let ids = pass.maybe_removed.next(|id| ctx.store.is_live(id));
+        let ids = pass.maybe_removed.next(|id| ctx.state.is_live(id));
         pass.note_caught_up();
         if !pass.maybe_removed.is_empty() {
             ctx.effects

@@ -8,7 +8,7 @@ use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
 use crate::limits::RANGE_CONTENTS_MAX;
 use crate::message::{AntiEntropyProgress, RangeContents};
-use crate::replica::store::Store;
+use crate::replica::state::DurableState;
 use crate::time::{Span, Time};
 
 /// Minimum time between two ranges that are compared with a peer. The same rate limits the requests of the peer.
@@ -243,9 +243,9 @@ impl Pass {
 impl Fetching {
     /// Drops the requested contents that have arrived, and returns their number. If the peer sends nothing and lacks many
     /// contents, gives up the rest of the range.
-    pub(super) fn note_received(&mut self, store: &Store) -> u64 {
+    pub(super) fn note_received(&mut self, state: &DurableState) -> u64 {
         let before = self.asked.len();
-        self.asked.retain(|(id, hash)| store.lacks(id, hash));
+        self.asked.retain(|(id, hash)| state.lacks(id, hash));
         let got = (before - self.asked.len()) as u64;
         if got > 0 {
             self.got += got;
@@ -262,7 +262,7 @@ impl Fetching {
     /// while.
     pub(super) fn next_requests(
         &mut self,
-        store: &Store,
+        state: &DurableState,
         now: Time,
         is_fetched_elsewhere: impl Fn(&Item) -> bool,
     ) -> Vec<Item> {
@@ -280,7 +280,7 @@ impl Fetching {
             && elsewhere.len() < FETCHES_AT_ONCE
             && let Some(item) = self.waiting.pop_front()
         {
-            if !store.lacks(&item.0, &item.1) {
+            if !state.lacks(&item.0, &item.1) {
                 continue;
             }
             if !has_waited && is_fetched_elsewhere(&item) {

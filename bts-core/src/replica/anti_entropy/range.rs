@@ -6,7 +6,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::EntryId;
 use crate::limits::{RANGE_CONTENTS_MAX, RANGE_CONTENTS_PER_ENTRY_MAX};
 use crate::message::{RangeContents, RangeDigest};
-use crate::replica::store::Store;
+use crate::replica::state::DurableState;
 
 /// The contents that this replica holds in a range.
 pub(super) struct OwnRange {
@@ -20,13 +20,13 @@ pub(super) struct OwnRange {
 impl OwnRange {
     /// Returns the contents after `from` and up to `to`. The range ends earlier if it would have more than `RANGE_CONTENTS_MAX`
     /// contents.
-    pub(super) fn new(store: &Store, from: Option<&EntryId>, to: Option<&EntryId>) -> Self {
+    pub(super) fn new(state: &DurableState, from: Option<&EntryId>, to: Option<&EntryId>) -> Self {
         let mut range = Self {
             from: from.cloned(),
             to: to.cloned(),
             items: Vec::new(),
         };
-        let entries = store.live_after(from);
+        let entries = state.live_after(from);
         for (id, contents) in entries.take_while(|(id, _)| to.is_none_or(|to| id <= to)) {
             let mut hashes: Vec<_> = contents.iter().map(|held| held.hash()).collect();
             hashes.sort_unstable();

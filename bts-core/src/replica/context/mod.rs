@@ -12,7 +12,7 @@ use super::deferred::{Deferred, DeferredMessages};
 use super::expiries::Expiries;
 use super::outputs::Effects;
 use super::record::Change;
-use super::store::Store;
+use super::state::DurableState;
 use super::{Event, Options, Outgoing, Principal};
 use crate::content::HeldContent;
 use crate::crypto::sign::Signer;
@@ -39,7 +39,7 @@ pub(super) struct Context {
     pub(super) verifier: Verifier,
     pub(super) now: Time,
     /// The durable state. [`Context::log`] makes all changes that a restart must restore.
-    pub(super) store: Store,
+    pub(super) state: DurableState,
     pub(super) effects: Effects,
     pub(super) fetches: Fetches,
     pub(super) expiries: Expiries,
@@ -73,7 +73,7 @@ impl Context {
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
-            store: Store::new(options.limits.journal_removals),
+            state: DurableState::new(options.limits.journal_removals),
             effects: Effects::default(),
             fetches: Fetches::default(),
             expiries: Expiries::default(),
@@ -92,9 +92,9 @@ impl Context {
     /// Logs a change, and applies it to the durable state.
     pub(super) fn log(&mut self, change: Change) {
         let logged = self.effects.log(change);
-        self.store.apply(&logged);
+        self.state.apply(&logged);
 
-        self.effects.discard(self.store.take_obsolete());
+        self.effects.discard(self.state.take_obsolete());
     }
 
     pub(super) fn reply(&mut self, to: ClientRef, request: RequestId, body: ReplyBody) {
@@ -220,7 +220,7 @@ impl Context {
         id: &EntryId,
         hash: TakeHash,
     ) {
-        match self.store.decision(id) {
+        match self.state.decision(id) {
             Some(decided) if decided.hash() == hash => self.reply(to, request, ReplyBody::Won),
             _ => self.reply_removed(to, request, id),
         }
@@ -232,7 +232,7 @@ impl Context {
         if to == self.options.id {
             return;
         }
-        let kept = self.store.next_kept(id).or_else(|| self.store.end_of(id));
+        let kept = self.state.next_kept(id).or_else(|| self.state.end_of(id));
         let until = kept.map_or(u64::MAX, |kept| kept.decided.id().version());
         let forgotten = PeerMessage::Forgotten {
             id: id.clone(),

@@ -45,7 +45,7 @@ pub(in crate::replica) enum FirstVoteOutcome {
 impl Context {
     /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
     pub(in crate::replica) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
-        let own = self.store.acceptor(&take.id);
+        let own = self.state.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
             return FirstVoteOutcome::Refused;
         }
@@ -64,11 +64,11 @@ impl Context {
         ballot: Ballot,
         takes: Vec<Verified<TakePayload>>,
     ) -> (SignedPromise, Vec<Verified<TakePayload>>) {
-        debug_assert!(!self.store.is_removed(id), "{id} is removed");
+        debug_assert!(!self.state.is_removed(id), "{id} is removed");
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
-        let payload = PromisePayload::of(id, self.store.acceptor(id), ballot, names);
-        let state = self.store.acceptor_state(id);
+        let payload = PromisePayload::of(id, self.state.acceptor(id), ballot, names);
+        let state = self.state.acceptor_state(id);
         let prepared = state.and_then(|state| state.prepared.clone());
         let takes: Vec<_> = takes.into_iter().chain(prepared).collect();
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
@@ -90,7 +90,7 @@ impl Context {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
         assert_eq!(take.0.hash(), hash, "the proposal names this Take");
-        let own = self.store.acceptor(&statement.id);
+        let own = self.state.acceptor(&statement.id);
         if own.may_prepare(ballot, hash).is_err() {
             return self.count("proposal refused");
         }
@@ -118,7 +118,7 @@ impl Context {
 
     /// Resends this replica's votes in an instance to peers.
     pub(in crate::replica) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
-        let votes: Vec<_> = self.store.acceptor(id).votes(id).collect();
+        let votes: Vec<_> = self.state.acceptor(id).votes(id).collect();
         if !votes.is_empty() {
             let (batch, _) = VoteBatch::sign(&self.signer, self.options.id, votes);
             self.send_peers(to, &PeerMessage::Votes(batch));
@@ -135,13 +135,13 @@ impl Context {
 
     /// Returns whether the Take is a [`VotableTake`].
     pub(in crate::replica) fn is_votable(&self, take: &TakePayload) -> bool {
-        self.store.holds(&take.id, &take.content) && !self.is_premature(take)
+        self.state.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 
     /// Returns whether the Take is an [`AllowedTake`].
     pub(in crate::replica) fn allows(&self, take: &TakePayload) -> bool {
         let policy = self.options.configuration.policy();
-        let attributes = self.store.attributes(&take.id, &take.content);
+        let attributes = self.state.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_premature(take)
     }

@@ -1,11 +1,11 @@
 //! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view change, so that no faulty
-//! client or owner can exhaust them (B1). The owner of a ballot proposes when it has `P` promises for the ballot.
+//! client or proposer can exhaust them (B1). The proposer of a ballot proposes when it has `P` promises for the ballot.
 
 use std::collections::BTreeMap;
 
 use super::Instances;
 use super::pending::{Opener, Pending, Promised, rank, rank_with_ties};
-use crate::consensus::ballot::owner;
+use crate::consensus::ballot::proposer;
 use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
@@ -29,7 +29,7 @@ impl Instances {
         id: &EntryId,
         missing: usize,
     ) -> bool {
-        let own = ctx.store.acceptor(id);
+        let own = ctx.state.acceptor(id);
         let pending = self.pending.get(id);
         let next = pending.and_then(|it| it.next_ballot(own, missing, ctx.size, ctx.now));
         let Some((ballot, why)) = next else {
@@ -59,7 +59,7 @@ impl Instances {
     /// Returns the Takes that a promise names: that of the first vote, and the best other one (D3).
     fn takes_to_name(&self, ctx: &Context, id: &EntryId) -> Vec<Verified<TakePayload>> {
         let first = ctx
-            .store
+            .state
             .acceptor_state(id)
             .and_then(|state| state.first.as_ref());
         let known = self.pending.get(id).into_iter();
@@ -87,7 +87,7 @@ impl Instances {
             Err(invalid) => return ctx.report_invalid(by, invalid),
         };
         let id = signed.promise.id.clone();
-        if ctx.store.is_removed(&id) {
+        if ctx.state.is_removed(&id) {
             return ctx.tell_removed(from, &id);
         }
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
@@ -100,7 +100,7 @@ impl Instances {
             let message = PeerMessage::Promise { promise, takes };
             ctx.deferred.keep(&id, Deferred::Peer(from, message));
         }
-        // This also applies to a valid promise, because the owner and the replicas that check its proposal need the same Takes.
+        // This also applies to a valid promise, because the proposer and the replicas that check its proposal need the same Takes.
         lacking.into_iter().for_each(|key| ctx.want(key, by));
         self.advance(ctx, &id);
     }
@@ -115,7 +115,7 @@ impl Instances {
         let replica = signed.replica;
         let id = signed.promise.id.clone();
         let is_new = |take: &&Verified<TakePayload>| {
-            self.known_take(&ctx.store, &id, &take.hash()).is_none()
+            self.known_take(&ctx.state, &id, &take.hash()).is_none()
         };
         let new = takes.iter().filter(is_new);
         let bytes: usize = new.map(|take| take.signed().payload.len()).sum();
@@ -124,7 +124,7 @@ impl Instances {
             return false;
         }
         let sent = |hash: &TakeHash| takes.iter().find(|take| take.hash() == *hash).cloned();
-        let known = |hash: &TakeHash| sent(hash).or_else(|| self.known_take(&ctx.store, &id, hash));
+        let known = |hash: &TakeHash| sent(hash).or_else(|| self.known_take(&ctx.state, &id, hash));
         let allows = |take: &Verified<TakePayload>| ctx.allows(take);
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
@@ -167,21 +167,22 @@ impl Instances {
         true
     }
 
-    /// Proposes a Take if this replica owns its ballot and has `P` promises for it. It does so once.
+    /// Proposes a Take if this replica is the proposer of its current ballot, and has `P` promises for it. Proposes
+    /// once per ballot.
     pub(super) fn propose(&mut self, ctx: &mut Context, id: &EntryId) {
-        let ballot = ctx.store.promised(id);
+        let ballot = ctx.state.promised(id);
         let Some(pending) = self.pending.get(id) else {
             return;
         };
-        let is_owner = ballot > Ballot::ZERO && owner(ctx.size, id, ballot) == ctx.options.id;
-        if !is_owner || pending.own.is_some() {
+        let is_proposer = ballot > Ballot::ZERO && proposer(ctx.size, id, ballot) == ctx.options.id;
+        if !is_proposer || pending.own.is_some() {
             return;
         }
         // A promise is useless without the Take of its prepared certificate. A correct replica sends that Take along.
         let is_usable = |promise: &&TakePromise| {
             let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot
-                && prepared.is_none_or(|hash| self.known_take(&ctx.store, id, &hash).is_some())
+                && prepared.is_none_or(|hash| self.known_take(&ctx.state, id, &hash).is_some())
         };
         let promises = pending.promises.values().map(|promised| &promised.promise);
         let promises = promises.filter(is_usable).take(ctx.size.promise_quorum());
@@ -231,7 +232,7 @@ impl Instances {
         hash: TakeHash,
     ) -> BTreeMap<TakeHash, Verified<TakePayload>> {
         let mut takes = values_behind(promises);
-        let chosen = self.known_take(&ctx.store, id, &hash);
+        let chosen = self.known_take(&ctx.state, id, &hash);
         takes.extend(chosen.map(|take| (hash, take)));
         takes
     }
@@ -240,7 +241,7 @@ impl Instances {
 impl Context {
     /// Resends the latest promise in an instance to peers, unchanged.
     pub(super) fn repeat_promise(&mut self, id: &EntryId, to: &[ReplicaId]) {
-        let state = self.store.acceptor_state(id);
+        let state = self.state.acceptor_state(id);
         if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
             let message = PeerMessage::Promise {
                 promise: promise.promise.signed().clone(),

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::id_map::IdMap;
-use super::store::Store;
+use super::state::DurableState;
 use super::timers::Timer;
 use super::usage::Usage;
-use crate::consensus::ballot::owner;
+use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakePayload};
 use crate::ids::{Ballot, ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
@@ -54,7 +54,7 @@ impl Instances {
     /// Advances an instance as far as the received votes and promises allow.
     pub(super) fn advance(&mut self, ctx: &mut Context, id: &EntryId) {
         // Nothing may be logged about a removed entry: the replica could not restart from such a write-ahead log.
-        if ctx.store.is_removed(id) {
+        if ctx.state.is_removed(id) {
             return;
         }
         self.give_up_late_votes(ctx, id);
@@ -81,7 +81,7 @@ impl Instances {
         opener: Option<Opener>,
     ) -> bool {
         let id = take.id.clone();
-        let first = ctx.store.acceptor(&id).first();
+        let first = ctx.state.acceptor(&id).first();
         let times_out_at = ctx.now + self.timeout_of(ctx, Ballot::ZERO);
         let limit = ctx.options.limits.open_votes_per_client;
         let Some(pending) = self.open(ctx, &id, opener, limit) else {
@@ -92,7 +92,7 @@ impl Instances {
             // Faulty replicas can vote before anybody sends a Take.
             pending.opened_at = ctx.now;
         }
-        if ctx.store.promised(&id) == Ballot::ZERO {
+        if ctx.state.promised(&id) == Ballot::ZERO {
             pending.times_out_at.get_or_insert(times_out_at);
         }
         pending.takes.insert(take.hash(), take);
@@ -146,7 +146,7 @@ impl Instances {
         for (peer, bytes) in &pending.promised {
             self.promised.release(peer, *bytes);
         }
-        let decided = ctx.store.decision(id);
+        let decided = ctx.state.decision(id);
         let decided = decided.filter(|it| it.certificate().kind() == VoteKind::First);
         let told = decided.map(|it| it.hash());
         for (client, waiting) in pending.clients() {
@@ -158,9 +158,9 @@ impl Instances {
 
     /// Reopens the instances in which the replica had voted or promised before it restarted.
     pub(super) fn reopen(&mut self, ctx: &mut Context) {
-        let ids: Vec<_> = ctx.store.instances().cloned().collect();
+        let ids: Vec<_> = ctx.state.instances().cloned().collect();
         for id in ids {
-            let Some(state) = ctx.store.acceptor_state(&id) else {
+            let Some(state) = ctx.state.acceptor_state(&id) else {
                 continue;
             };
             let promised = state.acceptor.promised();
@@ -180,7 +180,7 @@ impl Instances {
                 }
             }
             // The replica may have stopped before it sent these votes.
-            ctx.effects.requeue_votes(&id, ctx.store.acceptor(&id));
+            ctx.effects.requeue_votes(&id, ctx.state.acceptor(&id));
             if let Some((promise, takes)) = promise {
                 self.add_promise(ctx, promise, takes);
             }
@@ -202,8 +202,8 @@ impl Instances {
     /// Sets the timers of an instance in which the replica waits. If nothing has happened within the ballot timeout, the replica
     /// repeats its messages.
     fn set_timers(&mut self, ctx: &mut Context, id: &EntryId) {
-        let promised = ctx.store.promised(id);
-        let has_commit_vote = ctx.store.acceptor(id).prepared().is_some();
+        let promised = ctx.state.promised(id);
+        let has_commit_vote = ctx.state.acceptor(id).prepared().is_some();
         let timeout = self.timeout_of(ctx, promised);
         let Some(pending) = self.pending.get_mut(id) else {
             return;
@@ -211,11 +211,11 @@ impl Instances {
         if promised > Ballot::ZERO {
             let company = pending.promised_at_least(promised);
             if company >= ctx.size.promise_quorum() {
-                let owner = owner(ctx.size, id, promised);
-                let may_propose = owner == ctx.options.id || ctx.connected.contains(owner);
-                // Each owner is skipped once at most. Otherwise replicas could race through the ballots while no owner is
+                let proposer = proposer(ctx.size, id, promised);
+                let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
+                // Each proposer is skipped once at most. Otherwise replicas could race through the ballots while no proposer is
                 // reachable.
-                let is_skipped = !may_propose && promised.0 as usize <= ctx.size.ballot_owners();
+                let is_skipped = !may_propose && promised.0 as usize <= ctx.size.ballot_proposers();
                 let timeout = if is_skipped { Span::default() } else { timeout };
                 pending.times_out_at.get_or_insert(ctx.now + timeout);
             }
@@ -256,12 +256,12 @@ impl Instances {
     /// Returns a Take of this instance in full, if it is known.
     pub(super) fn known_take(
         &self,
-        store: &Store,
+        state: &DurableState,
         id: &EntryId,
         hash: &TakeHash,
     ) -> Option<Verified<TakePayload>> {
         let pending = self.pending.get(id).and_then(|pending| pending.take(hash));
-        let state = || store.acceptor_state(id).and_then(|state| state.take(hash));
-        pending.or_else(state).cloned()
+        let logged = || state.acceptor_state(id)?.take(hash);
+        pending.or_else(logged).cloned()
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Pending {
     /// Bytes of the Takes that the promises of each replica brought.
     pub(super) promised: BTreeMap<ReplicaId, usize>,
     pub(super) votes: Votes,
-    /// The proposal of this replica for a ballot that it owns.
+    /// The proposal of this replica, if it is the proposer of its current ballot.
     pub(super) own: Option<Proposal>,
     /// Clients to be told whether their Takes won.
     clients: BTreeMap<ClientRef, WaitingClient>,

@@ -1,10 +1,10 @@
-//! Proposals of the higher ballots, and the prepare votes that they get. The owner handles its own proposal like
+//! Proposals of the higher ballots, and the prepare votes that they get. The proposer handles its own proposal like
 //! every other replica.
 
 use std::collections::BTreeMap;
 
 use super::Instances;
-use crate::consensus::ballot::owner;
+use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
 use crate::consensus::proposal::{JustifiedProposal, Unjustified, justify};
@@ -32,7 +32,7 @@ impl Instances {
         self.advance(ctx, &id);
     }
 
-    /// Checks a proposal by the rule that its owner had to follow, and gives a prepare vote if it is justified.
+    /// Checks a proposal by the rule that its proposer had to follow, and gives a prepare vote if it is justified.
     pub(super) fn check_proposal(
         &mut self,
         ctx: &mut Context,
@@ -49,13 +49,13 @@ impl Instances {
         if let Err(why) = statement.well_formed(VoteKind::Prepare) {
             return ctx.report_invalid(by, why.into());
         }
-        if owner(ctx.size, id, ballot) != from {
-            return ctx.report_invalid(by, InvalidMessage::NotTheOwner);
+        if proposer(ctx.size, id, ballot) != from {
+            return ctx.report_invalid(by, InvalidMessage::NotTheProposer);
         }
-        if ctx.store.is_removed(id) {
+        if ctx.state.is_removed(id) {
             return ctx.tell_removed(from, id);
         }
-        if ballot < ctx.store.promised(id) {
+        if ballot < ctx.state.promised(id) {
             return ctx.repeat_promise(id, &[from]);
         }
         let limit = ctx.size.promise_quorum() * (TAKES_PER_PROMISE_MAX + 1) + 1;
@@ -103,7 +103,7 @@ impl Instances {
                 self.add_take(ctx, take.clone(), None);
             }
         }
-        if ballot > ctx.store.promised(id) {
+        if ballot > ctx.state.promised(id) {
             self.enter(ctx, id, ballot);
         }
         ctx.prepare_vote(proposal, proposed);

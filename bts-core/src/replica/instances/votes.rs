@@ -97,7 +97,7 @@ impl Instances {
         let mut counted = BTreeSet::new();
         for vote in votes {
             let id = vote.statement().id.clone();
-            if ctx.store.is_removed(&id) {
+            if ctx.state.is_removed(&id) {
                 continue;
             }
             let pending = self.open(ctx, &id, opener, VOTED_INSTANCES_PER_REPLICA_MAX);
@@ -138,7 +138,7 @@ impl Instances {
     /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it did. The replica enters the
     /// ballot first, so that a promise for it exists.
     pub(super) fn commit_vote(&mut self, ctx: &mut Context, id: &EntryId, missing: usize) -> bool {
-        let own = ctx.store.acceptor(id);
+        let own = ctx.state.acceptor(id);
         let pending = self.pending.get(id);
         let certificate =
             pending.and_then(|pending| pending.votes.next_prepared(own, missing, ctx.size));
@@ -154,7 +154,7 @@ impl Instances {
             return false;
         };
         let ballot = certificate.statement().ballot;
-        if ballot > ctx.store.promised(id) {
+        if ballot > ctx.state.promised(id) {
             self.enter(ctx, id, ballot);
         }
         ctx.count(counters::COMMIT_VOTES);
@@ -164,7 +164,7 @@ impl Instances {
 
     /// Stops waiting for first votes that are late.
     pub(super) fn give_up_late_votes(&mut self, ctx: &mut Context, id: &EntryId) {
-        let own = ctx.store.acceptor(id);
+        let own = ctx.state.acceptor(id);
         let pending = self.pending.get(id);
         if !pending.is_some_and(|pending| pending.has_late_votes(own, ctx.size, ctx.now)) {
             return;
@@ -215,7 +215,7 @@ impl Instances {
         votes: &ValidCertificate,
     ) -> Option<Verified<TakePayload>> {
         let Statement { id, hash, .. } = votes.statement();
-        let known = self.known_take(&ctx.store, id, hash);
+        let known = self.known_take(&ctx.state, id, hash);
         if known.is_none() {
             let me = Principal::Replica(ctx.options.id);
             let key = FetchKey::Take(id.clone(), *hash);

@@ -92,7 +92,7 @@ impl Readers {
             return 0;
         }
         let (id, hash) = &**named;
-        let Some(waiter) = self.waiters.get(&to).filter(|_| ctx.store.holds(id, hash)) else {
+        let Some(waiter) = self.waiters.get(&to).filter(|_| ctx.state.holds(id, hash)) else {
             return 0;
         };
         let full = waiter.full;

@@ -134,11 +134,11 @@ impl Readers {
         let sees = |attributes: Option<&Attributes>| {
             policy.may(&client.key, space, attributes, check.is_take)
         };
-        let store = &ctx.store;
+        let state = &ctx.state;
         let sought = (space, template, check.is_take);
         check
             .since
-            .is_some_and(|since| store.was_empty_since(since, space, template, sees))
+            .is_some_and(|since| state.was_empty_since(since, space, template, sees))
             && undecided_swap(ctx, client, sought, ctx.effects.last()).is_none()
     }
 
@@ -161,7 +161,7 @@ impl Readers {
             let limits = &ctx.options.limits;
             (limits.page_entries, limits.reply_bytes)
         };
-        let page = ctx.store.page(space, template, viewer, after, entries_max);
+        let page = ctx.state.page(space, template, viewer, after, entries_max);
         let is_last = page.len() < entries_max;
         let mut next = None;
         let mut bytes = 0;
@@ -190,7 +190,7 @@ impl Readers {
         let mut bytes = 0;
         let mut candidate = |(id, hash): (EntryId, ContentHash)| {
             let is_told = full && bytes < ctx.options.limits.reply_bytes;
-            let content = is_told.then(|| ctx.store.content(&id, &hash)).flatten();
+            let content = is_told.then(|| ctx.state.content(&id, &hash)).flatten();
             let content = content.and_then(|content| ctx.disclose_content(client, &content));
             bytes += content.as_ref().map_or(0, codec::encoded_len);
             let status = self.status(ctx, &id, &hash, *client);
@@ -212,14 +212,14 @@ impl Readers {
         content: &ContentHash,
         asker: ClientRef,
     ) -> EntryStatus {
-        let asked = ctx.store.holds(id, content).then_some(*content);
-        let others = ctx.store.hashes(id).filter(|hash| hash != content);
+        let asked = ctx.state.holds(id, content).then_some(*content);
+        let others = ctx.state.hashes(id).filter(|hash| hash != content);
         let contents = asked.into_iter().chain(others);
         let contents = contents.take(ctx.options.limits.contents_per_status);
         let reserved = self.reserved_for(id, ctx.now);
         EntryStatus {
             contents: contents.collect(),
-            is_contested: ctx.store.is_contested(id),
+            is_contested: ctx.state.is_contested(id),
             is_reserved: reserved.is_some_and(|(client, _)| client != asker),
         }
     }
@@ -301,7 +301,7 @@ impl Readers {
         let is_take = read.mode.is_take();
         let (sessions, now) = (self, ctx.now);
         let (mut found, mut free) = (Matches::default(), 0);
-        ctx.store.visit_matches(
+        ctx.state.visit_matches(
             &read.space,
             &read.template,
             viewer,
@@ -367,7 +367,7 @@ fn undecided_swap(
         template.matches(&replacement.tuple)
             && policy.may(&client.key, space, replacement.attributes.as_ref(), is_take)
     };
-    let mut swaps = ctx.store.undecided_swaps(space, until);
+    let mut swaps = ctx.state.undecided_swaps(space, until);
     let swap = swaps.find(|swap| swap.replacement.as_ref().is_some_and(matches));
     swap.map(|swap| swap.id.clone())
 }

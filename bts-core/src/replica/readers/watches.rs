@@ -54,7 +54,7 @@ impl Readers {
             .next()
             .is_some()
         {
-            for content in ctx.store.contents(id).take(CONTENTS_PER_STATUS_MAX) {
+            for content in ctx.state.contents(id).take(CONTENTS_PER_STATUS_MAX) {
                 self.tell_all(ctx, WaiterKind::Watch, &content);
             }
         }
@@ -69,7 +69,7 @@ fn read_journal(
     cursor: Cursor,
 ) -> JournalPage {
     let (policy, limits) = (ctx.options.configuration.policy(), &ctx.options.limits);
-    let gap = ctx.store.journal.gap(&watch.space, cursor);
+    let gap = ctx.state.journal.gap(&watch.space, cursor);
     let since = gap.unwrap_or(cursor.since);
     let mut page = JournalPage {
         from: Some(cursor),
@@ -80,7 +80,7 @@ fn read_journal(
     };
     let mut bytes = 0;
     for (count, item) in ctx
-        .store
+        .state
         .journal
         .after(&watch.space, cursor.after)
         .enumerate()

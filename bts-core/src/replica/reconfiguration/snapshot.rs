@@ -17,7 +17,7 @@ use crate::invalid::InvalidMessage;
 use crate::replica::outputs::LoggedChange;
 use crate::replica::ranges::RemovedRanges;
 use crate::replica::record::{Change, Record};
-use crate::replica::store::{Admitted, Store};
+use crate::replica::state::{Admitted, DurableState};
 use crate::verified::{Verified, Verifier};
 
 /// The signed payload of a snapshot: a replica has stopped for this reconfiguration, with these records.
@@ -77,7 +77,7 @@ pub enum InvalidSnapshot {
 #[derive(Debug)]
 pub struct Snapshot {
     replica: ReplicaId,
-    store: Store,
+    state: DurableState,
 }
 
 impl Snapshot {
@@ -100,7 +100,7 @@ impl Snapshot {
         }
         let mut snapshot = Self {
             replica,
-            store: Store::default(),
+            state: DurableState::default(),
         };
         let mut hasher = Hasher::new(Domain::Snapshot);
         let mut first_fault = None;
@@ -116,7 +116,7 @@ impl Snapshot {
         }
         match first_fault {
             Some(fault) => Err(fault),
-            None if snapshot.store.stopped() != Some(reconfiguration_id) => {
+            None if snapshot.state.stopped() != Some(reconfiguration_id) => {
                 Err(InvalidSnapshot::NotStopped)
             }
             None => Ok(snapshot),
@@ -138,29 +138,29 @@ impl Snapshot {
             codec::decode_peer(bytes).map_err(|error| InvalidSnapshot::Undecodable(lsn, error))?;
         let change = Change::from_record(verifier, record)
             .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
-        let admitted = self.store.admits(&change);
+        let admitted = self.state.admits(&change);
         match admitted.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))? {
-            Admitted::Fits => self.store.apply(&LoggedChange::from_log(lsn, change)),
+            Admitted::Fits => self.state.apply(&LoggedChange::from_log(lsn, change)),
             Admitted::Leftover => {}
         }
-        self.store.take_obsolete();
+        self.state.take_obsolete();
 
         Ok(())
     }
 
     /// Returns whether the replica claims that the entry was removed, without a decision about this version.
     pub(super) fn claims_removed(&self, id: &EntryId) -> bool {
-        self.store.forgotten().contains(id) && self.store.kept(id).is_none()
+        self.state.forgotten().contains(id) && self.state.kept(id).is_none()
     }
 
     /// Returns the decisions that the replica kept.
     pub(super) fn decided(&self) -> impl Iterator<Item = &Arc<DecidedTake>> {
-        self.store.numbered(Lsn(0)).map(|(_, kept)| &kept.decided)
+        self.state.numbered(Lsn(0)).map(|(_, kept)| &kept.decided)
     }
 
     /// Returns the present contents of version 0. The decisions contain those of later versions.
     pub(super) fn written(&self) -> impl Iterator<Item = HeldContent> {
-        let written = self.store.live_after(None);
+        let written = self.state.live_after(None);
         let written = written.filter(|(id, _)| id.version() == 0);
         let contents = written.flat_map(|(_, contents)| contents);
         contents.map(|held| held.content())
@@ -168,29 +168,29 @@ impl Snapshot {
 
     /// Returns the entries that were removed and whose decisions are deleted, as the replica claims.
     pub(super) fn removed(&self) -> &RemovedRanges {
-        self.store.forgotten()
+        self.state.forgotten()
     }
 
     /// Returns the entries in whose instances the replica voted or promised something.
     pub(super) fn instances(&self) -> impl Iterator<Item = &EntryId> {
-        self.store.instances()
+        self.state.instances()
     }
 
     /// Returns how the replica voted in the instance of an entry.
     pub(super) fn reported_votes(&self, id: &EntryId) -> ReportedVotes {
-        ReportedVotes::of(self.store.acceptor(id))
+        ReportedVotes::of(self.state.acceptor(id))
     }
 
     /// Returns the number below which the Takes of a session are settled. All are settled if the session has ended.
     pub(super) fn settled(&self, session: &ClientRef) -> TakeNumber {
-        if self.store.has_ended(session) {
+        if self.state.has_ended(session) {
             return TakeNumber(u64::MAX);
         }
-        self.store.settled(session)
+        self.state.settled(session)
     }
 
     /// Returns a Take for which the replica voted, or for which it holds a prepared certificate.
     pub(super) fn take(&self, id: &EntryId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
-        self.store.acceptor_state(id)?.take(&hash)
+        self.state.acceptor_state(id)?.take(&hash)
     }
 }

@@ -285,7 +285,7 @@ impl RandomMessages<'_> {
         own.map(|own| own.promise(&payload))
     }
 
-    /// Returns a proposal in a random ballot, even if another replica owns it, with random promises.
+    /// Returns a proposal in a random ballot, even if another replica is its proposer, with random promises.
     pub(super) fn proposal(&mut self, id: EntryId) -> Option<Proposal> {
         let knowledge = self.adversaries.knowledge();
         let of_id: Vec<_> = knowledge

@@ -246,8 +246,8 @@ impl RandomMessages<'_> {
 
     /// Returns the end of a session. Another key may have signed it.
     pub(crate) fn session_end(&mut self) -> Option<SignedBytes> {
-        let (signer, owner) = (self.client()?, self.client()?);
-        Some(signer.end(owner.public(), Session(self.number(4))))
+        let (signer, client) = (self.client()?, self.client()?);
+        Some(signer.end(client.public(), Session(self.number(4))))
     }
 
     pub(super) fn sessions(&mut self) -> ReplyBody {

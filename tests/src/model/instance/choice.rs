@@ -1,4 +1,4 @@
-//! The Takes that a faulty owner can propose. For each ballot, these are all Takes that some set of valid promises allows. Each
+//! The Takes that a faulty proposer can propose. For each ballot, these are all Takes that some set of valid promises allows. Each
 //! set is checked once.
 
 use std::collections::HashMap;
@@ -13,7 +13,7 @@ use crate::model::search::BuildFx;
 /// The number of a promise, or 0 for none.
 pub(super) type Code = u8;
 
-/// The Takes that the owners of ballots can propose.
+/// The Takes that the proposers of ballots can propose.
 pub(super) struct Choices {
     bounds: Bounds,
     material: Rc<Material>,
@@ -60,7 +60,7 @@ impl Choices {
     }
 
     /// Returns the Takes that can be proposed in a ballot after correct replicas gave these promises (0 stands for none). The
-    /// owner uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared certificate.
+    /// proposer uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared certificate.
     /// `certificates` contains for each ballot the prepared Take plus one, or 0.
     pub(super) fn permitted(
         &mut self,

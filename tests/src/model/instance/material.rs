@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bts_core::consensus::ballot::owner;
+use bts_core::consensus::ballot::proposer;
 use bts_core::consensus::certificate::{Statement, ValidCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, TakePayload, TakePromise};
@@ -89,9 +89,9 @@ impl Material {
         session_of(&self.cluster.client(110 + pick))
     }
 
-    /// Returns the owner of a ballot.
-    pub(super) fn owner(&self, ballot: u8) -> ReplicaId {
-        owner(self.size(), &self.cluster.id, Ballot(u32::from(ballot)))
+    /// Returns the proposer of a ballot.
+    pub(super) fn proposer(&self, ballot: u8) -> ReplicaId {
+        proposer(self.size(), &self.cluster.id, Ballot(u32::from(ballot)))
     }
 
     pub(super) fn hash(&self, pick: Pick) -> TakeHash {

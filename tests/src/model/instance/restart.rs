@@ -24,19 +24,19 @@ use crate::model::cluster::{BEGIN, handle, request, tuple};
 pub(super) struct Restarts {
     takes: u8,
     ballots: u8,
-    /// A replica that owns no ballot of the model, so that all proposals come from others.
+    /// A replica that proposes in no ballot of the model, so that all proposals come from others.
     me: ReplicaId,
     material: Rc<Material>,
 }
 
 impl Restarts {
     pub(super) fn new(bounds: &Bounds, material: &Rc<Material>) -> Self {
-        let owns = |replica: &ReplicaId| {
+        let proposes = |replica: &ReplicaId| {
             let mut ballots = 1..=bounds.ballots;
-            ballots.any(|ballot| material.owner(ballot) == *replica)
+            ballots.any(|ballot| material.proposer(ballot) == *replica)
         };
         let mut replicas = (0..bounds.replicas as u16).map(ReplicaId);
-        let me = replicas.find(|replica| !owns(replica));
+        let me = replicas.find(|replica| !proposes(replica));
         Self {
             takes: bounds.takes,
             ballots: bounds.ballots,
@@ -52,7 +52,7 @@ impl Restarts {
             material: &self.material,
             log: self.log(path),
         };
-        let said = replica.tell(vec![Input::PeerConnected(self.material.owner(1), 0)]);
+        let said = replica.tell(vec![Input::PeerConnected(self.material.proposer(1), 0)]);
         let mut answers = Answers {
             promised: said.promised,
             told: ReportedVotes {
@@ -173,7 +173,7 @@ impl Restarted<'_> {
             promises: promises.collect(),
             takes: self.material.takes(),
         });
-        let said = self.tell(vec![Input::Peer(self.material.owner(ballot), proposal)]);
+        let said = self.tell(vec![Input::Peer(self.material.proposer(ballot), proposal)]);
         let wanted = Some((ballot, pick));
         said.prepared == wanted && (before.prepared != wanted || before.promised == ballot)
     }

@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    /// Returns the Takes that the owner of a ballot can propose.
+    /// Returns the Takes that the proposer of a ballot can propose.
     fn permitted(&mut self, state: &State, ballot: u8) -> Picks {
         let told = |local: &ReplicaState| local.said.told[usize::from(ballot)];
         let promised = state.locals().iter().map(told).collect();

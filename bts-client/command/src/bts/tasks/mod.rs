@@ -89,10 +89,10 @@ pub(crate) struct WorkOptions {
     /// Number of tasks to run at the same time [default: the number of processors]
     #[arg(long, short, value_name = "NUMBER")]
     jobs: Option<NonZeroUsize>,
-    /// Lease in seconds. If a worker stops responding, others get its tasks after one to two leases, or after up to twelve if
-    /// most workers stop at once
-    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
-    lease: Duration,
+    /// Heartbeat timeout in seconds. If a worker stops responding, others get its tasks after one to two timeouts, or after up to
+    /// twelve if most workers stop at once
+    #[arg(long = "lease", value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    heartbeat_timeout: Duration,
     /// Attempts per task, including the first
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]
     attempts: u32,

@@ -38,7 +38,7 @@ pub(super) async fn run(
     check(&program)?;
     let jobs = work.jobs.map_or_else(processors, usize::from);
     let queue = queue
-        .lease(work.lease)
+        .heartbeat_timeout(work.heartbeat_timeout)
         .attempts(work.attempts)
         .order(work.order.into());
     let bar = Arc::new(Bar::new(queue.name()));

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{Kept, Store};
+use super::{DurableState, Kept};
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, Seq, TakeNumber};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
 use crate::replica::ranges::{RemovedRanges, WriterSession};
 
-impl Store {
+impl DurableState {
     pub(in crate::replica) fn kept(&self, id: &EntryId) -> Option<&Kept> {
         self.removed.kept(id)
     }

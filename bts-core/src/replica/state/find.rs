@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use super::{PresentContent, Store};
+use super::{DurableState, PresentContent};
 use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, Lsn, PublicKey, SpaceName};
@@ -19,7 +19,7 @@ pub(in crate::replica) struct Match<'a> {
     pub(in crate::replica) is_contested: bool,
 }
 
-impl Store {
+impl DurableState {
     /// Returns whether a read with this template can be answered now. Builds the index if that takes no more than one chunk.
     pub(in crate::replica) fn is_indexed(
         &mut self,

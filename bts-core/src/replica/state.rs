@@ -1,5 +1,5 @@
 //! The durable state of a replica: present entries (the paper's `T_s`), removed entries (`R_s`), votes and promises, and
-//! decisions. [`Store::apply`] makes the changes that are logged. The store also knows which records are obsolete.
+//! decisions. [`DurableState::apply`] makes the changes that are logged. The state also tracks which records are obsolete.
 
 mod admits;
 mod ended;
@@ -57,7 +57,7 @@ pub(super) struct AcceptorState {
 
 /// The durable state.
 #[derive(Debug, Default)]
-pub(super) struct Store {
+pub(super) struct DurableState {
     present: Present,
     pub(super) journal: Journal,
     /// Instances in which the replica has voted or promised something.
@@ -78,8 +78,8 @@ pub(super) struct Store {
     stopped: Option<Digest>,
 }
 
-impl Store {
-    /// Creates an empty store whose journal keeps this many removed contents.
+impl DurableState {
+    /// Creates an empty state whose journal keeps this many removed contents.
     pub(super) fn new(journal_removals: usize) -> Self {
         Self {
             journal: Journal::new(journal_removals),
@@ -128,12 +128,12 @@ impl Store {
         }
     }
 
-    /// Begins a replay. Nothing can be found by template until [`Store::end_replay`].
+    /// Begins a replay. Nothing can be found by template until [`DurableState::end_replay`].
     pub(super) fn begin_replay(&mut self) {
         self.present.begin_loading();
     }
 
-    /// Inserts a replayed entry that [`Store::admits_entry`] has accepted.
+    /// Inserts a replayed entry that [`DurableState::admits_entry`] has accepted.
     pub(super) fn load(&mut self, lsn: Lsn, entry: PackedWritten, copied_for: Option<PublicKey>) {
         if let Some(held) = self.present.load(entry, lsn) {
             self.on_present(held, copied_for);

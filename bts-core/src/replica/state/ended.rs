@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Store;
+use super::DurableState;
 use crate::ids::{ClientRef, Lsn, PublicKey, Session};
 use crate::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 
@@ -64,7 +64,7 @@ impl Ends {
     }
 }
 
-impl Store {
+impl DurableState {
     /// Applies the end of a session.
     pub(super) fn end_session(&mut self, lsn: Lsn, session: ClientRef) {
         let has_won = self.removed.has_won(&session);

@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use super::Store;
+use super::DurableState;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::ids::EntryId;
@@ -20,7 +20,7 @@ pub(in crate::replica) enum Admitted {
 /// The reason why a record contradicts those before it.
 type Conflict = &'static str;
 
-impl Store {
+impl DurableState {
     /// Returns how a replay treats a change, or an error if the change contradicts the records before it. Obsolete records are
     /// deleted one by one, so any of them may be missing.
     pub(in crate::replica) fn admits(&self, change: &Change) -> Result<Admitted, Conflict> {
