@@ -28,7 +28,9 @@ impl Context {
         to: &ClientRef,
         content: &HeldContent,
     ) -> Option<Disclosed<Content>> {
-        let may_read = self.may(to, content, false);
+        let (space, attributes) = (content.id.space(), content.attributes.as_ref());
+        let policy = self.options.configuration.policy();
+        let may_read = policy.may(&to.key, space, attributes, false);
         may_read.then(|| Disclosed(content.to_wire()))
     }
 }

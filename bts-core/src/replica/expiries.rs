@@ -7,6 +7,7 @@ use crate::content::TakePayload;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaSet};
 use crate::time::Time;
 
+/// The timers and the announcements of all present contents that expire.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// An entry has several contents only if its writer is faulty.
@@ -23,8 +24,6 @@ pub(super) struct ExpiryState {
     due: Time,
     /// The replicas that have said so, possibly including this one.
     pub(super) announced_by: ReplicaSet,
-    /// Whether `q` replicas have said so. Then the replica may vote to remove the content.
-    pub(super) is_agreed: bool,
 }
 
 impl Expiries {
@@ -34,7 +33,6 @@ impl Expiries {
             author,
             due,
             announced_by: ReplicaSet::default(),
-            is_agreed: false,
         };
         let contents = self.of_entry.entry(id.clone()).or_default();
         contents.reserve_exact(1);
@@ -45,7 +43,7 @@ impl Expiries {
             .insert((due, id.clone(), hash));
     }
 
-    /// Forgets the contents of a version that is gone.
+    /// Removes the contents of a version that is gone.
     pub(super) fn remove(&mut self, id: &EntryId) {
         for expiry in self.of_entry.remove(id).unwrap_or_default() {
             let queue = self.queues.entry(expiry.author).or_default();
@@ -61,12 +59,6 @@ impl Expiries {
             .get_mut(id)?
             .iter_mut()
             .find(|it| it.hash == hash)
-    }
-
-    /// Returns whether the replicas agree that the content which an expiry Take names has expired.
-    pub(super) fn is_agreed(&self, take: &TakePayload) -> bool {
-        let mut contents = self.of_entry.get(&take.id).into_iter().flatten();
-        contents.any(|it| it.is_agreed && (it.hash, it.author) == (take.content, take.client))
     }
 
     /// Returns the content of this author that is due first.
@@ -87,5 +79,28 @@ impl Expiries {
         queue.remove(&(before, id.clone(), hash));
         queue.insert((due, id.clone(), hash));
         Some(author)
+    }
+}
+
+/// The contents that `q` replicas have announced as expired, with their authors. The replica may vote to remove them.
+#[derive(Debug, Default)]
+pub(super) struct AgreedExpiries(BTreeMap<EntryId, BTreeSet<(ContentHash, PublicKey)>>);
+
+impl AgreedExpiries {
+    /// Adds a content. Returns whether it is new.
+    pub(super) fn insert(&mut self, id: &EntryId, expiry: &ExpiryState) -> bool {
+        let contents = self.0.entry(id.clone()).or_default();
+        contents.insert((expiry.hash, expiry.author))
+    }
+
+    /// Removes the contents of a version that is gone.
+    pub(super) fn remove(&mut self, id: &EntryId) {
+        self.0.remove(id);
+    }
+
+    /// Returns whether the content that an expiry Take names is in the set.
+    pub(super) fn contains(&self, take: &TakePayload) -> bool {
+        let contents = self.0.get(&take.id);
+        contents.is_some_and(|contents| contents.contains(&(take.content, take.client)))
     }
 }

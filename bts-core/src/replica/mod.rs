@@ -18,8 +18,10 @@ mod on_fetch;
 mod on_forgotten;
 mod on_out;
 mod on_read;
+mod on_room;
 mod on_take;
 mod options;
+mod outcome;
 pub mod outputs;
 mod quota;
 pub mod ranges;
@@ -50,6 +52,7 @@ use anti_entropy::AntiEntropy;
 use collector::Collector;
 use context::Context;
 use deferred::{Deferred, Page};
+use expiries::Expiries;
 use indexing::Indexing;
 use instances::Instances;
 use readers::Readers;
@@ -96,6 +99,7 @@ pub struct Replica {
     /// Which decisions the peers have applied.
     streams: Streams,
     collector: Collector,
+    expiries: Expiries,
     /// Reads that wait for an index.
     indexing: Indexing,
     anti_entropy: AntiEntropy,
@@ -110,6 +114,7 @@ impl Replica {
             readers: Readers::new(options.run),
             streams: Streams::default(),
             collector: Collector::default(),
+            expiries: Expiries::default(),
             indexing: Indexing::default(),
             anti_entropy: AntiEntropy::default(),
             ctx: Context::new(options),
@@ -209,7 +214,7 @@ impl Replica {
     }
 
     fn on_client(&mut self, from: ClientRef, message: ClientRequest) {
-        if self.ctx.refuse_unlogged(from, &message) {
+        if self.refuse_unlogged(from, &message) {
             return;
         }
         let request = message.request;
@@ -262,7 +267,7 @@ impl Replica {
     }
 
     fn on_peer(&mut self, from: ReplicaId, message: PeerMessage) {
-        if self.ctx.drops_unlogged(&message) {
+        if self.drops_unlogged(&message) {
             return;
         }
         match message {
@@ -302,7 +307,7 @@ impl Replica {
         self.ctx.connected.insert(peer);
         self.streams.on_resume(&mut self.ctx, peer, next);
         self.anti_entropy.start_pass(&mut self.ctx, peer);
-        self.ctx.ask_anew(peer);
+        self.ctx.repeat_fetches(peer);
         let pending: Vec<_> = self.instances.ids().cloned().collect();
         for id in pending {
             self.instances.repeat(&mut self.ctx, &id, &[peer]);
@@ -348,23 +353,6 @@ impl Replica {
                 }
                 Timer::Tell => self.streams.on_tell_timer(&mut self.ctx),
                 Timer::Votes => {}
-            }
-        }
-    }
-
-    /// Notes how much room the disk has from now on.
-    fn on_room_changed(&mut self, room: Room) {
-        let had_enough = self.ctx.room == Room::Enough;
-        self.ctx.count(match room {
-            Room::Enough => "room: enough",
-            Room::Reserve(_) => "room: only the reserve",
-            Room::Nothing(_) => "room: nothing",
-        });
-        self.ctx.room = room;
-        if self.ctx.room == Room::Enough && !had_enough {
-            // Peers may hold entries that were refused here.
-            for peer in self.ctx.connected.iter() {
-                self.anti_entropy.start_pass(&mut self.ctx, peer);
             }
         }
     }

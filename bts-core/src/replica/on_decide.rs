@@ -54,7 +54,7 @@ impl Replica {
                 self.defer_until(earlier, Deferred::Peer(peer, decide));
             }
             // The caller keeps the request that contains the decision.
-            Principal::Client(_) => self.ctx.want(FetchKey::Decision(earlier), by),
+            Principal::Client(_) => self.ctx.fetch(FetchKey::Decision(earlier), by),
         }
     }
 
@@ -103,7 +103,8 @@ impl Replica {
     /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
     pub(super) fn end_instance(&mut self, id: &EntryId) {
         self.readers.end_offers(id);
-        self.ctx.expiries.remove(id);
+        self.expiries.remove(id);
+        self.ctx.agreed_expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
         self.ctx.deferred.wake(id);

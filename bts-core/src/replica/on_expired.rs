@@ -34,7 +34,7 @@ impl Replica {
             false => ctx.now + expiry.remaining(wall_clock),
         };
         let author = content.author();
-        ctx.expiries.insert(&content.id, content.hash, author, due);
+        self.expiries.insert(&content.id, content.hash, author, due);
         ctx.effects.arm(Timer::Expiry(author), due);
     }
 
@@ -50,8 +50,8 @@ impl Replica {
                     .takes()
                     .any(|take| take.is_expiry() && take.content == hash)
             });
-            if is_logged && let Some(expiry) = self.ctx.expiries.get_mut(&id, hash) {
-                expiry.is_agreed = true;
+            if is_logged && let Some(expiry) = self.expiries.get_mut(&id, hash) {
+                self.ctx.agreed_expiries.insert(&id, expiry);
             }
         }
     }
@@ -60,12 +60,12 @@ impl Replica {
     pub(super) fn on_expiry_timer(&mut self, author: PublicKey) {
         let batch = BATCH_MAX.saturating_sub(self.ctx.state.open_votes_of(&author));
         for _ in 0..batch.max(1) {
-            match self.ctx.expiries.next_of(&author) {
+            match self.expiries.next_of(&author) {
                 Some((due, id, hash)) if due <= self.ctx.now => self.announce_expired(&id, hash),
                 _ => break,
             }
         }
-        if let Some((due, ..)) = self.ctx.expiries.next_of(&author) {
+        if let Some((due, ..)) = self.expiries.next_of(&author) {
             let at = due.max(self.ctx.now + BATCH_PAUSE);
             self.ctx.effects.arm(Timer::Expiry(author), at);
         }
@@ -74,15 +74,14 @@ impl Replica {
     /// Counts a replica that considers a content expired. Echoes after `f+1` announcements, and votes after `q`.
     pub(super) fn on_expired(&mut self, from: ReplicaId, id: &EntryId, hash: ContentHash) {
         let (me, size) = (self.ctx.options.id, self.ctx.size);
-        let Some(expiry) = self.ctx.expiries.get_mut(id, hash) else {
+        let Some(expiry) = self.expiries.get_mut(id, hash) else {
             return;
         };
         expiry.announced_by.insert(from);
         let count = expiry.announced_by.len();
         if count >= size.weak_quorum() && !expiry.announced_by.contains(me) {
             self.announce_expired(id, hash);
-        } else if count >= size.quorum() && !expiry.is_agreed {
-            expiry.is_agreed = true;
+        } else if count >= size.quorum() && self.ctx.agreed_expiries.insert(id, expiry) {
             self.vote_for_expiry(id, hash);
         }
     }
@@ -93,7 +92,7 @@ impl Replica {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }
         let again = self.ctx.now + REPEAT_AFTER;
-        if let Some(author) = self.ctx.expiries.reschedule(id, hash, again) {
+        if let Some(author) = self.expiries.reschedule(id, hash, again) {
             self.ctx.effects.arm(Timer::Expiry(author), again);
         }
         let message = PeerMessage::Expired(id.clone(), hash);

@@ -1,6 +1,8 @@
 //! Fetches: the answers to peers and clients, and the handling of contents and Takes that peers send.
 
 use super::deferred::Deferred;
+use super::outcome::send_outcome;
+use super::streams::applied_message;
 use super::{Principal, Replica};
 use crate::content::TakePayload;
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId};
@@ -19,7 +21,7 @@ impl Replica {
             return self.ctx.refuse_key(from, request, &id);
         }
         if self.ctx.state.is_removed(&id) {
-            return self.ctx.reply_removed(from, request, &id);
+            return self.ctx.reply(from, request, ReplyBody::Removed { id });
         }
         let content = self.ctx.state.content(&id, &hash);
         let content = content.and_then(|content| self.ctx.disclose_content(&from, &content));
@@ -40,13 +42,12 @@ impl Replica {
         {
             // The peer has the decision, and asks only whether it is still kept here.
             let (lsn, hash) = (kept.lsn.0, kept.decided.hash());
-            let news = self
-                .ctx
-                .applied_news(lsn.saturating_sub(1), vec![(lsn, id, hash)]);
-            return self.ctx.effects.send_peer(from, news);
+            let items = vec![(lsn, id, hash)];
+            let applied = applied_message(&self.ctx, lsn.saturating_sub(1), items);
+            return self.ctx.effects.send_peer(from, applied);
         }
         if self.ctx.state.is_removed(&id) {
-            return self.ctx.tell_removed(from, &id);
+            return send_outcome(&mut self.ctx, from, &id);
         }
         let answer = match self.fetch_reply(&key) {
             Some(reply) => PeerMessage::FetchReply(reply),
@@ -81,7 +82,7 @@ impl Replica {
         if let FetchKey::Decision(id) = &key
             && self.ctx.state.kept(id).is_some()
         {
-            self.ctx.tell_removed(from, id);
+            send_outcome(&mut self.ctx, from, id);
         }
         self.anti_entropy.on_not_held(from, key);
     }
@@ -109,7 +110,7 @@ impl Replica {
     pub(super) fn on_dropped(&mut self, from: ClientRef, id: &EntryId) {
         if self.ctx.state.is_known(id) {
             let key = FetchKey::Decision(id.clone());
-            self.ctx.want(key, Principal::Client(from));
+            self.ctx.fetch(key, Principal::Client(from));
         }
     }
 
@@ -117,7 +118,7 @@ impl Replica {
     pub(super) fn defer_until(&mut self, earlier: EntryId, message: Deferred) {
         let by = message.sender();
         self.ctx.deferred.keep(&earlier, message);
-        self.ctx.want(FetchKey::Decision(earlier), by);
+        self.ctx.fetch(FetchKey::Decision(earlier), by);
     }
 
     /// Returns whether the replica has what it asked for, or no longer needs it.

@@ -26,7 +26,7 @@ impl Replica {
         }
         let key = FetchKey::Decision(id.clone());
         if self.ctx.state.is_known(id) {
-            self.ctx.want(key.clone(), Principal::Replica(from));
+            self.ctx.fetch(key.clone(), Principal::Replica(from));
         }
         if let Some(claims) = self.ctx.fetches.claims_mut(&key) {
             claims.insert(from, until);
@@ -38,7 +38,7 @@ impl Replica {
             // it.
             u64::MAX => self
                 .ctx
-                .want(FetchKey::Decision(current), Principal::Replica(from)),
+                .fetch(FetchKey::Decision(current), Principal::Replica(from)),
             // A later decision may have waited for this.
             _ => self.ctx.deferred.wake(id),
         }

@@ -90,7 +90,8 @@ impl Replica {
             }
         }
         if self.ctx.state.is_removed(id) {
-            return self.ctx.reply_removed(from, request, id);
+            let removed = ReplyBody::Removed { id: id.clone() };
+            return self.ctx.reply(from, request, removed);
         }
         if self.ctx.state.holds(id, &hash) && !self.ctx.state.is_contested(id) {
             return self.ctx.reply(from, request, ReplyBody::Ack);

@@ -2,6 +2,7 @@
 
 use super::context::{AllowedTake, FirstVoteOutcome};
 use super::deferred::Deferred;
+use super::outcome::reply_outcome;
 use super::streams::EXPECT_WITHIN;
 use super::{Principal, Replica};
 use crate::content::{Content, TakePayload};
@@ -96,7 +97,7 @@ impl Replica {
             let is_forgotten = self.ctx.state.kept(&take.id).is_none();
             match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {
                 true => self.ctx.refuse(from, request, Refused::SessionEnded),
-                false => self.ctx.reply_outcome(from, request, &take.id, take.hash()),
+                false => reply_outcome(&mut self.ctx, from, request, &take.id, take.hash()),
             }
             return None;
         }
@@ -110,7 +111,7 @@ impl Replica {
                 self.ctx.deferred.keep(&earlier, again);
                 self.ctx.mark_urgent(&earlier);
                 self.ctx
-                    .want_later(FetchKey::Decision(earlier), by, EXPECT_WITHIN);
+                    .fetch_after(FetchKey::Decision(earlier), by, EXPECT_WITHIN);
                 return None;
             }
             let (id, hash) = (take.id.clone(), take.content);

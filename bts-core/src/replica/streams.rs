@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Principal;
 use super::collector::Collector;
-use super::context::{Asked, Context};
+use super::context::{Context, FetchOutcome};
 use super::state::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
@@ -129,7 +129,7 @@ impl Streams {
     /// Asks peers to go on with streams that were paused, if there is room again.
     fn resume_paused(&mut self, ctx: &mut Context) {
         for peer in ctx.fetches.paused.iter() {
-            if ctx.has_room_for(peer) {
+            if ctx.may_fetch_for(peer) {
                 ctx.fetches.paused.remove(peer);
                 let next = self.expected_next(peer);
                 ctx.effects.send_peer(peer, PeerMessage::Resume { next });
@@ -153,7 +153,7 @@ impl Streams {
         if !ctx.state.is_removed(id) {
             let key = FetchKey::Decision(id.clone());
             let by = Principal::Replica(from);
-            if ctx.want_later(key, by, EXPECT_WITHIN) == Asked::NoRoom {
+            if ctx.fetch_after(key, by, EXPECT_WITHIN) == FetchOutcome::OverLimit {
                 return false;
             }
             self.note_early(from, id, hash);
@@ -197,15 +197,15 @@ impl Streams {
             let item = |(number, kept): (Lsn, &Kept)| {
                 (number.0, kept.decided.id().clone(), kept.decided.hash())
             };
-            let news = ctx.state.numbered(Lsn(sent.0 + 1)).map(item);
-            let items: Vec<_> = news.take(batch).collect();
+            let unsent = ctx.state.numbered(Lsn(sent.0 + 1)).map(item);
+            let items: Vec<_> = unsent.take(batch).collect();
             let Some((last, _, _)) = items.last() else {
                 continue;
             };
             more |= items.len() == batch;
             self.sent.insert(peer, Lsn(*last));
             let after = sent.0;
-            let message = ctx.applied_news(after, items);
+            let message = applied_message(ctx, after, items);
             ctx.effects.send_peer(peer, message);
         }
         if more {
@@ -227,12 +227,26 @@ impl Streams {
             return;
         };
         self.positions_left = left;
-        let message = ctx.applied_news(self.last.0, Vec::new());
+        let message = applied_message(ctx, self.last.0, Vec::new());
         let peers: Vec<_> = ctx.connected.iter().collect();
         ctx.send_peers(&peers, &message);
         if left > 0 {
             let after = POSITION_AFTER.doubled(POSITION_TIMES - left);
             ctx.effects.arm(Timer::Position, ctx.now + after);
         }
+    }
+}
+
+/// Returns the message with these items of this replica's stream. The items follow the number `after`.
+pub(super) fn applied_message(
+    ctx: &Context,
+    after: u64,
+    items: Vec<(u64, EntryId, TakeHash)>,
+) -> PeerMessage {
+    let durable = ctx.effects.last();
+    PeerMessage::Applied {
+        after,
+        items,
+        durable,
     }
 }

@@ -1,5 +1,5 @@
-//! Fetches: requests to peers for what this replica lacks. Each fetch counts for the client or peer whose message made it
-//! necessary.
+//! Fetches: requests to peers for what this replica lacks. Each fetch counts against the limit of the client or peer whose
+//! message made it necessary.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ struct Fetch {
     by: Principal,
     tries: u32,
     again_at: Time,
-    /// The claims are kept here, so that they end with the fetch. `on_forgotten.rs` counts them.
+    /// The `Forgotten` answers to this fetch. `on_forgotten.rs` counts them.
     forgotten: ForgottenClaims,
 }
 
@@ -54,7 +54,7 @@ impl Fetches {
         from.take_while(move |key| matches!(key, FetchKey::Content(of, _) if of == id))
     }
 
-    /// Returns the claims about a decision that is being fetched.
+    /// Returns the `Forgotten` answers to the fetch of a decision.
     pub(in crate::replica) fn claims(&self, key: &FetchKey) -> Option<&ForgottenClaims> {
         self.open.get(key).map(|fetch| &fetch.forgotten)
     }
@@ -69,20 +69,18 @@ impl Fetches {
 
 /// The result of a request to open a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Asked {
-    /// The fetch is new.
-    New,
-    /// The fetch was open already.
-    Before,
+pub(in crate::replica) enum FetchOutcome {
+    Opened,
+    AlreadyOpen,
     /// The client or peer has reached its limit.
-    NoRoom,
+    OverLimit,
 }
 
 impl Context {
     /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later. If no peer mentioned it, asks
     /// all peers at once.
-    pub(in crate::replica) fn want(&mut self, key: FetchKey, by: Principal) {
-        if self.want_later(key.clone(), by, FETCH_AGAIN) != Asked::New {
+    pub(in crate::replica) fn fetch(&mut self, key: FetchKey, by: Principal) {
+        if self.fetch_after(key.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
         }
         match by {
@@ -96,12 +94,12 @@ impl Context {
     }
 
     /// Requests a missing item from all peers after `delay`, if the replica still lacks it then.
-    pub(in crate::replica) fn want_later(
+    pub(in crate::replica) fn fetch_after(
         &mut self,
         key: FetchKey,
         by: Principal,
         delay: Span,
-    ) -> Asked {
+    ) -> FetchOutcome {
         let again_at = self.now + delay;
         if let Some(open) = self.fetches.open.get_mut(&key) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
@@ -113,15 +111,15 @@ impl Context {
                     open.again_at = again_at;
                     self.effects.arm(Timer::Fetch(key), again_at);
                 }
-                return Asked::Before;
+                return FetchOutcome::AlreadyOpen;
             }
             self.close_fetch(&key);
         }
         let Some(account) = self.key_of(by) else {
-            return Asked::NoRoom;
+            return FetchOutcome::OverLimit;
         };
         if self.fetches.open_of.of(&account) >= FETCHES_PER_SENDER_MAX {
-            return Asked::NoRoom;
+            return FetchOutcome::OverLimit;
         }
         self.fetches.open_of.add(account, 1);
         let fetch = Fetch {
@@ -132,7 +130,7 @@ impl Context {
         };
         self.fetches.open.insert(key.clone(), fetch);
         self.effects.arm(Timer::Fetch(key), again_at);
-        Asked::New
+        FetchOutcome::Opened
     }
 
     pub(in crate::replica) fn close_fetch(&mut self, key: &FetchKey) {
@@ -149,13 +147,13 @@ impl Context {
     }
 
     /// Returns whether this peer may cause more fetches.
-    pub(in crate::replica) fn has_room_for(&self, peer: ReplicaId) -> bool {
+    pub(in crate::replica) fn may_fetch_for(&self, peer: ReplicaId) -> bool {
         let key = self.options.configuration.key_of(peer);
         key.is_none_or(|key| self.fetches.open_of.of(&key) < FETCHES_PER_SENDER_MAX)
     }
 
     /// Repeats all open fetches to a peer that has just connected.
-    pub(in crate::replica) fn ask_anew(&mut self, peer: ReplicaId) {
+    pub(in crate::replica) fn repeat_fetches(&mut self, peer: ReplicaId) {
         for key in self.fetches.open.keys() {
             self.effects
                 .send_peer(peer, PeerMessage::Fetch(key.clone()));
@@ -175,8 +173,8 @@ impl Context {
         // Peers announce a decision only once, so the replica repeats the fetch until it has the decision (E5). Other fetches can
         // end, because the messages that caused them are repeated.
         let by_peer = matches!(fetch.by, Principal::Replica(_));
-        let for_good = by_peer && matches!(key, FetchKey::Decision(_));
-        if has_fetched || (fetch.tries == FETCH_TRIES && !for_good) {
+        let is_unlimited = by_peer && matches!(key, FetchKey::Decision(_));
+        if has_fetched || (fetch.tries == FETCH_TRIES && !is_unlimited) {
             return self.close_fetch(key);
         }
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);

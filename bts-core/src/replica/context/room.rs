@@ -1,13 +1,11 @@
 //! Refusals for lack of room: on the disk, or in the quota of a client.
 //!
-//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can
-//! be logged, it answers requests that change nothing, and refuses or drops all others. Clients and peers repeat what was
-//! dropped, and the other replicas are a quorum without this one.
+//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. `on_room.rs` handles
+//! a disk on which nothing can be logged.
 
 use super::Context;
 use crate::content::TakePayload;
-use crate::ids::ClientRef;
-use crate::message::{ClientBody, ClientRequest, PeerMessage, Refused};
+use crate::message::Refused;
 use crate::replica::quota::{Quota, charge_of_replacement};
 
 /// The room on a replica's disk. The texts give operators the reason.
@@ -37,36 +35,6 @@ impl Context {
     /// Returns whether records can be logged.
     pub(in crate::replica) fn can_log(&self) -> bool {
         !matches!(self.room, Room::Nothing(_))
-    }
-
-    /// Refuses a request that changes something if nothing can be logged. Returns whether it did.
-    pub(in crate::replica) fn refuse_unlogged(
-        &mut self,
-        from: ClientRef,
-        message: &ClientRequest,
-    ) -> bool {
-        let Room::Nothing(why) = &self.room else {
-            return false;
-        };
-        if !message.body.asks_for_change() {
-            return false;
-        }
-        // A client expects no answer to `Dropped`.
-        if !matches!(message.body, ClientBody::Dropped { .. }) {
-            let refused = Refused::NoRoom(why.clone());
-            self.refuse(from, message.request, refused);
-        }
-        true
-    }
-
-    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica handles only requests.
-    pub(in crate::replica) fn drops_unlogged(&mut self, message: &PeerMessage) -> bool {
-        let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
-        let drops = !self.can_log() && !is_request;
-        if drops {
-            self.count("dropped, no room");
-        }
-        drops
     }
 
     /// Returns a refusal if this quota has no room for `bytes` more.

@@ -147,7 +147,7 @@ impl Context {
     }
 
     fn is_premature(&self, take: &TakePayload) -> bool {
-        take.is_expiry() && !self.expiries.is_agreed(take)
+        take.is_expiry() && !self.agreed_expiries.contains(take)
     }
 }
 

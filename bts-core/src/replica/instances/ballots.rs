@@ -19,6 +19,7 @@ use crate::misbehavior::Evidence;
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
+use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
 impl Instances {
@@ -88,7 +89,7 @@ impl Instances {
         };
         let id = signed.promise.id.clone();
         if ctx.state.is_removed(&id) {
-            return ctx.tell_removed(from, &id);
+            return send_outcome(ctx, from, &id);
         }
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
@@ -101,7 +102,7 @@ impl Instances {
             ctx.deferred.keep(&id, Deferred::Peer(from, message));
         }
         // This also applies to a valid promise, because the proposer and the replicas that check its proposal need the same Takes.
-        lacking.into_iter().for_each(|key| ctx.want(key, by));
+        lacking.into_iter().for_each(|key| ctx.fetch(key, by));
         self.advance(ctx, &id);
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::id_map::IdMap;
+use super::outcome::reply_outcome;
 use super::state::DurableState;
 use super::timers::Timer;
 use super::usage::Usage;
@@ -151,7 +152,7 @@ impl Instances {
         let told = decided.map(|it| it.hash());
         for (client, waiting) in pending.clients() {
             if told != Some(waiting.hash) || waiting.has_asked_again {
-                ctx.reply_outcome(*client, waiting.request, id, waiting.hash);
+                reply_outcome(ctx, *client, waiting.request, id, waiting.hash);
             }
         }
     }

@@ -16,6 +16,7 @@ use crate::message::{FetchKey, PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::{Context, VotableTake};
 use crate::replica::deferred::Deferred;
+use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
 type Takes = BTreeMap<TakeHash, Verified<TakePayload>>;
@@ -53,7 +54,7 @@ impl Instances {
             return ctx.report_invalid(by, InvalidMessage::NotTheProposer);
         }
         if ctx.state.is_removed(id) {
-            return ctx.tell_removed(from, id);
+            return send_outcome(ctx, from, id);
         }
         if ballot < ctx.state.promised(id) {
             return ctx.repeat_promise(id, &[from]);
@@ -86,7 +87,7 @@ impl Instances {
         ctx.deferred
             .keep(&id, Deferred::Peer(from, PeerMessage::Propose(proposal)));
         for content in lacks {
-            ctx.want(FetchKey::Content(id.clone(), content), by);
+            ctx.fetch(FetchKey::Content(id.clone(), content), by);
         }
     }
 

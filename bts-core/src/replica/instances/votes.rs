@@ -150,7 +150,7 @@ impl Instances {
         };
         let Some(take) = ctx.votable(&take) else {
             let key = FetchKey::Content(id.clone(), take.content);
-            ctx.want(key, Principal::Replica(ctx.options.id));
+            ctx.fetch(key, Principal::Replica(ctx.options.id));
             return false;
         };
         let ballot = certificate.statement().ballot;
@@ -219,7 +219,7 @@ impl Instances {
         if known.is_none() {
             let me = Principal::Replica(ctx.options.id);
             let key = FetchKey::Take(id.clone(), *hash);
-            ctx.want_later(key, me, EXPECT_TAKE_WITHIN);
+            ctx.fetch_after(key, me, EXPECT_TAKE_WITHIN);
         }
         known
     }

@@ -1,0 +1,71 @@
+//! Refused requests, invalid messages and equivocations. The replica reports each of them as an event, and counts them for its
+//! [`Report`](crate::message::Report).
+
+use std::collections::BTreeMap;
+
+use super::Context;
+use crate::ids::{ClientRef, PublicKey, RequestId};
+use crate::invalid::InvalidMessage;
+use crate::message::{Refused, ReplyBody};
+use crate::misbehavior::Evidence;
+use crate::replica::{Event, Principal};
+
+/// Counts of the messages that the replica has rejected since its start.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Rejections {
+    /// The number of valid requests that were refused.
+    pub(in crate::replica) refused: u64,
+    /// The number of invalid messages of each sender.
+    pub(in crate::replica) forged: BTreeMap<PublicKey, u64>,
+    /// The number of contradicting statements of each signer.
+    pub(in crate::replica) equivocations: BTreeMap<PublicKey, u64>,
+}
+
+impl Context {
+    /// Counts and reports a refusal, and sends it to the client.
+    pub(in crate::replica) fn refuse(&mut self, to: ClientRef, request: RequestId, why: Refused) {
+        self.rejections.refused += 1;
+        self.effects.tell(Event::Refused {
+            by: Principal::Client(to),
+            why: why.to_string(),
+        });
+        self.reply(to, request, ReplyBody::Refused(why));
+    }
+
+    /// Counts and reports an invalid message, and the client or replica that sent it.
+    pub(in crate::replica) fn report_invalid(&mut self, by: Principal, what: InvalidMessage) {
+        if let Some(key) = self.key_of(by) {
+            *self.rejections.forged.entry(key).or_default() += 1;
+        }
+        self.effects.tell(Event::Forged { by, what });
+    }
+
+    /// Counts and reports an invalid message of a client, and refuses the request.
+    pub(in crate::replica) fn refuse_invalid(
+        &mut self,
+        client: ClientRef,
+        request: RequestId,
+        what: InvalidMessage,
+    ) {
+        let refused = match &what {
+            InvalidMessage::IllFormed(why) => Refused::IllFormed(why.to_string()),
+            other => Refused::Forged(other.to_string()),
+        };
+        self.report_invalid(Principal::Client(client), what);
+        self.reply(client, request, ReplyBody::Refused(refused));
+    }
+
+    /// Counts and reports evidence that a signer is faulty.
+    pub(in crate::replica) fn report_evidence(&mut self, evidence: Evidence) {
+        let accused = match &evidence {
+            Evidence::ContradictingPromises { replica, .. }
+            | Evidence::ContradictingVotes { replica, .. } => {
+                self.options.configuration.key_of(*replica)
+            }
+            Evidence::TwoContents { writer, .. } => Some(*writer),
+        };
+        let Some(accused) = accused else { return };
+        *self.rejections.equivocations.entry(accused).or_default() += 1;
+        self.effects.tell(Event::Equivocation(Box::new(evidence)));
+    }
+}

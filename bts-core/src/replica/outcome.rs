@@ -1,0 +1,40 @@
+//! Messages that tell a client or a peer how the instance of a removed version ended.
+
+use super::context::Context;
+use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
+use crate::message::{PeerMessage, ReplyBody};
+
+/// Tells a client whether its Take won a version that is removed.
+pub(super) fn reply_outcome(
+    ctx: &mut Context,
+    to: ClientRef,
+    request: RequestId,
+    id: &EntryId,
+    hash: TakeHash,
+) {
+    let body = match ctx.state.decision(id) {
+        Some(decided) if decided.hash() == hash => ReplyBody::Won,
+        _ => ReplyBody::Removed { id: id.clone() },
+    };
+    ctx.reply(to, request, body);
+}
+
+/// Tells a peer how a version was removed (R-5.1d). If that decision is forgotten, sends `Forgotten` and the next kept decision.
+/// If the entry ended before this version, sends the decision that ended it.
+pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &EntryId) {
+    if to == ctx.options.id {
+        return;
+    }
+    let kept = ctx.state.next_kept(id).or_else(|| ctx.state.end_of(id));
+    let until = kept.map_or(u64::MAX, |kept| kept.decided.id().version());
+    let forgotten = PeerMessage::Forgotten {
+        id: id.clone(),
+        until,
+    };
+    let forgotten = (until > id.version()).then_some(forgotten);
+    let lacking = kept.filter(|kept| !kept.applied.contains(to));
+    let decision = lacking.map(|kept| PeerMessage::Decide(kept.decided.to_wire()));
+    for message in forgotten.into_iter().chain(decision) {
+        ctx.effects.send_peer(to, message);
+    }
+}
