@@ -1,5 +1,16 @@
-//! Messages that the replica cannot handle yet. It keeps them until the entry that they are about arrives or ends. The number and
-//! the bytes of these messages are limited for each sender.
+//! Deferred messages: those that the replica cannot handle yet. It keeps each of them in one of two queues, and later passes it
+//! to its handler again.
+//!
+//! | queue | the message waits until | above the sender's limit |
+//! |---|---|---|
+//! | [`DeferredForEntry`] | one entry arrives or ends | the oldest message is dropped, because the sender repeats it |
+//! | `DeferredForIndex` | the index for its template is built | the new read is refused |
+//!
+//! The queues also differ in who ends the wait. Another message wakes the first one, and all woken messages are handled at once.
+//! The replica builds indexes itself, so the second queue also schedules this work, fairly among client keys.
+//!
+//! A blocked `rd` or `in` is not deferred. The replica has answered it, and keeps only a subscription to new matches, a *waiter*
+//! (`readers/waiters.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,6 +33,7 @@ pub(super) struct Page {
     pub(super) arrived: Lsn,
 }
 
+/// A message that the replica handles again later.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Deferred {
     Peer(ReplicaId, PeerMessage),
@@ -65,8 +77,9 @@ impl Deferred {
     }
 }
 
+/// The deferred messages that wait for an entry. Their number and their bytes are limited for each sender.
 #[derive(Debug, Default)]
-pub(super) struct DeferredMessages {
+pub(super) struct DeferredForEntry {
     /// The messages that wait for each entry, by sender.
     waiting: BTreeMap<EntryId, BTreeMap<Principal, Vec<Deferred>>>,
     /// The messages of each peer or client key, the oldest first.
@@ -98,7 +111,7 @@ impl From<Principal> for SenderKey {
     }
 }
 
-impl DeferredMessages {
+impl DeferredForEntry {
     /// Keeps a message until something happens to `id`. A repetition is not kept twice. Above the sender's limit,
     /// drops its oldest messages.
     pub(super) fn keep(&mut self, id: &EntryId, message: Deferred) {
@@ -205,7 +218,7 @@ mod tests {
 
     #[test]
     fn deferred_oldest_of_the_sender_makes_room() {
-        let mut deferred = DeferredMessages::default();
+        let mut deferred = DeferredForEntry::default();
         deferred.keep(&id(0), resume(2, 7));
         let count = DEFERRED_PER_SENDER_MAX as u64 + 1;
         (0..count).for_each(|seq| deferred.keep(&id(seq), resume(1, seq)));
@@ -236,7 +249,7 @@ mod tests {
             let relay = PeerMessage::Relay { entry };
             (id(seq), Deferred::Peer(ReplicaId(1), relay))
         };
-        let mut deferred = DeferredMessages::default();
+        let mut deferred = DeferredForEntry::default();
         (0..9)
             .map(long)
             .for_each(|(id, message)| deferred.keep(&id, message));
@@ -246,7 +259,7 @@ mod tests {
 
     #[test]
     fn deferred_repetition_is_kept_once() {
-        let mut deferred = DeferredMessages::default();
+        let mut deferred = DeferredForEntry::default();
         (0..9).for_each(|_| deferred.keep(&id(0), resume(1, 5)));
         deferred.wake(&id(0));
         assert_eq!(std::iter::from_fn(|| deferred.next()).count(), 1);
@@ -254,7 +267,7 @@ mod tests {
 
     #[test]
     fn deferred_sessions_of_one_key_have_a_common_limit() {
-        let mut deferred = DeferredMessages::default();
+        let mut deferred = DeferredForEntry::default();
         let count = 2 * DEFERRED_PER_SENDER_MAX as u64;
         for session in (0..count).map(Session) {
             let key = PublicKey([1; 32]);
@@ -271,7 +284,7 @@ mod tests {
 
     #[test]
     fn deferred_of_a_sender_is_forgotten_whole() {
-        let mut deferred = DeferredMessages::default();
+        let mut deferred = DeferredForEntry::default();
         (0..9).for_each(|seq| deferred.keep(&id(seq % 2), resume(1, seq)));
         deferred.forget(Principal::Replica(ReplicaId(1)));
         assert!(deferred.order.is_empty() && deferred.waiting.is_empty());

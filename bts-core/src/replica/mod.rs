@@ -5,11 +5,11 @@ mod anti_entropy;
 mod collector;
 mod context;
 mod deferred;
+mod deferred_for_index;
 mod disclose;
 mod expiries;
 mod id_map;
 mod index;
-mod indexing;
 mod instances;
 mod on_decide;
 mod on_end_session;
@@ -52,8 +52,8 @@ use anti_entropy::AntiEntropy;
 use collector::Collector;
 use context::Context;
 use deferred::{Deferred, Page};
+use deferred_for_index::DeferredForIndex;
 use expiries::Expiries;
-use indexing::Indexing;
 use instances::Instances;
 use readers::Readers;
 use streams::Streams;
@@ -100,8 +100,8 @@ pub struct Replica {
     streams: Streams,
     collector: Collector,
     expiries: Expiries,
-    /// Reads that wait for an index.
-    indexing: Indexing,
+    /// Deferred reads that wait for an index.
+    deferred_for_index: DeferredForIndex,
     anti_entropy: AntiEntropy,
 }
 
@@ -115,7 +115,7 @@ impl Replica {
             streams: Streams::default(),
             collector: Collector::default(),
             expiries: Expiries::default(),
-            indexing: Indexing::default(),
+            deferred_for_index: DeferredForIndex::default(),
             anti_entropy: AntiEntropy::default(),
             ctx: Context::new(options),
         }
@@ -139,7 +139,7 @@ impl Replica {
     fn handle_running(&mut self, input: Input) {
         match input {
             Input::ClientConnected(client) => {
-                self.indexing.forget(client);
+                self.deferred_for_index.forget(client);
                 self.ctx.clients.insert(client);
                 self.readers.connect(client, self.ctx.now);
             }
@@ -181,7 +181,7 @@ impl Replica {
             }
             if let Some(decided) = self.instances.next_decided() {
                 self.decide_or_wait(Principal::Replica(self.ctx.options.id), &decided);
-            } else if let Some(message) = self.ctx.deferred.next() {
+            } else if let Some(message) = self.ctx.deferred_for_entry.next() {
                 self.on_deferred(message);
             } else if !self.instances.send_votes(&mut self.ctx) {
                 return;
@@ -203,7 +203,7 @@ impl Replica {
         let has_ended = self.stopped().is_some();
         let rests = !self.ctx.can_log() || has_ended;
         let timer = self.ctx.effects.timers.next().filter(|_| !rests);
-        let others = [self.indexing.due(), self.readers.pushes().due()].into_iter();
+        let others = [self.deferred_for_index.due(), self.readers.pushes().due()].into_iter();
         let others = others.flatten().filter(|_| !has_ended);
         timer.into_iter().chain(others).min()
     }
@@ -238,7 +238,7 @@ impl Replica {
             }
             ClientBody::Dropped { id } => self.on_dropped(from, &id),
             ClientBody::Cancel { waiter } => {
-                self.indexing.cancel(from, waiter);
+                self.deferred_for_index.cancel(from, waiter);
                 self.readers.cancel((from, waiter));
             }
             ClientBody::Inspect => {
@@ -317,8 +317,10 @@ impl Replica {
     fn on_client_gone(&mut self, client: ClientRef) {
         self.ctx.clients.remove(&client);
         self.leave(client);
-        self.ctx.deferred.forget(Principal::Client(client));
-        self.indexing.forget(client);
+        self.ctx
+            .deferred_for_entry
+            .forget(Principal::Client(client));
+        self.deferred_for_index.forget(client);
         self.collector.forget_session(&self.ctx, &client);
     }
 

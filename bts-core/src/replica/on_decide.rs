@@ -43,7 +43,7 @@ impl Replica {
         }
     }
 
-    /// Applies a decision, or keeps it until those about earlier versions have arrived.
+    /// Applies a decision, or defers it until those about earlier versions have arrived.
     pub(super) fn decide_or_wait(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
         let Applied::Lacks(earlier) = self.apply_decision(decided) else {
             return;
@@ -53,7 +53,7 @@ impl Replica {
                 let decide = PeerMessage::Decide(decided.to_wire());
                 self.defer_until(earlier, Deferred::Peer(peer, decide));
             }
-            // The caller keeps the request that contains the decision.
+            // The caller defers the request that contains the decision.
             Principal::Client(_) => self.ctx.fetch(FetchKey::Decision(earlier), by),
         }
     }
@@ -94,7 +94,7 @@ impl Replica {
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
             // The next index of the log exists from now on.
-            self.ctx.deferred.wake(&next);
+            self.ctx.deferred_for_entry.wake(&next);
             self.instances.advance(&mut self.ctx, &next);
         }
         Applied::Done
@@ -107,7 +107,7 @@ impl Replica {
         self.ctx.agreed_expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
-        self.ctx.deferred.wake(id);
+        self.ctx.deferred_for_entry.wake(id);
     }
 
     /// Tells the stream and the garbage collector of a decision that was applied, now or before a restart.

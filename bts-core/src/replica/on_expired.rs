@@ -111,6 +111,6 @@ impl Replica {
         ctx.first_vote(&take);
         instances.advance(ctx, id);
         // Promises and proposals may have named the Take before this replica allowed it.
-        ctx.deferred.wake(id);
+        ctx.deferred_for_entry.wake(id);
     }
 }

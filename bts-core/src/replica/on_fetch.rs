@@ -114,10 +114,10 @@ impl Replica {
         }
     }
 
-    /// Keeps a message until an earlier version of its entry is gone here too, and fetches the decision about that version.
+    /// Defers a message until an earlier version of its entry is gone here too, and fetches the decision about that version.
     pub(super) fn defer_until(&mut self, earlier: EntryId, message: Deferred) {
         let by = message.sender();
-        self.ctx.deferred.keep(&earlier, message);
+        self.ctx.deferred_for_entry.keep(&earlier, message);
         self.ctx.fetch(FetchKey::Decision(earlier), by);
     }
 

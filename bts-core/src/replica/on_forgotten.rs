@@ -40,7 +40,7 @@ impl Replica {
                 .ctx
                 .fetch(FetchKey::Decision(current), Principal::Replica(from)),
             // A later decision may have waited for this.
-            _ => self.ctx.deferred.wake(id),
+            _ => self.ctx.deferred_for_entry.wake(id),
         }
     }
 

@@ -211,7 +211,7 @@ impl Replica {
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.announce(&mut self.ctx, content);
         self.start_expiry_timer(content);
-        self.ctx.deferred.wake(&content.id);
+        self.ctx.deferred_for_entry.wake(&content.id);
     }
 
     fn may_insert(&self, entry: &Verified<EntryPayload>) -> bool {

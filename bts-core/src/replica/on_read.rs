@@ -7,7 +7,7 @@ use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::message::{ClientBody, ReadRequest, ReplyBody};
 
 impl Replica {
-    /// Handles a read, or keeps it until the index for its template is complete.
+    /// Handles a read, or defers it until the index for its template is complete.
     pub(super) fn on_read(&mut self, from: ClientRef, request: RequestId, read: ReadRequest) {
         let admitted = self.readers.admit_read(&self.ctx, &from, request, &read);
         let viewer = match admitted {
@@ -16,7 +16,7 @@ impl Replica {
         };
         let wanted = (&read.space, &read.template);
         let again = || Deferred::again(from, request, ClientBody::Read(read.clone()));
-        if !self.waits_for_index((from, request), wanted, again) {
+        if !self.defer_for_index((from, request), wanted, again) {
             self.readers
                 .on_read(&mut self.ctx, from, request, &viewer, read);
         }
@@ -53,7 +53,7 @@ impl Replica {
         );
     }
 
-    /// Handles a request for a page of a listing, or keeps it until the index for its template is complete.
+    /// Handles a request for a page of a listing, or defers it until the index for its template is complete.
     pub(super) fn on_list(&mut self, from: ClientRef, request: RequestId, page: Page) {
         let (space, template) = (&page.space, &page.template);
         let viewer = match self.readers.admit(&self.ctx, &from, space, template, false) {
@@ -61,7 +61,7 @@ impl Replica {
             Err(refused) => return self.ctx.refuse(from, request, refused),
         };
         let again = || Deferred::List(from, request, page.clone());
-        if !self.waits_for_index((from, request), (space, template), again) {
+        if !self.defer_for_index((from, request), (space, template), again) {
             self.readers
                 .on_list(&mut self.ctx, from, request, &viewer, page);
         }

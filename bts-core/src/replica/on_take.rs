@@ -108,7 +108,7 @@ impl Replica {
                     content: brought,
                 };
                 let again = Deferred::again(from, request, ClientBody::Take(checked));
-                self.ctx.deferred.keep(&earlier, again);
+                self.ctx.deferred_for_entry.keep(&earlier, again);
                 self.ctx.mark_urgent(&earlier);
                 self.ctx
                     .fetch_after(FetchKey::Decision(earlier), by, EXPECT_WITHIN);

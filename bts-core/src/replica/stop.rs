@@ -2,7 +2,7 @@
 //! acknowledgements or answers, also after a restart. Messages that depend on earlier records are still sent when these are
 //! durable, because the snapshot contains the records.
 
-use super::indexing::Indexing;
+use super::deferred_for_index::DeferredForIndex;
 use super::record::Change;
 use super::{Input, Replica};
 use crate::hash::Digest;
@@ -20,7 +20,7 @@ impl Replica {
         if self.ctx.can_log() && self.stopped().is_none() {
             self.ctx.log(Change::Stopped(reconfiguration_id));
             self.ctx.count("stopped");
-            self.indexing = Indexing::default();
+            self.deferred_for_index = DeferredForIndex::default();
         }
     }
 

@@ -13,7 +13,7 @@ mod voting;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::deferred::{Deferred, DeferredMessages};
+use super::deferred::{Deferred, DeferredForEntry};
 use super::expiries::AgreedExpiries;
 use super::outputs::Effects;
 use super::record::Change;
@@ -55,8 +55,8 @@ pub(super) struct Context {
     pub(super) rejections: Rejections,
 
     pub(super) fetches: Fetches,
-    /// Messages that wait until something happens to an entry.
-    pub(super) deferred: DeferredMessages,
+    /// Deferred messages that wait until an entry arrives or ends.
+    pub(super) deferred_for_entry: DeferredForEntry,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
     /// for their timers.
     pub(super) urgent: Vec<EntryId>,
@@ -82,7 +82,7 @@ impl Context {
             effects: Effects::default(),
             fetches: Fetches::default(),
             agreed_expiries: AgreedExpiries::default(),
-            deferred: DeferredMessages::default(),
+            deferred_for_entry: DeferredForEntry::default(),
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
             clients: BTreeSet::new(),
@@ -135,7 +135,7 @@ impl Context {
     /// or what replaces it.
     pub(super) fn defer(&mut self, id: &EntryId, request: Deferred, counter: &'static str) {
         self.count(counter);
-        self.deferred.keep(id, request);
+        self.deferred_for_entry.keep(id, request);
         self.mark_urgent(id);
     }
 

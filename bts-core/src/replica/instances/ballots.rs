@@ -99,7 +99,8 @@ impl Instances {
             .collect();
         if !is_valid && !lacking.is_empty() {
             let message = PeerMessage::Promise { promise, takes };
-            ctx.deferred.keep(&id, Deferred::Peer(from, message));
+            ctx.deferred_for_entry
+                .keep(&id, Deferred::Peer(from, message));
         }
         // This also applies to a valid promise, because the proposer and the replicas that check its proposal need the same Takes.
         lacking.into_iter().for_each(|key| ctx.fetch(key, by));

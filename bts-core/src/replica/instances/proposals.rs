@@ -84,7 +84,7 @@ impl Instances {
             }
         }
         let id = id.clone();
-        ctx.deferred
+        ctx.deferred_for_entry
             .keep(&id, Deferred::Peer(from, PeerMessage::Propose(proposal)));
         for content in lacks {
             ctx.fetch(FetchKey::Content(id.clone(), content), by);

@@ -1,4 +1,5 @@
-//! Blocked operations: every `rd` and `in` that waits for a tuple, with indexes to find those that match a new tuple.
+//! Waiters: the subscriptions of blocked `rd` and `in` operations, with indexes to find those that match a new tuple. A
+//! waiter differs from a [deferred](crate::replica::deferred) request: the replica has already answered it.
 //!
 //! Blocked operations must not make the `out`s of other clients expensive. So the number of template shapes and the memory of
 //! each client key's waiters are limited. Each waiter is told of a limited number of entries until its client asks again.

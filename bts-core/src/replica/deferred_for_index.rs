@@ -1,6 +1,6 @@
-//! Builds indexes for reads that wait for them. If a read uses a new template shape in a large space, the replica first builds an
-//! index for this shape, in chunks, and handles other inputs in between. A late answer is still correct, because it describes the
-//! state at the time when it is given.
+//! Builds indexes for the [deferred](super::deferred) reads that wait for them. If a read uses a new template shape in a large
+//! space, the replica first builds an index for this shape, in chunks, and handles other inputs in between. A late answer is still
+//! correct, because it describes the state at the time when it is given.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,7 +16,7 @@ use crate::time::{Span, Time};
 
 /// The pause between two chunks of an index, and between two batches of answers.
 const PAUSE: Span = Span::from_millis(1);
-/// Pause of a client key after an index that evicted another one, as a multiple of its build time.
+/// How long a client key waits after its index has evicted another one, as a multiple of the build time.
 const COOLDOWN_FACTOR: u64 = 15;
 /// Maximum number of waiting reads that are answered at once. Answers are large, and the driver has to send them before there are
 /// more.
@@ -26,9 +26,9 @@ const ANSWERS_AT_ONCE: usize = 16;
 type Wanted = (SpaceName, Shape);
 type WaitingRead = (ClientRef, RequestId);
 
-/// The reads that wait for indexes.
+/// The deferred reads that wait for an index.
 #[derive(Debug, Default)]
-pub(super) struct Indexing {
+pub(super) struct DeferredForIndex {
     /// Each waiting read, with the index that it needs.
     kept: BTreeMap<WaitingRead, (Wanted, Deferred)>,
     by_index: BTreeMap<Wanted, BTreeSet<WaitingRead>>,
@@ -46,7 +46,7 @@ pub(super) struct Indexing {
     cooldowns: BTreeMap<PublicKey, Time>,
 }
 
-impl Indexing {
+impl DeferredForIndex {
     /// Returns whether the next index has to wait. No index may be replaced before the reads that waited for it are answered.
     fn is_busy(&self) -> bool {
         self.current.is_some() || !self.ready.is_empty()
@@ -97,8 +97,8 @@ impl Indexing {
         (!is_idle).then_some((self.due, "an index that is being built"))
     }
 
-    /// Notes that the current index is complete. If it has evicted another one, the client uses more template shapes than there
-    /// may be indexes. It could keep replicas busy with building them, so its next one has to wait.
+    /// Notes that the current index is complete. If it has evicted another index, the client uses more template shapes than there
+    /// may be indexes. Such a client could keep the replica busy with building, so its next index has to wait.
     fn on_complete(&mut self, now: Time, replaces: bool) {
         if let Some(key) = self.last_client.filter(|_| replaces) {
             let took = (now + PAUSE).since(self.began);
@@ -120,7 +120,7 @@ impl Indexing {
         }
     }
 
-    /// Begins the index that the next client key needs, unless the replica is busy with another one.
+    /// Begins the index that the next client key needs, unless the replica is busy with another index.
     fn begin_next(&mut self, now: Time) {
         if self.is_busy() {
             return;
@@ -142,9 +142,9 @@ fn of(key: PublicKey, session: Session) -> ClientRef {
 }
 
 impl Replica {
-    /// Keeps a request if the index for its template is not complete, or refuses it if its client key has too many waiting reads.
+    /// Defers a request if the index for its template is not complete, or refuses it if its client key has too many waiting reads.
     /// Returns whether it did either.
-    pub(super) fn waits_for_index(
+    pub(super) fn defer_for_index(
         &mut self,
         read: WaitingRead,
         (space, template): (&SpaceName, &Template),
@@ -156,7 +156,7 @@ impl Replica {
         if state.is_indexed(space, template, from.key, chunk) {
             return false;
         }
-        if !self.indexing.has_room(&from, request) {
+        if !self.deferred_for_index.has_room(&from, request) {
             let why = format!(
                 "at most {READS_KEPT_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
             );
@@ -164,38 +164,39 @@ impl Replica {
             return true;
         }
         let wanted = (space.clone(), Shape::of(template));
-        if !self.indexing.is_busy() {
-            self.indexing.due = self.ctx.now;
+        if !self.deferred_for_index.is_busy() {
+            self.deferred_for_index.due = self.ctx.now;
         }
-        self.indexing.keep(read, wanted, again());
-        self.indexing.begin_next(self.ctx.now);
+        self.deferred_for_index.keep(read, wanted, again());
+        self.deferred_for_index.begin_next(self.ctx.now);
         true
     }
 
     /// Builds the next chunk of the current index, and answers some of the reads whose index is complete.
     pub(super) fn on_index_due(&mut self) {
         if self
-            .indexing
+            .deferred_for_index
             .due()
             .is_none_or(|(due, _)| due > self.ctx.now)
         {
             return;
         }
-        self.indexing.due = self.ctx.now + PAUSE;
+        self.deferred_for_index.due = self.ctx.now + PAUSE;
         let chunk = self.ctx.options.limits.index_chunk;
-        if let (Some((space, shape)), Some(client)) =
-            (&self.indexing.current, self.indexing.last_client)
-            && self.ctx.state.build_index(space, shape, client, chunk)
+        if let (Some((space, shape)), Some(client)) = (
+            &self.deferred_for_index.current,
+            self.deferred_for_index.last_client,
+        ) && self.ctx.state.build_index(space, shape, client, chunk)
         {
             let replaces = self.ctx.state.replaces_index(space, shape);
-            self.indexing.on_complete(self.ctx.now, replaces);
+            self.deferred_for_index.on_complete(self.ctx.now, replaces);
         }
         for _ in 0..ANSWERS_AT_ONCE {
-            let Some(message) = self.indexing.next_ready() else {
+            let Some(message) = self.deferred_for_index.next_ready() else {
                 break;
             };
             self.on_deferred(message);
         }
-        self.indexing.begin_next(self.ctx.now);
+        self.deferred_for_index.begin_next(self.ctx.now);
     }
 }
