@@ -80,19 +80,14 @@ impl Cluster {
         Self::start_with_faulty(replicas, 0, clients)
     }
 
-    /// Does the same, but the last `faulty` replicas lie to clients.
+    /// Like [`start`](Self::start), but the last `faulty` replicas lie to clients.
     pub fn start_with_faulty(
         replicas: u32,
         faulty: u32,
         clients: &[&str],
     ) -> Result<Self, ClusterError> {
         let folder = Folder::Temporary(create_files(replicas, clients)?);
-        Self::run(folder, replicas, move |index, replica| {
-            match index + faulty >= replicas {
-                true => Box::new(Liar::new(replica)),
-                false => Box::new(replica),
-            }
-        })
+        Self::run(folder, replicas, last_ones_lie(replicas, faulty))
     }
 
     /// Starts replicas that store nothing, for the client [`CLIENT`]. `wrap` gets the index and the correct state machine of each
@@ -105,8 +100,8 @@ impl Cluster {
         Self::run(Folder::Temporary(folder), replicas, wrap)
     }
 
-    /// Does the same, but keeps the data in a folder, so that the next run continues with it. If another process runs this
-    /// cluster already, starts no replicas.
+    /// Like [`start_with`](Self::start_with), but keeps the data in a folder, so that the next run continues with it. If another
+    /// process runs this cluster already, starts no replicas.
     pub fn open_with(
         folder: &Path,
         replicas: u32,
@@ -124,6 +119,15 @@ impl Cluster {
         }
         let path = folder.to_owned();
         Self::run(Folder::Kept { path, _lock: lock }, replicas, wrap)
+    }
+
+    /// Like [`open_with`](Self::open_with), but the last `faulty` replicas lie to clients.
+    pub fn open_with_faulty(
+        folder: &Path,
+        replicas: u32,
+        faulty: u32,
+    ) -> Result<Self, ClusterError> {
+        Self::open_with(folder, replicas, last_ones_lie(replicas, faulty))
     }
 
     fn run(
@@ -203,6 +207,14 @@ impl Running {
             Some(Err(_)) if thread::panicking() => Ok(()),
             Some(Err(_)) => panic!("a replica panicked"),
         }
+    }
+}
+
+/// Returns a function that turns the last `faulty` replicas into liars.
+fn last_ones_lie(replicas: u32, faulty: u32) -> impl Fn(u32, Replica) -> Machine + Clone {
+    move |index, replica| match index + faulty >= replicas {
+        true => Box::new(Liar::new(replica)),
+        false => Box::new(replica),
     }
 }
 

@@ -8,7 +8,6 @@ mod command;
 pub mod faults;
 pub mod picture;
 pub mod statistics;
-pub mod terminal;
 pub mod workers;
 
 pub use cluster::playground;

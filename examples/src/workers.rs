@@ -1,12 +1,24 @@
-//! Processes that run the workers of an example. They end when the main process ends.
+//! Worker processes of an example. The main process starts them, reads their output, and interrupts, suspends or kills them.
+//! They end when the main process ends.
 
 use std::env;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::{self, Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::process::{Child, ChildStdin, Command};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use crate::Result;
+
+/// Maximum time to wait for a line of output.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The environment variable with the client settings of a worker. In the main process, it is not set.
-pub(crate) const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
+const SETTINGS: &str = "BTS_EXAMPLE_WORKER";
 
 /// Returns the path of the client settings if a [`Worker`] has started this process. The process then ends with the main one.
 pub fn settings_of_worker() -> Option<PathBuf> {
@@ -23,33 +35,97 @@ fn exit_with_main_process() {
 
 /// A worker process. It is killed when this is dropped.
 #[derive(Debug)]
-pub struct Worker(Child);
+pub struct Worker {
+    arguments: String,
+    child: Child,
+    lines: mpsc::UnboundedReceiver<String>,
+    /// The worker ends when its standard input closes.
+    _stdin: Option<ChildStdin>,
+}
 
 impl Worker {
-    /// Starts this program again, as a worker with these client settings.
-    pub fn start(settings: &Path) -> io::Result<Self> {
-        let mut command = Command::new(env::current_exe()?);
-        command.env(SETTINGS, settings).stdin(Stdio::piped());
-        command.spawn().map(Self)
+    /// Starts this program again, without arguments, as a worker with these client settings.
+    pub fn start(settings: &Path) -> Result<Self> {
+        Self::start_program(&env::current_exe()?, Path::new("."), settings, "")
     }
 
-    /// Kills the worker, as `kill -9` does.
-    pub fn kill(&mut self) -> io::Result<()> {
-        self.0.kill()
+    /// Starts a program in a folder, as a worker with these client settings. Spaces separate the arguments.
+    pub fn start_program(
+        program: &Path,
+        folder: &Path,
+        settings: &Path,
+        arguments: &str,
+    ) -> Result<Self> {
+        let mut child = Command::new(program)
+            .args(arguments.split_whitespace())
+            .current_dir(folder)
+            .env(SETTINGS, path::absolute(settings)?)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let mut output = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
+        let (sender, lines) = mpsc::unbounded_channel();
+        // Reads all the time, because a full pipe would block the process.
+        tokio::spawn(async move {
+            while let Ok(Some(line)) = output.next_line().await
+                && sender.send(line).is_ok()
+            {}
+        });
+        Ok(Self {
+            arguments: arguments.to_owned(),
+            _stdin: child.stdin.take(),
+            child,
+            lines,
+        })
+    }
+
+    /// Returns the next line that contains this text, and skips the lines before it.
+    pub async fn wait_for(&mut self, text: &str) -> Result<String> {
+        let search = async {
+            while let Some(line) = self.lines.recv().await {
+                if line.contains(text) {
+                    return Some(line);
+                }
+            }
+            None
+        };
+        let found = timeout(TIMEOUT, search).await.ok().flatten();
+        Ok(found.ok_or_else(|| format!("`{}` did not print {text:?}", self.arguments))?)
+    }
+
+    /// Waits until the process ends, and returns its remaining lines. Fails unless the exit code is 0.
+    pub async fn finish(mut self) -> Result<Vec<String>> {
+        let mut rest = Vec::new();
+        let silent = |_| format!("`{}` printed nothing for {TIMEOUT:?}", self.arguments);
+        while let Some(line) = timeout(TIMEOUT, self.lines.recv()).await.map_err(silent)? {
+            rest.push(line);
+        }
+        match self.child.wait().await? {
+            status if status.success() => Ok(rest),
+            status => Err(format!("`{}` failed with {status}", self.arguments).into()),
+        }
+    }
+
+    /// Interrupts the worker, as Ctrl-C does, and continues like [`finish`](Self::finish).
+    pub async fn interrupt(self) -> Result<Vec<String>> {
+        self.signal("-INT").await?;
+        self.finish().await
     }
 
     /// Suspends the worker, as `kill -STOP` does.
-    pub fn suspend(&self) -> io::Result<()> {
-        let mut kill = Command::new("kill");
-        kill.args(["-STOP", &self.0.id().to_string()]);
-        kill.status().map(drop)
+    pub async fn suspend(&self) -> Result {
+        self.signal("-STOP").await
     }
-}
 
-impl Drop for Worker {
-    fn drop(&mut self) {
-        // Both fail only if the process has already ended.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+    /// Kills the worker, as `kill -9` does.
+    pub async fn kill(&mut self) -> Result {
+        Ok(self.child.kill().await?)
+    }
+
+    async fn signal(&self, signal: &str) -> Result {
+        let id = self.child.id().ok_or("the process has ended")?.to_string();
+        Command::new("kill").args([signal, &id]).status().await?;
+        Ok(())
     }
 }

@@ -54,7 +54,7 @@ async fn render(target: Target) -> Result {
     let start = |_| Worker::start(&lab.settings);
     let mut workers = (0..processors + 2) // Two will fail.
         .map(start)
-        .collect::<std::io::Result<Vec<_>>>()?;
+        .collect::<Result<Vec<_>>>()?;
 
     let began = Instant::now();
     let count = tiles.push_all(Tile::all()).await?.len();
@@ -70,9 +70,9 @@ async fn render(target: Target) -> Result {
         }
         done += 1;
         if done == count / 8 {
-            workers[0].kill()?;
+            workers[0].kill().await?;
         } else if done == count / 4 {
-            workers[1].suspend()?;
+            workers[1].suspend().await?;
         }
     }
     let took = began.elapsed().as_secs_f64();

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bts_examples::Result;
-use bts_examples::terminal::Terminal;
+use bts_examples::workers::Worker;
 
 use crate::support::{RealCluster, run, succeed, text};
 
@@ -40,7 +40,7 @@ async fn peers_receiver_completes_a_torn_line_and_refuses_a_foreign_file() -> Re
     let folder = tempfile::tempdir()?;
     let cluster = RealCluster::start(4, 1);
     let (folder, settings) = (folder.path(), cluster.config());
-    let start = |arguments| Terminal::start(Path::new(PEERS), folder, &settings, arguments);
+    let start = |arguments| Worker::start_program(Path::new(PEERS), folder, &settings, arguments);
     let mut sender = start("send m --messages 3")?;
     sender.wait_for("waiting for 1").await?;
     start("receive r --count 3")?.finish().await?;

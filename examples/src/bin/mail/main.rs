@@ -12,8 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bts_client::{Error, Space};
-use bts_examples::cluster::{Cluster, Machine};
-use bts_examples::faults::Liar;
+use bts_examples::cluster::Cluster;
 use bts_examples::{Result, Target};
 use clap::Parser;
 use tokio::net::TcpListener;
@@ -64,13 +63,7 @@ fn main() -> ExitCode {
 
 async fn mail(arguments: Arguments) -> Result {
     let (smtp, pop3) = (listen(arguments.smtp).await?, listen(arguments.pop3).await?);
-    let faults = |index, replica| -> Machine {
-        match index {
-            5 | 6 => Box::new(Liar::new(replica)),
-            _ => Box::new(replica),
-        }
-    };
-    let embedded = || Cluster::open_with(&arguments.data, 7, faults);
+    let embedded = || Cluster::open_with_faulty(&arguments.data, 7, 2);
     let lab = arguments.target.open(embedded)?;
     let client = lab.client().await?;
     let space = client.space("mail")?;

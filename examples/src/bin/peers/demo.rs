@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::{env, fs};
 
-use bts_examples::terminal::Terminal;
+use bts_examples::workers::Worker;
 use bts_examples::{Lab, Result, Target};
 use tokio::signal::ctrl_c;
 
@@ -38,8 +38,8 @@ pub(crate) async fn run(target: &Target, messages: u32) -> Result {
 }
 
 impl Demo<'_> {
-    fn start(&self, arguments: &str) -> Result<Terminal> {
-        Terminal::start(
+    fn start(&self, arguments: &str) -> Result<Worker> {
+        Worker::start_program(
             &env::current_exe()?,
             self.folder,
             &self.lab.settings,
@@ -56,7 +56,7 @@ impl Demo<'_> {
 
     async fn peers(&mut self) -> Result {
         println!("== peers");
-        let (mut ann, bob) = (self.start("peer ann")?, self.start("peer bob")?);
+        let (mut ann, mut bob) = (self.start("peer ann")?, self.start("peer bob")?);
         show("ann", &mut ann, "bob acknowledged").await?;
         println!("-- kill bob");
         bob.kill().await?;
@@ -120,7 +120,7 @@ impl Demo<'_> {
 }
 
 /// Waits for a line that contains this text, and prints the line.
-async fn show(name: &str, process: &mut Terminal, text: &str) -> Result {
+async fn show(name: &str, process: &mut Worker, text: &str) -> Result {
     println!("{name}: {}", process.wait_for(text).await?);
     Ok(())
 }

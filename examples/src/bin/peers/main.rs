@@ -9,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_client::{Client, Config};
-use bts_examples::cluster::{Cluster, ClusterError, Machine};
-use bts_examples::faults::Liar;
+use bts_examples::cluster::{Cluster, ClusterError};
 use bts_examples::workers::settings_of_worker;
 use bts_examples::{Result, Target};
 use clap::{Parser, Subcommand};
@@ -146,10 +145,5 @@ async fn host(target: &Target) -> Result {
 }
 
 fn open_cluster(folder: &Path) -> std::result::Result<Cluster, ClusterError> {
-    Cluster::open_with(folder, 4, |index, replica| -> Machine {
-        match index {
-            3 => Box::new(Liar::new(replica)),
-            _ => Box::new(replica),
-        }
-    })
+    Cluster::open_with_faulty(folder, 4, 1)
 }
