@@ -39,7 +39,7 @@ pub(crate) struct Invocation {
     pub(crate) events: Option<WatchEvents>,
 }
 
-/// The channel for the events of a watch. The state machine limits their number.
+/// The channel for the events of a watch. It is unbounded, because the state machine limits the number of unconsumed events.
 pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 
 /// How an operation ended.
@@ -83,7 +83,7 @@ impl Commands {
         }
     }
 
-    /// Sends a command. Returns it if there is no driver.
+    /// Sends a command to the driver. Returns the command if there is no driver.
     pub(crate) fn send(&self, command: Command) -> Option<Command> {
         match &self.sender {
             Some(sender) if self.check_process().is_ok() => {

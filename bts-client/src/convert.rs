@@ -1,4 +1,4 @@
-//! Converts tuples before they are taken, and creates the tuples that replace them.
+//! Calls the caller's code before a tuple is taken: converts the tuple to the caller's type, and creates the replacement of a swap.
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -51,7 +51,7 @@ impl Declined {
     }
 }
 
-/// Converts a tuple before it is taken, and forgets the failure of an earlier attempt. This runs on the driver's thread, so it
+/// Converts a tuple before it is taken, and clears the failure of an earlier attempt. This runs on the driver's thread, so it
 /// catches panics of the caller's code.
 fn read<Q: Query>(tuple: &Tuple, declined: &Declined) -> Option<Q::Found> {
     declined.taken();

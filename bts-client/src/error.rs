@@ -43,8 +43,8 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// Enough replicas answered, but the operation was not done in time. Nothing matched, other clients competed for the tuple,
-    /// or a limit was reached, which `answers` names.
+    /// Enough replicas answered, but the operation was not done in time. Either nothing matched, or other clients competed for the
+    /// tuple, or the client reached a limit. `answers` names such a limit.
     #[error("not done within {after:?}; {answers}; {effect}")]
     Timeout {
         after: Duration,

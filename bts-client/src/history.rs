@@ -68,7 +68,7 @@ pub struct OperationLine {
     pub listed: Vec<Entry>,
     /// The possible effects of an operation with an unknown outcome. At most one of them happened.
     pub may: Vec<PossibleEffect>,
-    /// Matching entries that the client may not read or, if the operation takes, may not take.
+    /// Matching entries for which the client lacks the right: to take them if the operation is a take, otherwise to read them.
     pub hidden: Vec<Entry>,
 }
 

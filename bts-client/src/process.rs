@@ -1,7 +1,7 @@
 //! The state that the clients of one process share.
 //!
-//! A forked process has a copy of its parent's memory, but not the threads of the clients. Another thread may have locked the
-//! shared state during the fork, so each process has its own.
+//! A forked process has a copy of its parent's memory, but not the threads of the clients. One of these threads may have held a
+//! lock on the shared state during the fork, so each process creates its own state.
 
 use std::sync::OnceLock;
 
@@ -29,8 +29,7 @@ impl Process {
         Self::of(std::process::id(), &FIRST)
     }
 
-    /// Returns the state of the process with this id. The states form a list, to which each forked process adds its own. It
-    /// cannot use the copy of its parent's state, which may be locked.
+    /// Returns the state of the process with this id. The states form a list, to which each forked process adds its own.
     fn of(id: u32, first: &'static Next) -> &'static Self {
         let mut next = first;
         loop {

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
 
-/// Longest error or progress text that is stored, as JSON. Ten errors fit into the room for the notes of a task.
+/// Longest error or progress text that is stored, as JSON. The notes of a task have room for ten such errors.
 const TEXT_BYTES_MAX: usize = 500;
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {

@@ -13,8 +13,8 @@ use crate::space::{Space, read};
 use crate::stream::ResultStream;
 use crate::template::Query;
 
-/// The caller acknowledges events to the driver in batches of this size. The size must be below the number of unacknowledged
-/// events at which a watch pauses.
+/// The caller acknowledges events to the driver in batches of this size. A watch pauses if too many events are unacknowledged, so
+/// the size must be below that limit.
 const ACKNOWLEDGED_AT_ONCE: usize = 64;
 
 /// An event of [`Space::watch`].

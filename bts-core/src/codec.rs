@@ -119,7 +119,8 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
 }
 
 /// Decodes a value from at most `limit` bytes. The library allocates memory for the claimed length of a string before it checks
-/// that the bytes are there. So the memory limit, which must be a constant, grows in steps with the length of the frame.
+/// that the bytes are there. Its memory limit must be a constant, so this function chooses among several limits by the length of
+/// the frame.
 fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     match bytes.len() {
         length if length > limit => Err(DecodeError::TooLong {

@@ -17,8 +17,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is
-    /// the time since 1970. Without it, each restart would extend a long TTL.
+    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. It keeps
+    /// restarts from extending a long TTL.
     pub fn remaining(self, wall_clock: Span) -> Span {
         let deadline = Span::from_millis(self.written_at_ms.saturating_add(self.ttl_ms));
         let by_wall_clock = deadline.less(wall_clock).plus(CLOCK_SKEW_MAX);

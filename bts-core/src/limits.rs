@@ -65,12 +65,12 @@ pub const RESERVATIONS_PER_SESSION_MAX: usize = 256;
 /// Maximum number of bytes that one client key may store at a replica, unless the replica derives this limit from the
 /// size of its disk.
 pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
-/// Bytes charged for a content besides its encoding, for its id, its signature, and its places in the write-ahead log and the
-/// indexes.
+/// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
+/// log and the indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
 /// The charge for each further content of an entry grows by this number of bytes. Only faulty writers sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
-/// Bytes charged for each client key in an access list besides its encoding, for its places in the indexes.
+/// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
 /// Bytes charged to the client of a Take while the decision is kept. Every content costs at least as much, so a client can always
 /// take what it wrote.
@@ -81,7 +81,8 @@ pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
 /// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
 /// Maximum number of contents of one id that a replica accepts from their writer. Two already prove that the writer is faulty.
-/// Readers may write back more. Otherwise nobody could read the entry, or prove that nothing matches.
+/// Readers may write back further contents. If replicas refused those too, nobody could read the entry, or prove that nothing
+/// matches.
 pub const CONTENTS_PER_ID_MAX: usize = 4;
 /// Maximum number of contents that a reply lists for one entry.
 pub const CONTENTS_PER_STATUS_MAX: usize = 64;
@@ -99,13 +100,13 @@ pub const DEFERRED_PER_SENDER_MAX: usize = 64;
 pub const FETCHES_PER_SENDER_MAX: usize = 4096;
 /// Maximum number of connected sessions of one client key.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// Maximum number of disconnected sessions of one client key that have not ended, and for which the replica keeps decisions. At
+/// Maximum number of disconnected sessions of one client key that have not ended. Only sessions that won a kept decision count. At
 /// this number, Takes of new sessions get no first vote.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for which a session counts as present after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;
-/// Maximum number of ended sessions of one client key that a replica remembers although it keeps no decision that they won. A new
-/// one replaces the oldest.
+/// Maximum number of ended sessions that a replica remembers for one client key. Sessions that won a kept decision do not count. A
+/// new one replaces the oldest.
 pub const ENDED_SESSIONS_PER_CLIENT_MAX: usize = 64;
 /// Maximum number of sessions that a client ends in one operation.
 pub const SESSIONS_ENDED_AT_ONCE_MAX: usize = 64;

@@ -63,7 +63,7 @@ pub enum ClientBody {
     Take(TakeRequest),
     /// Requests a content of an entry. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: EntryId, hash: ContentHash },
-    /// Tells a replica that an entry that it reports is gone. The replica asks its peers for the decision (E5). There is no
+    /// Tells a replica that one of its reported entries is gone. The replica asks its peers for the decision (E5). There is no
     /// reply.
     Dropped { id: EntryId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
@@ -266,8 +266,8 @@ pub enum ReplyBody {
 }
 
 impl ReplyBody {
-    /// Returns whether the reply waits until everything logged so far is durable. The others stay true if a crash loses
-    /// these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
+    /// Returns whether the reply waits until everything logged so far is durable. A reply need not wait if it stays true
+    /// when a crash loses these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
     /// There is one exception: replies to the reads of a take do not wait, because they are only hints
     /// (`Effects::send_entries`).
@@ -428,8 +428,8 @@ pub enum PeerMessage {
 }
 
 impl PeerMessage {
-    /// Returns whether the message waits until everything logged so far is durable. The others claim nothing that a crash
-    /// could make false.
+    /// Returns whether the message waits until everything logged so far is durable. A message need not wait if a crash
+    /// cannot make it false.
     pub(crate) fn waits_for_disk(&self) -> bool {
         match self {
             Self::Applied { .. }

@@ -30,8 +30,8 @@ pub struct Presented {
     pub incarnation: Incarnation,
     /// The last durable record.
     pub position: Lsn,
-    /// A random number that is new each time the peer starts. Handshakes of one run can arrive out of order, so a lower
-    /// `position` proves a loss only if `run` differs.
+    /// A random number that is new each time the peer starts. Handshakes can arrive out of order, so a lower `position` proves a
+    /// loss only if the peer has restarted.
     pub run: u64,
 }
 

@@ -92,7 +92,8 @@ impl ClusterSize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
-    /// Returns the number of replicas that own the higher ballots in turn, `f+1`. At least one of them is correct.
+    /// Returns the number of replicas that take turns as the proposer of the higher ballots, `f+1`. At least one of them is
+    /// correct.
     pub fn ballot_proposers(self) -> usize {
         self.f + 1
     }

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use crate::ids::ReplicaId;
 use crate::time::{Span, Time};
 
-/// A late message adds this to the score, and one in time subtracts 1. So a replica is a straggler if more than one of six is
-/// late.
+/// A late message adds this to the score, and a punctual one subtracts 1. So a replica becomes a straggler if more than one message
+/// in six is late.
 const LATE_MESSAGE: u32 = 5;
 /// The score at which a replica is a straggler. Three late messages in a row reach it.
 const STRAGGLER_SCORE: u32 = 3 * LATE_MESSAGE;
@@ -38,7 +38,7 @@ impl StragglerDetector {
         }
     }
 
-    /// Notes that this replica was connected again. It begins with a score of 0.
+    /// Resets the score of a replica that has reconnected.
     pub(crate) fn on_connected(&mut self, replica: ReplicaId) {
         self.scores.remove(&replica);
         self.straggler_until.remove(&replica);

@@ -30,9 +30,9 @@ pub(crate) async fn listen(settings: &Settings, again: Again) -> Result<Listener
 /// Whether this process has used the address before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Again {
-    /// It has not. If the address is in use, another process uses it.
+    /// The address is new to this process. If it is in use, another process uses it.
     No,
-    /// It has. The old socket may exist for a moment longer than its listener.
+    /// This process has listened there before. The old socket may briefly outlive its listener.
     Yes,
 }
 

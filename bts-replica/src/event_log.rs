@@ -16,8 +16,8 @@ use bts_core::message::Report;
 const OWN_BUDGET: (u32, Duration) = (5, Duration::from_secs(10));
 /// Limit on all lines together.
 const ALL_BUDGET: (u32, Duration) = (100, Duration::from_millis(200));
-/// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Since the limit
-/// applies to each kind, many keys that cause one kind of event cannot hide who causes another.
+/// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Each kind has its
+/// own limit, so a flood of one kind cannot hide the senders of another kind.
 const KEYS_MAX: usize = 1024;
 /// Maximum number of public keys that a report names, for each kind of event.
 const REPORTED_KEYS_MAX: usize = 16;

@@ -4,9 +4,9 @@
 //! wait too. No other connection waits.
 //!
 //! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that
-//! has used the least time, so a public key with expensive requests mostly delays itself. Replicas and clients share the time in
-//! the same way: many clients cannot keep the replicas from finishing what they began, and a faulty replica cannot keep the
-//! clients from starting.
+//! has used the least time, so a public key with expensive requests mostly delays itself. The class of all replicas and the class
+//! of all clients share the time in the same way. So many clients cannot starve the peers, and a faulty peer cannot starve the
+//! clients.
 
 mod schedule;
 
@@ -158,8 +158,8 @@ impl<T> Clone for Inbox<T> {
 impl<T> Lane<T> {
     /// Waits until this public key may receive another long frame. The room is free again when the permit is dropped.
     ///
-    /// Long frames that are arriving have their own room. So connections that leave frames unfinished do not keep other
-    /// connections of the public key from sending short ones.
+    /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished does not block the short frames
+    /// of other connections with the same public key.
     pub(crate) async fn begin_long(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.acquire(&self.long_frames, bytes).await
     }
@@ -170,7 +170,7 @@ impl<T> Lane<T> {
             return;
         }
         let bytes = std::mem::take(&mut batch.bytes);
-        // Each item returns its room when it is taken.
+        // Each item releases its bytes when the driver takes it.
         self.acquire(&self.room, bytes).await.forget();
         self.shared.push(self.sender, batch.items.drain(..));
     }

@@ -58,7 +58,7 @@ pub(crate) struct SessionGuard {
 struct Counts {
     handshakes: BTreeMap<PublicKey, usize>,
     sessions: BTreeMap<PublicKey, BTreeMap<Session, usize>>,
-    /// The connection on which each peer speaks.
+    /// The connection on which each peer sends.
     peers: BTreeMap<ReplicaId, Closer>,
 }
 
@@ -117,7 +117,7 @@ impl SessionRegistry {
         })
     }
 
-    /// Registers the connection on which a peer sends, and closes the one before.
+    /// Registers the connection on which a peer sends, and closes the previous one.
     pub(crate) fn replace_peer(&self, peer: ReplicaId, closer: Closer) {
         if let Some(before) = self.counts().peers.insert(peer, closer) {
             before.close("you have opened a newer connection");

@@ -98,7 +98,7 @@ pub struct ConnectionLimits {
     pub sessions: usize,
     /// Maximum number of sessions of one client key.
     pub sessions_per_client: usize,
-    /// Maximum number of bytes that wait to be written to one connection. One frame always may.
+    /// Maximum number of bytes that wait to be written to one connection. A single frame may exceed it.
     pub queue_bytes: usize,
     /// Maximum number of bytes that wait for all connections of one client key.
     pub queues_bytes_per_client: usize,
@@ -329,7 +329,7 @@ impl SettingsFile {
         }
     }
 
-    /// Returns the place that errors name if a setting is missing.
+    /// Returns the position in the file that an error about a missing setting points to.
     fn fallback_span(&self) -> Range<usize> {
         let index = self.index.as_ref();
         index.map_or(self.certificate.span(), Spanned::span)

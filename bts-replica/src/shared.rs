@@ -27,7 +27,7 @@ pub(crate) enum Arrival {
     Client(ClientRef, ConnectionId, ClientRequest),
     /// This connection of a client ended.
     ClientClosed(ClientRef, ConnectionId),
-    /// A peer admitted us. Our stream of decisions continues at this number.
+    /// A peer admitted this replica. This replica's stream of decisions continues at this number.
     PeerOpened(ReplicaId, Connection, u64),
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) inbox: Inbox<Arrival>,
     pub(crate) event_log: EventLog,
     pub(crate) registry: SessionRegistry,
-    /// For each peer: notified when the peer connects to us, because dialing it should then succeed.
+    /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
     /// Whether the peers accept the log of this replica. Only the driver changes this.
     pub(crate) acceptance: watch::Sender<LogAcceptance>,
@@ -132,7 +132,7 @@ impl Shared {
         }
     }
 
-    /// Logs an event whose reason the other side was told.
+    /// Logs an event whose reason was also sent to the other side.
     pub(crate) fn record_told(
         &self,
         kind: EventKind,

@@ -29,7 +29,7 @@ enum Job {
 
 /// The result of a job.
 pub(crate) enum Done<S> {
-    /// The commit is durable. Contains the last record of the write-ahead log, and what there is room for.
+    /// The commit is durable. Contains the last record of the write-ahead log, and the room on the disk.
     Committed(Option<Lsn>, Room),
     /// The store failed. It is returned, so that it can be replayed.
     Failed(S, StoreError),

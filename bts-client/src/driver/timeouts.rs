@@ -97,7 +97,8 @@ impl Driver {
         }
     }
 
-    /// Answers callers that wait for a quorum if it is connected, if too many replicas refuse the client, or after the timeout.
+    /// Answers the callers that wait for a quorum. Their wait ends when a quorum is connected, when too many replicas refuse the
+    /// client, or after the timeout.
     pub(super) fn answer_quorum_waiters(&mut self) {
         if self.quorum_waiters.is_empty() {
             return;

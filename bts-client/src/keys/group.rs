@@ -226,8 +226,9 @@ impl Changes {
 
 /// Random pauses between attempts to write a key. Without them, competing clients would split the votes each time.
 ///
-/// Each pause lies within a contention window, which grows with each lost attempt, and shrinks by an eighth with each write. A
-/// client also pauses after a successful write. With exponential backoff, a client that writes in a loop would starve the others.
+/// Each pause lies within a contention window. The window grows with each lost attempt, and shrinks by an eighth with each write. A
+/// client also pauses after a successful write. If only the losers paused, as in exponential backoff, a client that writes in a
+/// loop would starve the others.
 pub(super) struct Backoff<'a> {
     keys: &'a KeyGroup,
     began: Instant,

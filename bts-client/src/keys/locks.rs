@@ -102,8 +102,8 @@ impl Semaphore {
     }
 }
 
-/// Waits until one of these keys is free, and holds it. The client that is next holds the *turnstile* while it waits. Otherwise a
-/// client that releases and locks in a loop would always be faster. Safety does not depend on the turnstile.
+/// Waits until one of these keys is free, and holds it. The next client in line holds another key, the *turnstile*, while it waits.
+/// Otherwise a client that releases and locks in a loop would always get the lock first. Safety does not depend on the turnstile.
 async fn hold_in_turn(
     keys: &KeyGroup,
     indexes: Range<u64>,

@@ -22,8 +22,8 @@ use crate::value::{from_field, to_field};
 const TOO_LARGE: &str = "the task and its result are larger than a tuple (64 KiB)";
 /// How long a worker waits before it gives back a task that it cannot read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
-/// With [`Order::Oldest`], a worker remembers this many tasks, and chooses among the first `CHOICE`. So not all workers try to
-/// claim the same one.
+/// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICE`, so that workers
+/// seldom compete for one task.
 const REMEMBERED_MAX: usize = 1000;
 const CHOICE: usize = 8;
 /// How many remembered tasks a worker tries to claim before it waits for any task.

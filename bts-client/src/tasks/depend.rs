@@ -9,8 +9,8 @@ use super::task_tuple::{State, TaskTuple};
 use crate::error::Error;
 
 impl Queue {
-    /// Returns the next state of a task that depends on others: it can start, it waits for one of them, or it fails
-    /// because one of them has failed.
+    /// Returns the next state of a task with dependencies: ready to start, blocked by one dependency, or failed because a
+    /// dependency has failed.
     pub(crate) async fn resolve(&self, task: TaskTuple) -> Result<TaskTuple, Error> {
         for id in &task.notes.after {
             let Some(other) = self.read(find::with_id(id, &self.name)).await? else {
@@ -58,7 +58,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Checks a blocked task. Returns it if it no longer waits for the same task.
+    /// Replaces a blocked task if its blocker has finished. Returns the new version, or `None` if the task was not replaced.
     async fn unblock_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
         let next = self.resolve(blocked.clone()).await?;
         let is_released =

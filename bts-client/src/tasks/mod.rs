@@ -144,8 +144,8 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Sets the attempts per task, including the first. The default is 3. Heartbeat timeouts do not count as attempts, but after
-    /// ten of them a task fails too, because it may have crashed its workers.
+    /// Sets the attempts per task, including the first. The default is 3. Heartbeat timeouts do not count as attempts. But a task
+    /// fails after ten timeouts, because it may have crashed its workers.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;

@@ -135,7 +135,7 @@ fn is_task_id(text: &str) -> bool {
     Uuid::try_parse(text).is_ok_and(|id| id.get_version_num() == 7 && id.to_string() == text)
 }
 
-/// Writes a task. Returns it if it waits for another one.
+/// Writes a task. Returns the task if a dependency blocks it.
 async fn write(
     queue: Queue,
     space: Space,

@@ -157,11 +157,11 @@ impl Queue {
         self.replace(&silent, Some(&next)).await
     }
 
-    /// If the queue was closed while these tasks were written, removes those that no worker has claimed. All workers may have
+    /// Removes the unclaimed ones among these tasks if the queue was closed while they were written, because all workers may have
     /// ended already.
     pub(crate) async fn withdraw_if_closed(&self, new: &[String]) -> Result<(), TaskError> {
-        // A worker ends only after it has seen the queue closed, and then empty. If it missed a task, the task was written after
-        // the queue was closed, so this check sees that the queue is closed.
+        // A worker ends only after it has seen first that the queue is closed, and then that it is empty. So a task that a worker
+        // missed was written after the queue was closed, and this check detects that.
         if !self.is_closed().await? {
             return Ok(());
         }

@@ -57,7 +57,7 @@ pub struct Results<T, R> {
     types: PhantomData<fn(T) -> R>,
 }
 
-/// A result that the caller has confirmed, or could not decode. The error is the reason.
+/// A result that the caller has confirmed, or could not decode. In the second case, the error says why.
 type Used = (HeldTask, Result<(), String>);
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {

@@ -24,7 +24,7 @@ const PADDED_BYTES: usize = 300;
 const ERRORS_MAX: usize = 10;
 /// A task fails after this many lost claims, because it may have crashed its workers.
 const LOST_CLAIMS_MAX: u32 = 10;
-/// Range to which a heartbeat timeout that is read from a tuple is clamped. A malicious client can write any value.
+/// Bounds on the heartbeat timeout in a tuple. A malicious client can write any value, so readers clamp it.
 const HEARTBEAT_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(24 * 60 * 60);
 
@@ -66,8 +66,7 @@ impl State {
         }
     }
 
-    /// Returns the first field of the tuple. Tasks that are not finished share it, so that one read proves that
-    /// none is left.
+    /// Returns the first field of the tuple. All unfinished tasks have the same one, so one read can prove that none is left.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::Blocked | Self::Waiting | Self::Running => TASK,
@@ -277,7 +276,7 @@ impl TaskTuple {
         (next.bytes() <= TUPLE_BYTES_MAX).then_some(next)
     }
 
-    /// Ends a task whose result nobody wants.
+    /// Ends a task without storing its result.
     pub(crate) fn ended(self) -> Self {
         self.next(State::Finished, "")
     }

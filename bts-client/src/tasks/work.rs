@@ -76,8 +76,8 @@ struct Counts {
 }
 
 impl Counts {
-    /// Delays the report of a failure, longer after each failure in a row, so that one broken host does not use up the
-    /// attempts of every task.
+    /// Delays the report of a failure, so that one broken host does not use up the attempts of every task. The delay grows with
+    /// each consecutive failure.
     async fn pause_after(&self, result: &Result<Field, String>) {
         if result.is_ok() {
             return self.failures_in_a_row.store(0, Ordering::Relaxed);

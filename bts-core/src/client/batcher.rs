@@ -63,15 +63,15 @@ impl Batcher {
         std::mem::take(&mut self.unsigned)
     }
 
-    /// Clears the batch, and records the number of operations in progress. This number at most halves with each batch, because an
-    /// operation that has ended is often followed by another one.
+    /// Clears the batch, and records the number of operations in progress. The recorded number falls by at most half with each
+    /// batch, because another operation often follows one that has ended.
     pub(super) fn clear(&mut self, busy: usize) {
         self.of.clear();
         self.busy = busy.max(usize::midpoint(self.busy, busy));
     }
 
-    /// Returns until when the batch should wait for more messages, if it should. `queueing` is the time that requests wait in the
-    /// replicas' queues.
+    /// Returns the time until which the batch waits for more messages, or `None` if it is due now. `queueing` is the time that
+    /// requests wait in the replicas' queues.
     pub(super) fn until(&self, queueing: Span) -> Option<Time> {
         let is_worth_it = !self.of.is_empty() && self.of.len() < self.busy;
         delay(queueing)

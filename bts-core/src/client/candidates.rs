@@ -179,8 +179,9 @@ impl Candidates {
     /// Determines which candidates are present. Fetches missing contents, and writes back entries that fewer than `q` replicas
     /// report.
     ///
-    /// A write-back costs as much as a take. So unless `all_at_once` is set, the client begins one at a time for each reporting
-    /// replica, with the most reported entries first. A faulty replica that reports many removed entries then delays no others.
+    /// A write-back costs as much as a take. So the client runs one write-back at a time for each reporting replica, unless
+    /// `all_at_once` is set. It begins with the entries that most replicas report. A faulty replica that reports many removed
+    /// entries then cannot delay the other entries.
     pub(super) fn resolve(&mut self, step: &mut Step<'_>, all_at_once: bool, wake: &mut Wake) {
         self.drop_taken(step);
         let size = step.size();
@@ -223,7 +224,7 @@ impl Candidates {
         }
     }
 
-    /// Returns whether the client does not know yet if some entry is present. Ignores entries that fewer than `f+1` replicas
+    /// Returns whether the presence of some entry is still unknown. Ignores entries that fewer than `f+1` replicas
     /// report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();

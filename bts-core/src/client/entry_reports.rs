@@ -12,7 +12,7 @@ use crate::message::{Candidate, ClientBody, Disclosed, Refused, Reply, ReplyBody
 use crate::template::Template;
 use crate::time::Time;
 
-/// Number of candidates that one replica may have reported before the client ignores further pushes from it.
+/// The client ignores further pushes of a replica that has reported this many candidates.
 const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// A well-formed report of one entry.
@@ -230,7 +230,7 @@ impl EntryView {
 
 /// Records a content. `claimed` is the hash that the replica reported, or that the client requested.
 ///
-/// Treats a content that the client may not access as one that does not match. Otherwise the operation would wait forever,
+/// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
 /// because correct replicas do not reveal the state of such an entry.
 fn add_content(
     (template, is_take): (&Template, bool),

@@ -24,7 +24,7 @@ pub(super) struct EntryView {
     pub(super) contents: BTreeMap<ContentHash, UnverifiedContent>,
     /// Contents that do not match, or that the client has no right to.
     pub(super) non_matching: BTreeSet<ContentHash>,
-    /// Contents that a replica has sent with an invalid proof, and that replica.
+    /// Contents that arrived with an invalid proof, each with its sender.
     pub(super) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
     pub(super) first_seen: Time,
     /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to push the
@@ -97,7 +97,8 @@ impl EntryView {
     }
 
     /// Returns the content to try next. Contents that `f+1` replicas report come first, because faulty replicas may have invented
-    /// the others. Then come contents that the client has, and then those whose reporters were asked least.
+    /// the others. Among the rest, the client prefers contents that it has received, and then those whose reporters it has asked
+    /// least often.
     pub(super) fn best_content(&self, size: ClusterSize) -> Option<ContentHash> {
         let all = self.reports.values().flat_map(|s| &s.contents);
         let wanted = all.filter(|hash| !self.non_matching.contains(hash));
@@ -166,8 +167,8 @@ impl EntryView {
         self.fetch.ask(step, &self.id, hash, holders, wake);
     }
 
-    /// Writes the entry back (R-4.2b). The client sends it to the replicas that do not report it, and to those that have voted.
-    /// If up to `f` replicas say that the entry is gone, the client sends it to all others.
+    /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested.
+    /// If between 1 and `f` replicas say that the entry is gone, the client sends it to all other replicas.
     pub(super) fn write_back(&mut self, step: &mut Step<'_>, hash: ContentHash, wake: &mut Wake) {
         let holders: ReplicaSet = self.free_holders(hash).collect();
         let may_be_removed = !self.removed_by.is_empty();

@@ -63,7 +63,7 @@ pub enum Input {
     Tick,
 }
 
-/// The messages and results that a client produces. The caller empties it.
+/// The messages and results that a client produces. The caller empties the lists.
 #[derive(Debug, Default)]
 pub struct Outputs {
     /// Requests to send, in this order for each replica. Loss and duplication are harmless. Replicas that get the same request
@@ -155,8 +155,8 @@ impl Client {
         self.shared.batcher.has_unsigned()
     }
 
-    /// Returns until when the caller should wait for more inputs before it signs and sends messages, if it should. While replicas
-    /// are busy, large batches cost them less.
+    /// Returns the time until which the caller should collect more inputs, or `None` if it should sign and send now. Large batches
+    /// reduce the load on busy replicas.
     pub fn batch_until(&self) -> Option<Time> {
         self.shared.batcher.until(self.shared.queueing())
     }
@@ -180,7 +180,7 @@ impl Client {
         }
     }
 
-    /// Returns when the client wants an [`Input::Tick`], and what for.
+    /// Returns the time of the next [`Input::Tick`] that the client needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let (time, op_id) = self.timers.first()?;
         let wake = self.live.get(op_id).and_then(|live| live.wake);

@@ -161,7 +161,7 @@ pub enum Outcome {
     Inspected(Vec<(ReplicaId, Report)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
-    /// `f+1` replicas refuse the operation for good. If the reason is `SessionEnded`, it may still have had an effect.
+    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded`, it may still have had an effect.
     Refused(Refused),
     /// The tuple or template exceeds the limits. Nothing was sent.
     Malformed(String),

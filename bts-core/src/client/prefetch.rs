@@ -3,8 +3,8 @@
 //! candidate.
 //!
 //! All operations of the client share the candidates. Their number doubles when a take wins a prefetched entry, and falls to 1
-//! when another client has taken one. Reads, and proofs that nothing matches, do not use them, because the reports are older than
-//! the operation.
+//! when another client has taken one. Only takes use the candidates. A read needs reports that are younger than the operation, and
+//! so does the proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

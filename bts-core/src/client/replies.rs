@@ -45,7 +45,7 @@ impl Replies {
         &self.newest
     }
 
-    /// Notes that a replica has reported an entry on its own.
+    /// Notes that a replica has pushed an entry.
     pub(super) fn on_push(&mut self, from: ReplicaId) {
         if let Some(answer) = self.newest.get_mut(&from) {
             answer.is_open = true;
@@ -53,7 +53,7 @@ impl Replies {
     }
 }
 
-/// The replicas that refuse an operation for good. Temporary refusals do not count, because the client repeats the request.
+/// The replicas that refuse an operation permanently. Temporary refusals do not count, because the client repeats the request.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     by: BTreeMap<ReplicaId, Refused>,
@@ -81,7 +81,7 @@ impl Refusals {
         (self.by.len() >= size.weak_quorum()).then(|| self.reason())?
     }
 
-    /// Returns a reason of the most frequent kind, so that a faulty replica cannot hide that of the others.
+    /// Returns a reason of the most frequent kind, so that a faulty replica cannot hide the reason that the correct ones give.
     fn reason(&self) -> Option<Refused> {
         let alike = |refused: &Refused| {
             let kind = std::mem::discriminant(refused);

@@ -83,7 +83,7 @@ impl Requests {
         messages
     }
 
-    /// Sends a request to one replica again, as if this replica had not answered.
+    /// Sends a request to one replica again, and marks it as unanswered there.
     pub(super) fn ask_again(
         &mut self,
         request: RequestId,

@@ -90,7 +90,7 @@ impl RttEstimates {
         let took = now.since(asked.at);
         let answering = self.answering.entry(replica).or_default();
         answering.rtt.note(took.min(TIMEOUT_MAX));
-        // A longer RTT does not show a queue. The replica was disconnected, or had something to prepare.
+        // A longer RTT is no sign of a queue: the replica was disconnected, or had to prepare the answer.
         if took < TIMEOUT_MAX {
             let [at_once, stored] = &mut answering.kinds;
             let kind = if asked.is_logged { stored } else { at_once };

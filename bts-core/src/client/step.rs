@@ -174,7 +174,7 @@ impl Step<'_> {
         request
     }
 
-    /// Sends a request with an id that was drawn before.
+    /// Sends a request with an id that was allocated before.
     pub(super) fn ask_as(
         &mut self,
         request: RequestId,
@@ -196,7 +196,7 @@ impl Step<'_> {
         request
     }
 
-    /// Sends a request with a body for each replica, and with an id that was drawn before.
+    /// Sends a request with a body for each replica, and with an id that was allocated before.
     pub(super) fn ask_each_as(
         &mut self,
         request: RequestId,
@@ -259,7 +259,7 @@ impl Step<'_> {
         self.out.events.push((replica, what.to_string()));
     }
 
-    /// Returns a verified value, or accuses the replica that sent it.
+    /// Returns the verified value, or reports a fault of the replica that sent it.
     pub(super) fn checked<T>(
         &mut self,
         from: ReplicaId,
@@ -292,7 +292,7 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    /// Adds a new Take to the messages to be signed. Other operations of this client leave the entry alone until [`Step::end_take`].
+    /// Adds a new Take to the messages to be signed. Other operations of this client skip the entry until [`Step::end_take`].
     pub(super) fn begin_take(
         &mut self,
         id: EntryId,

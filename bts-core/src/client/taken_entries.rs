@@ -12,7 +12,7 @@ const TAKEN_MAX: usize = 1024;
 #[derive(Debug, Default)]
 pub(super) struct TakenEntries {
     in_flight: BTreeMap<EntryId, OperationId>,
-    /// Operations that wait for the end of another one's attempt.
+    /// Operations that wait until the attempt of another operation has ended.
     waiting: BTreeMap<EntryId, BTreeSet<OperationId>>,
     /// Operations whose wait is over.
     freed: BTreeSet<OperationId>,

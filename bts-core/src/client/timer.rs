@@ -10,8 +10,8 @@ pub(super) struct Backoff {
     not_before: Time,
 }
 
-/// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas tell it of a limited
-/// number of entries, and then wait for the next request.
+/// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas push a limited number
+/// of entries to it, and then wait for the next request.
 const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {

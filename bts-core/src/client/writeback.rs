@@ -42,8 +42,8 @@ impl WriteBack {
         sent.map(|(_, hash)| *hash)
     }
 
-    /// Returns whether a new request must go to the replicas that lack the content. Repeats the newest request instead if
-    /// it went to all of them and some have not answered.
+    /// Returns whether the replicas that lack the content need a new request. If the newest request went to all of them and some
+    /// have not answered, waits or repeats that request instead.
     pub(super) fn is_due(
         &mut self,
         step: &mut Step<'_>,

@@ -40,8 +40,8 @@ impl Statement {
         }
     }
 
-    /// Returns whether two statements name different values in one ballot. A correct replica does not vote for both with the same
-    /// kind of vote.
+    /// Returns whether two statements name different values in one ballot. A correct replica never gives the same kind of vote for
+    /// both.
     pub fn is_rival_of(&self, other: &Self) -> bool {
         (&self.id, self.ballot) == (&other.id, other.ballot) && self.hash != other.hash
     }
@@ -355,8 +355,8 @@ impl Verifier {
         Ok(self.valid(certificate, statement))
     }
 
-    /// Verifies the proof that an earlier configuration decided this. Such a certificate has no votes, and the kind of
-    /// commit votes.
+    /// Verifies the proof that an earlier configuration decided this. Such a certificate has the kind `Commit`, and
+    /// contains no votes.
     fn carried(
         &self,
         certificate: Certificate,
@@ -419,7 +419,7 @@ impl Verifier {
     }
 }
 
-/// Decodes a vote, and refuses all but its canonical encoding. So equal votes have the same payload, and fit into one
+/// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload, and fit into one
 /// certificate.
 fn decode_canonical(payload: &[u8]) -> Result<Statement, InvalidMessage> {
     let statement: Statement =

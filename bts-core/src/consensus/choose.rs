@@ -33,7 +33,7 @@ impl<V: Value> Choice<V> {
         }
     }
 
-    /// Returns the value that a correct proposer proposes: the permitted one with the lowest rank.
+    /// Returns the value that a correct proposer chooses: the permitted one with the lowest rank.
     pub fn pick<R: Ord>(&self, rank: impl Fn(&V) -> R) -> TakeHash {
         match self {
             Self::Forced(hash) => *hash,
@@ -108,8 +108,8 @@ pub fn choose<V: Value>(
     })
 }
 
-/// Returns the values that a choice on these promises depends on. A proposal carries them, and a replica that checks the
-/// proposal looks at no others, so that it sees what the proposer saw.
+/// Returns the values that a choice on these promises depends on. A proposal carries these values. Replicas check it with these
+/// values only, so they see what the proposer saw.
 pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHash, V> {
     let values = promises.iter().flat_map(|promise| {
         let first = promise.first().into_iter();

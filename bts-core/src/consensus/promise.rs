@@ -1,4 +1,4 @@
-//! Promises, which replicas send when they enter a ballot, and when a promise is *valid* (R-5.1b, R-5.1c).
+//! Promises, which replicas send when they enter a ballot (R-5.1b), and the rules for a *valid* promise (R-5.1c).
 
 use std::collections::BTreeMap;
 
@@ -124,7 +124,7 @@ impl<V: Value> ValidPromise<V> {
     }
 
     /// Returns whether these are different promises of one replica for one ballot. A correct replica repeats its promise
-    /// unchanged, so the two prove that this one is faulty.
+    /// unchanged, so two different ones prove that the replica is faulty.
     pub fn contradicts(&self, other: &Self) -> bool {
         let (one, two) = (self.payload(), other.payload());
         let same_ballot = (&one.id, one.ballot) == (&two.id, two.ballot);

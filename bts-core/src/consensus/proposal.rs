@@ -18,7 +18,7 @@ pub enum Unjustified {
     Forged(InvalidMessage),
     /// The policy allows none of the values that a promise names, as far as this replica knows them.
     NothingAllowed,
-    /// The proposer knows other values than this replica. Neither need be at fault.
+    /// The proposer knows other values than this replica. Both may be correct.
     OtherValues,
 }
 

@@ -14,8 +14,8 @@ pub struct Votes {
 }
 
 impl Votes {
-    /// Counts a vote in this instance. If it conflicts with an earlier one, the replica is faulty. Then returns both votes as
-    /// evidence, and still counts the earlier one.
+    /// Counts a vote in this instance. If the vote conflicts with an earlier one of the same voter, keeps the earlier vote, and
+    /// returns both as evidence.
     pub fn count(&mut self, vote: VerifiedVote) -> Option<[SealedVote; 2]> {
         let place = (vote.sealed().kind, vote.replica());
         let Some(earlier) = self.latest.get_mut(&place) else {
@@ -31,7 +31,7 @@ impl Votes {
         None
     }
 
-    /// Returns whether a prepare or commit vote has arrived, so that some replica no longer waits for first votes.
+    /// Returns whether a prepare or commit vote has arrived. Such a vote shows that its sender no longer waits for first votes.
     pub fn has_later(&self) -> bool {
         let kinds = [VoteKind::Prepare, VoteKind::Commit].into_iter();
         kinds.flat_map(|kind| self.of(kind)).next().is_some()
@@ -54,7 +54,7 @@ impl Votes {
         prepared.or_else(|| self.most(VoteKind::First, size.quorum(), size))
     }
 
-    /// Returns how many first votes the value with the most of them has, and whether there are votes for another one.
+    /// Returns the number of first votes for the leading value, and whether another value has any.
     pub fn leading(&self) -> (usize, bool) {
         let equal = |vote: &VerifiedVote| self.equal_to(vote).count();
         let most = self.of(VoteKind::First).map(equal).max().unwrap_or(0);

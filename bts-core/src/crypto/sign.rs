@@ -155,7 +155,7 @@ impl Signer {
         }
     }
 
-    /// Adds the signatures that it makes to a cache of verified signatures. So they need no check when they come back, for
+    /// Makes the signer add its signatures to a cache of verified signatures. They then need no check when they come back, for
     /// example in certificates.
     #[must_use]
     pub fn remembering(self, roots: VerifiedRoots) -> Self {

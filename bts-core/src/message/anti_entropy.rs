@@ -26,7 +26,7 @@ pub struct RangeContents {
     pub from: Option<EntryId>,
     /// The last id that the reply covers. The reply covers only a part of the range if there are too many contents.
     pub upto: Option<EntryId>,
-    /// The contents that the sender holds, ordered by id and hash. `None` if they are those of the request.
+    /// The contents that the sender holds, ordered by id and hash. `None` if their digest equals that of the request.
     #[serde(deserialize_with = "codec::at_most_if_any::<RANGE_CONTENTS_MAX, _, _>")]
     pub items: Option<Vec<(EntryId, ContentHash)>>,
 }

@@ -28,7 +28,7 @@ const ASK_BATCH_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Collector {
-    /// Decisions to check, because something changed about them.
+    /// Decisions whose state has changed since the last check.
     changed: BTreeSet<HashedId>,
     /// The settled watermark that the client of each session reported.
     watermarks: BTreeMap<ClientRef, TakeNumber>,

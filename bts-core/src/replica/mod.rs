@@ -1,5 +1,5 @@
 //! The replica, a state machine. This file passes each input to its handler. Most handlers belong to a component, which owns its
-//! state. Those in `on_*.rs` concern several components. All of them collect their effects in the `Context`.
+//! state. The handlers in `on_*.rs` concern several components. All handlers collect their effects in the `Context`.
 
 mod anti_entropy;
 mod collector;
@@ -90,7 +90,7 @@ pub enum Input {
 #[derive(Debug)]
 pub struct Replica {
     ctx: Context,
-    /// When it handled its first input.
+    /// When the replica handled its first input.
     began: Option<Time>,
     /// Takes that are not decided yet.
     instances: Instances,
@@ -131,7 +131,7 @@ impl Replica {
             false => self.handle_running(input),
         }
         if self.ctx.effects.last() > logged {
-            self.streams.tell_position_soon(&mut self.ctx);
+            self.streams.announce_position_soon(&mut self.ctx);
         }
         self.ctx.effects.drain_into(out);
     }
@@ -198,7 +198,7 @@ impl Replica {
         }
     }
 
-    /// Returns when the replica wants an [`Input::Tick`], and what for.
+    /// Returns the time of the next [`Input::Tick`] that the replica needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let has_ended = self.stopped().is_some();
         let rests = !self.ctx.can_log() || has_ended;
@@ -353,7 +353,7 @@ impl Replica {
                 Timer::Pass(peer) => {
                     self.anti_entropy.on_pass_timer(&mut self.ctx, peer);
                 }
-                Timer::Tell => self.streams.on_tell_timer(&mut self.ctx),
+                Timer::Announce => self.streams.on_announce_timer(&mut self.ctx),
                 Timer::Votes => {}
             }
         }

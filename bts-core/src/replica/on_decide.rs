@@ -15,7 +15,7 @@ use crate::message::{FetchKey, PeerMessage};
 use crate::time::Span;
 
 /// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
-const TELL_AFTER: Span = Span::from_millis(20);
+const ANNOUNCE_AFTER: Span = Span::from_millis(20);
 
 /// The result of an attempt to apply a decision.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,7 +81,9 @@ impl Replica {
         self.ctx.log(Change::Decided(Arc::clone(decided)));
         self.ctx.count(counters::DECIDED);
         self.applied(decided);
-        self.ctx.effects.arm(Timer::Tell, self.ctx.now + TELL_AFTER);
+        self.ctx
+            .effects
+            .arm(Timer::Announce, self.ctx.now + ANNOUNCE_AFTER);
         self.readers
             .on_taken(id, decided.take().client, self.ctx.now);
         self.instances.note_decision_time(&self.ctx, decided);

@@ -1,6 +1,6 @@
 //! The end of sessions (R-6.12; A5, C3, E7). After the end of a session, no client needs the outcomes of its Takes. So replicas
-//! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas know already may
-//! still win. The client itself ends its session, or another one with the same client key does.
+//! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas already know may
+//! still win. A session is ended by its own client, or by another client with the same client key.
 
 use super::record::Change;
 use super::{Principal, Replica};
@@ -28,7 +28,7 @@ impl Replica {
         self.ctx.reply(from, request, ReplyBody::Ack);
     }
 
-    /// Ends a session because a peer was told of its end.
+    /// Ends a session whose signed end a peer has relayed.
     pub(super) fn on_session_ended(&mut self, from: ReplicaId, end: SignedBytes) {
         match self.ctx.verifier.end(end) {
             Ok(end) => {

@@ -106,7 +106,7 @@ impl Replica {
         open.iter().for_each(|key| self.ctx.close_fetch(key));
     }
 
-    /// Asks the peers for the decision about an entry that this replica reported, and that is gone according to a client (E5).
+    /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
     pub(super) fn on_dropped(&mut self, from: ClientRef, id: &EntryId) {
         if self.ctx.state.is_known(id) {
             let key = FetchKey::Decision(id.clone());

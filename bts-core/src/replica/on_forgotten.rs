@@ -1,5 +1,5 @@
 //! Removal without a decision (R-6.3, R-4.5a). A replica that missed a decision cannot fetch it once its peers have forgotten it.
-//! It believes `f+1` peers that say so, because one of them is correct.
+//! It removes the entry when `f+1` peers say that they have forgotten the decision, because one of them is correct.
 
 use super::ranges::WriterSession;
 use super::record::Change;

@@ -79,8 +79,8 @@ impl Replica {
                 return self.ctx.refuse(from, request, refused);
             }
             self.ctx.count("write-back stored");
-            // No quota limits what peers do with the entry, so a client that signs many contents must not cause much of this
-            // work. Anti-entropy finds the further contents.
+            // Relaying causes work at the peers that no quota limits. So a client that signs many contents must not get all of them
+            // relayed. Anti-entropy finds the others.
             if let ContentProof::Entry(entry) = proof
                 && self.ctx.state.hashes(id).nth(CONTENTS_PER_ID_MAX).is_none()
             {
@@ -185,7 +185,7 @@ impl Replica {
     }
 
     /// Inserts a content of a written entry, unless it is held or its entry was removed. A second content of one id proves that
-    /// the writer is faulty, and is stored all the same. If the quota of the writer is full, `copied_for` is the client
+    /// the writer is faulty, and is stored too. If the quota of the writer is full, `copied_for` is the client
     /// key to which the content is charged instead.
     pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;

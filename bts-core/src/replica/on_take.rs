@@ -63,8 +63,8 @@ impl Replica {
         instances.advance(ctx, &take.id);
     }
 
-    /// Checks a Take, and stores the content that came with it. Returns `None` if the client was answered, or if the request
-    /// was kept for later.
+    /// Checks a Take, and stores the content that came with it. Returns `None` if the client was answered, or if the request was
+    /// deferred.
     fn admit_take(
         &mut self,
         from: ClientRef,
@@ -92,7 +92,7 @@ impl Replica {
             }
         }
         if self.ctx.state.is_removed(&take.id) {
-            // The client may have won, because replicas forget its decisions when its session ends. `Removed` would tell it that
+            // Replicas forget the decisions of an ended session, so the client may have won. `Removed` would wrongly tell it that
             // another client took the entry.
             let is_forgotten = self.ctx.state.kept(&take.id).is_none();
             match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {

@@ -56,7 +56,7 @@ pub enum Principal {
 /// An event for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A client or replica sent something forged, which was refused.
+    /// The replica rejected an invalid message of a client or a peer.
     Forged {
         by: Principal,
         what: InvalidMessage,
@@ -176,8 +176,9 @@ impl Effects {
         }
     }
 
-    /// Replies to a read with entries. For an operation that takes an entry they are only hints, so they do not wait for the disk
-    /// . `Found` must not wait either: the client would drop a pushed entry if an older `Found` arrived after it.
+    /// Replies to a read with entries. For an operation that takes an entry, the replies are only hints, so they do not wait for
+    /// the disk. This must hold for both `Push` and `Found`: the client would drop a pushed entry if an older `Found`
+    /// arrived after it.
     pub(super) fn send_entries(
         &mut self,
         (to, request): (ClientRef, RequestId),
@@ -213,7 +214,7 @@ impl Effects {
         own
     }
 
-    pub(super) fn tell(&mut self, event: Event) {
+    pub(super) fn report(&mut self, event: Event) {
         self.ready.events.push(event);
     }
 
@@ -225,7 +226,7 @@ impl Effects {
         out.events.append(&mut self.ready.events);
     }
 
-    /// Notes a durable record of an earlier run. Returns false if its number does not rise.
+    /// Notes a durable record of an earlier run. Returns false if its number is not above that of the previous record.
     pub(super) fn replay(&mut self, lsn: Lsn) -> bool {
         let rises = lsn > self.last;
         if rises {

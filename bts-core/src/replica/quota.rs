@@ -20,7 +20,7 @@ pub(super) enum Quota {
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
     used: BTreeMap<Quota, u64>,
-    /// The contents that count for `Copies`, with the client key that they count for.
+    /// The contents that are charged to `Copies`, each with the client key that is charged.
     copies: BTreeMap<ContentHash, PublicKey>,
     /// For each client key, the bytes of removed replacements that kept decisions still contain.
     removed_replacements: BTreeMap<PublicKey, i64>,
@@ -92,7 +92,7 @@ impl Quotas {
     }
 }
 
-/// Returns how many bytes a content counts for: its encoded body, and an allowance for the write-ahead log and the indexes.
+/// Returns the bytes that are charged for a content: its encoded body, and an allowance for the write-ahead log and the indexes.
 pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     let keys = attributes.map_or(0, |attributes| {
         let lists = [&attributes.read, &attributes.take];
@@ -103,7 +103,7 @@ pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     bounded(encoded) + CONTENT_OVERHEAD_BYTES + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
 }
 
-/// Returns how many bytes the replacement of a Take counts for, or 0 if there is none.
+/// Returns the bytes that are charged for the replacement of a Take, or 0 if there is none.
 pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     let replacement = take.replacement.as_ref();
     replacement.map_or(0, |replacement| {
@@ -114,8 +114,8 @@ pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     })
 }
 
-/// Returns how many more bytes a content counts for if its entry has other contents. A Take removes all contents in one step, so
-/// each further one counts for more than the one before it.
+/// Returns the extra charge for a content whose entry already has other contents. A Take must remove all contents in one step, so
+/// the charge grows with their number.
 pub(super) fn surcharge(other_contents: usize) -> u32 {
     let others = u32::try_from(other_contents).unwrap_or(u32::MAX);
     others.saturating_mul(FURTHER_CONTENT_BYTES)

@@ -20,7 +20,7 @@ use crate::verified::{Verified, Verifier};
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A content of an entry. If the quota of its writer was full, it counts for another client key.
+    /// A content of an entry. If the quota of its writer was full, the content is charged to another client key.
     Entry(SignedBytes, Option<PublicKey>),
     /// The first vote of an instance, for this Take.
     FirstVote(SignedBytes),

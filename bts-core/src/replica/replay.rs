@@ -1,6 +1,6 @@
-//! Restart. A replica restores its state from its write-ahead log. It is bound by everything that it has sent, because it
-//! had logged that before. Sessions, absence checks, blocked operations and reservations are lost. So are the received
-//! messages about pending instances, but clients and peers repeat them.
+//! Restart. A replica restores its state from its write-ahead log. It never contradicts a message that it sent before the
+//! restart, because it had logged the records behind the message. Sessions, absence checks, blocked operations and
+//! reservations are lost. So are the received messages about pending instances, but clients and peers repeat them.
 
 use std::sync::Arc;
 

@@ -184,7 +184,7 @@ impl DurableState {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
-    /// Returns whether this is version 0 of a key, and this version is present although nobody wrote it.
+    /// Returns whether this is version 0 of a key, and is present. Nobody writes this version.
     fn is_unwritten_key(&self, id: &EntryId, hash: &ContentHash) -> bool {
         key::is_unwritten(id)
             && *hash == key::UNWRITTEN
@@ -240,8 +240,8 @@ impl DurableState {
         self.acceptors.get(id).map(|state| &**state)
     }
 
-    /// Returns the swaps in a space that may still win, and in whose instances the replica voted or promised before it logged
-    /// `until`.
+    /// Returns the swaps in a space that may still win. Ignores instances in which the replica first voted or promised after the
+    /// record `until`.
     pub(super) fn undecided_swaps(
         &self,
         space: &SpaceName,
@@ -298,12 +298,12 @@ impl DurableState {
         self.present.after(after)
     }
 
-    /// Returns how many bytes a present content counts for.
+    /// Returns the bytes that are charged for a present content.
     pub(super) fn charge(&self, id: &EntryId, hash: &ContentHash) -> Option<u64> {
         self.present.find(id, hash).map(PresentContent::charge)
     }
 
-    /// Returns the quota for which a present content counts.
+    /// Returns the quota to which a present content is charged.
     pub(super) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
         Some(
             self.quotas
@@ -311,7 +311,7 @@ impl DurableState {
         )
     }
 
-    /// Returns how many bytes a content will count for once it is inserted.
+    /// Returns the bytes that will be charged for a content once it is inserted.
     pub(super) fn charge_of_new(&self, content: &HeldContent) -> u64 {
         let charge = charge_of(&content.tuple, content.attributes.as_ref());
         let others = self.present.count(&content.id);

@@ -15,14 +15,14 @@ use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchKey, PeerMessage};
 use crate::time::Span;
 
-/// The replica asks for a decision that a peer has applied if the votes do not arrive within this time.
+/// After a peer has announced a decision, the replica waits this long for the votes. Then it fetches the decision.
 pub(super) const EXPECT_WITHIN: Span = Span::from_millis(50);
 /// Delay before the replica reports the end of its stream and write-ahead log. Peers use the report to detect lost messages and
 /// old copies of this log. It is repeated twice, at growing intervals.
 const POSITION_AFTER: Span = Span::from_millis(500);
 const POSITION_TIMES: u32 = 3;
 /// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
-const TELL_MORE_AFTER: Span = Span::from_millis(10);
+const ANNOUNCE_MORE_AFTER: Span = Span::from_millis(10);
 /// Maximum number of a peer's announcements that the replica remembers until it applies their decisions.
 const EARLY_MAX: usize = 64 * 1024;
 
@@ -35,8 +35,11 @@ pub(super) struct Streams {
     sent: BTreeMap<ReplicaId, Lsn>,
     /// Number after the last decision that was received from each peer.
     received: BTreeMap<ReplicaId, u64>,
+    /// The announcements of peers for decisions that this replica has not applied yet.
     early: BTreeMap<EntryId, BTreeMap<ReplicaId, TakeHash>>,
+    /// The number of these announcements of each peer.
     early_of: BTreeMap<ReplicaId, usize>,
+    /// How many more times the replica announces the end of its stream.
     positions_left: u32,
 }
 
@@ -126,7 +129,7 @@ impl Streams {
         self.received.insert(from, next);
     }
 
-    /// Asks peers to go on with streams that were paused, if there is room again.
+    /// Asks peers to resume their paused streams, if the limit on fetches allows it again.
     fn resume_paused(&mut self, ctx: &mut Context) {
         for peer in ctx.fetches.paused.iter() {
             if ctx.may_fetch_for(peer) {
@@ -137,8 +140,8 @@ impl Streams {
         }
     }
 
-    /// Notes a decision that a peer has applied. Returns false if it is unknown here and there is no room to ask for it. Then the
-    /// peer must send it again, because this replica would miss it for good (E5).
+    /// Notes a decision that a peer has applied. Returns false if this replica lacks the decision, and the limit on fetches is
+    /// reached. The peer must then announce the decision again, or this replica would never get it (E5).
     fn note_applied(
         &mut self,
         ctx: &mut Context,
@@ -183,12 +186,12 @@ impl Streams {
     pub(super) fn on_resume(&mut self, ctx: &mut Context, from: ReplicaId, next: u64) {
         let received = Lsn(next.saturating_sub(1)).min(self.last);
         self.sent.insert(from, received);
-        ctx.effects.arm(Timer::Tell, ctx.now);
-        self.tell_position_soon(ctx);
+        ctx.effects.arm(Timer::Announce, ctx.now);
+        self.announce_position_soon(ctx);
     }
 
     /// Sends connected peers the decisions that were applied since the last time.
-    pub(super) fn on_tell_timer(&mut self, ctx: &mut Context) {
+    pub(super) fn on_announce_timer(&mut self, ctx: &mut Context) {
         self.resume_paused(ctx);
         let batch = ctx.options.limits.applied_batch;
         let mut more = false;
@@ -209,19 +212,20 @@ impl Streams {
             ctx.effects.send_peer(peer, message);
         }
         if more {
-            ctx.effects.arm(Timer::Tell, ctx.now + TELL_MORE_AFTER);
+            ctx.effects
+                .arm(Timer::Announce, ctx.now + ANNOUNCE_MORE_AFTER);
         }
     }
 
-    /// Plans to tell the peers the end of this replica's stream and write-ahead log.
-    pub(super) fn tell_position_soon(&mut self, ctx: &mut Context) {
+    /// Schedules the announcement of the end of this replica's stream and write-ahead log.
+    pub(super) fn announce_position_soon(&mut self, ctx: &mut Context) {
         if self.positions_left < POSITION_TIMES {
             self.positions_left = POSITION_TIMES;
             ctx.effects.arm(Timer::Position, ctx.now + POSITION_AFTER);
         }
     }
 
-    /// Tells connected peers the end of this replica's stream and write-ahead log.
+    /// Announces to connected peers the end of this replica's stream and write-ahead log.
     pub(super) fn on_position_timer(&mut self, ctx: &mut Context) {
         let Some(left) = self.positions_left.checked_sub(1) else {
             return;

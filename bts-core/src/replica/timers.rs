@@ -21,15 +21,15 @@ pub(super) enum Timer {
     Instance(HashedId),
     /// Offers an entry to further blocked `in`s.
     Offer(HashedId),
-    /// Tells peers the end of this replica's stream.
+    /// Announces the end of this replica's stream.
     Position,
     /// Closes the instances of skipped versions.
     Skipped,
     /// Continues the anti-entropy pass with a peer.
     Pass(ReplicaId),
-    /// Tells peers which decisions were applied.
-    Tell,
-    /// Sends first votes. It has no handler, because they are sent after every input.
+    /// Announces the decisions that the replica has applied.
+    Announce,
+    /// Sends first votes. This timer only wakes the replica, which sends due votes after every input.
     Votes,
 }
 
@@ -46,7 +46,7 @@ impl Timer {
             Self::Position => "position in the stream",
             Self::Skipped => "instances of skipped versions",
             Self::Pass(_) => "anti-entropy with a peer",
-            Self::Tell => "applied decisions",
+            Self::Announce => "applied decisions",
             Self::Votes => "votes to send",
         }
     }

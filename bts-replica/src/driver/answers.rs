@@ -1,8 +1,7 @@
-//! Sends answers to clients, and limits those that wait to be read.
+//! Sends answers to clients, and limits the queues of unsent answers.
 //!
-//! Each connection has a bounded queue. There are also limits for the queues of one client key, and for all queues together. If
-//! one of these is exceeded, the driver takes the client key with the most waiting bytes, and disconnects its session with the
-//! longest queue.
+//! Each connection has a bounded queue. There are also limits for the queues of one client key, and for all queues together. Above
+//! a limit, the driver finds the client key with the most queued bytes, and disconnects that key's session with the longest queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,7 +24,7 @@ use crate::store::Store;
 /// at least `LONG_ANSWER_BYTES`.
 const SENDING_TIME_PER_KIB: Duration = Duration::from_micros(4);
 const LONG_ANSWER_BYTES: usize = 4 << 10;
-/// The driver checks the queue limits each time after this many bytes of answers, so the queues can exceed the limits by as much.
+/// The driver checks the queue limits whenever it has queued this many bytes. So the queues can exceed the limits by this amount.
 const CHECK_BYTES: usize = 4 << 20;
 
 impl<M: StateMachine, S: Store, F> Driver<M, S, F>

@@ -150,8 +150,8 @@ where
         shortage.is_some_and(|shortage| shortage.is_total)
     }
 
-    /// Returns whether the driver may take more from the inbox. The limit also bounds how much of the reserve is used by entries
-    /// that arrive before the replica refuses them.
+    /// Returns whether the driver may take more from the inbox. New entries may use some of the disk's reserve before the replica
+    /// begins to refuse them. This limit also bounds that amount.
     pub(super) fn takes_more(&self) -> bool {
         self.next_commit.records.len() < WAITING_MAX && self.next_commit.bytes < WAITING_BYTES_MAX
     }

@@ -1,7 +1,7 @@
 //! Start-time fair queueing: shares time evenly among public keys that have something waiting.
 //!
-//! The public key that has used the least time is next. A public key that was idle starts level with the public key served last,
-//! so idle time is no credit. A public key that used more stays behind, even if it leaves and comes back.
+//! The public key that has used the least time is next. After an idle period, a key continues at the virtual time, so it earns no
+//! credit while it is idle. A key that is ahead of the virtual time keeps this debt, even if it disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(super) struct Schedule<K> {
     waiting: BTreeSet<(Duration, K)>,
     /// A public key without an entry has used `virtual_time`.
     used: BTreeMap<K, Duration>,
-    /// The virtual time: what the public key served last had used before its turn. No waiting key has used less.
+    /// The virtual time: the time that the last served key had used when its turn began. No waiting key has used less.
     virtual_time: Duration,
 }
 

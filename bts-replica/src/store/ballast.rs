@@ -34,7 +34,7 @@ impl Ballast {
         Ok(())
     }
 
-    /// Writes the file again if there is room for another one of the same size.
+    /// Writes the file again if the disk has room for twice its size.
     pub(super) fn recreate(&mut self) -> io::Result<()> {
         if self.exists {
             return Ok(());

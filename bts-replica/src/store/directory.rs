@@ -1,4 +1,5 @@
-//! The file system, as the write-ahead log sees it. Tests use one that stops after any step, and loses what was not synced.
+//! The file system, as the write-ahead log sees it. Tests use a simulated one, which can crash after any step and then loses
+//! unsynced data.
 
 use std::fmt::Debug;
 use std::fs::{self, File};

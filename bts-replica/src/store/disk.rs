@@ -24,7 +24,7 @@ use super::segments::{LogDir, Segments};
 use super::space::DiskSpace;
 use super::{Commit, Log, Store, StoreError};
 
-/// Maximum number of bytes of records in one commit. Longer ones are divided.
+/// Maximum number of bytes of records in one commit. Longer commits are split.
 const COMMIT_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// Maximum capacity of the buffer that is kept for the next commit.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -55,9 +55,9 @@ pub(crate) struct DiskStore {
 /// Whether commits are possible.
 #[derive(Debug)]
 enum Writing {
-    /// No. The store was opened for reading, or is closed.
+    /// The store was opened for reading, or is closed.
     Never,
-    /// No. An operation failed, and the write-ahead log must be replayed first.
+    /// An operation failed, and the write-ahead log must be replayed first.
     Failed,
     Open(Box<Segments>),
 }
@@ -113,7 +113,7 @@ impl DiskStore {
             tracing::warn!("{path}: cannot reserve disk space for a full disk: {error}");
         }
         store.dir.set_closed(None)?;
-        store.take_over(examined)?;
+        store.prepare_for_commits(examined)?;
         let found = match (is_new, closed) {
             (true, _) => StateAtOpen::Created,
             (false, Some(_)) => StateAtOpen::Clean,
@@ -166,7 +166,7 @@ impl DiskStore {
     }
 
     /// Prepares the log for commits.
-    fn take_over(&mut self, examined: Examined) -> Result<(), StoreError> {
+    fn prepare_for_commits(&mut self, examined: Examined) -> Result<(), StoreError> {
         if let Some(torn) = examined.torn {
             let path = self.log_dir.path.join(torn.file.to_string());
             tracing::warn!(
@@ -176,7 +176,7 @@ impl DiskStore {
                 torn.end
             );
         }
-        // Until the next file has a commit, a start needs the file with the last one.
+        // Until the next file has a commit, a restart needs the file that contains the last commit.
         let last = examined.last.file;
         let holds_records = examined
             .state
@@ -328,7 +328,7 @@ impl DiskStore {
             Some(new) => self.files.replace(new),
             None => Vec::new(),
         };
-        if self.files.has_news() {
+        if self.files.has_new_obsolete() {
             gone.extend(self.files.remove_obsolete(last));
         }
         gone
@@ -408,7 +408,7 @@ impl Store for DiskStore {
             let found = examine(&self.log_dir)?;
             let examined =
                 found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is gone"))?;
-            self.take_over(examined)?;
+            self.prepare_for_commits(examined)?;
         }
         self.buffer = new_buffer();
         self.discard();

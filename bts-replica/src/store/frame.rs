@@ -79,8 +79,8 @@ pub(super) fn salt_of(found: &[u8; HEADER_BYTES]) -> Option<Salt> {
     (header(salt) == *found).then_some(*salt)
 }
 
-/// Writes the header of the frame that begins at `start` in `buffer`, with room for its header before the body. `at` is the
-/// position of the frame in the file. Returns the hash of the frame.
+/// Fills in the header of the frame that begins at `start` in `buffer`. The caller has left room for the header before the body.
+/// `at` is the position of the frame in the file. Returns the hash of the frame.
 pub(super) fn finish(
     buffer: &mut Vec<u8>,
     start: usize,

@@ -31,7 +31,7 @@ pub(super) struct LogFiles {
     /// Files that are being compacted. They are removed when this is done.
     busy: Vec<FileId>,
     /// Whether records of complete files became obsolete since the last check.
-    has_news: bool,
+    has_new_obsolete: bool,
 }
 
 /// Totals of the whole write-ahead log.
@@ -62,8 +62,8 @@ impl LogFiles {
         self.active.push(lsn, length)
     }
 
-    /// Returns whether the current segment can take a record with this number. It must be above all others, and not too far from
-    /// the first.
+    /// Returns whether the current segment can take a record with this number. The number must be above all others, and not too far
+    /// from the first one.
     pub(super) fn admits(&self, lsn: u64) -> bool {
         self.active.admits(lsn)
     }
@@ -86,7 +86,7 @@ impl LogFiles {
         let mut live = std::mem::take(&mut self.active);
         live.shrink();
         self.active_bytes = 0;
-        self.has_news = true;
+        self.has_new_obsolete = true;
         if let Some(complete) = complete {
             self.held.push(Held { complete, live });
         }
@@ -111,7 +111,7 @@ impl LogFiles {
     /// Marks a record as obsolete. Ignores records that do not exist.
     pub(super) fn mark_obsolete(&mut self, lsn: u64) {
         match self.index_of(lsn) {
-            Some(index) => self.has_news |= self.held[index].live.mark_obsolete(lsn),
+            Some(index) => self.has_new_obsolete |= self.held[index].live.mark_obsolete(lsn),
             None => drop(self.active.mark_obsolete(lsn)),
         }
     }
@@ -125,8 +125,8 @@ impl LogFiles {
     }
 
     /// Returns whether records became obsolete since the last check.
-    pub(super) fn has_news(&self) -> bool {
-        self.has_news
+    pub(super) fn has_new_obsolete(&self) -> bool {
+        self.has_new_obsolete
     }
 
     /// Removes the files without live records, and returns them. The file with the last record stays, so that the numbers of
@@ -143,13 +143,13 @@ impl LogFiles {
 
     /// Causes another check of all files, because the disk is full.
     pub(super) fn look_again(&mut self) {
-        self.has_news = true;
+        self.has_new_obsolete = true;
     }
 
     /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest file, because its records may soon be
     /// obsolete.
     pub(super) fn choose(&mut self, is_short: bool) -> Vec<CompleteFile> {
-        self.has_news = false;
+        self.has_new_obsolete = false;
         let mut run = Run::default();
         let old = self.held.split_last().map_or(&[][..], |(_, old)| old);
         for held in old {
@@ -195,7 +195,7 @@ impl LogFiles {
         for held in &mut new {
             held.live.retain(|lsn| self.is_live(lsn));
         }
-        self.has_news = true;
+        self.has_new_obsolete = true;
         let old = self.held.splice(from..from + busy.len(), new);
         old.map(|held| held.complete.file).collect()
     }

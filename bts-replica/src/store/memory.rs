@@ -5,7 +5,7 @@ use bts_core::replica::Unreplayable;
 
 use super::{Commit, Log, Store, StoreError};
 
-/// Discards all records. This is safe because the peers remember the incarnation, and refuse the next one (A8). So the replica
+/// Discards all records. This is safe because a restart creates a new incarnation, which the peers refuse (A8). So the replica
 /// cannot return without its votes.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryStore {

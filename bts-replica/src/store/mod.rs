@@ -1,5 +1,5 @@
-//! The write-ahead log of a replica (docs/storage.md). Each commit stores the records that arrived during the previous one, and
-//! deletes obsolete records.
+//! The store: the write-ahead log of a replica on disk (docs/storage.md). Each commit stores the records that arrived during the
+//! previous one, and deletes obsolete records.
 
 mod ballast;
 mod compact;
@@ -74,18 +74,18 @@ pub(crate) trait Store: Send + 'static {
     /// Makes a commit durable, and returns the number of the last record in the log.
     fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError>;
 
-    /// Does a small part of the background work, such as preparing files for the next commits. Returns whether there is more that
-    /// should not wait for the next commit.
+    /// Does a small part of the background work, such as preparing files for the next commits. Returns whether the caller should
+    /// call this again without waiting for the next commit.
     fn maintain(&mut self) -> Result<bool, StoreError> {
         Ok(false)
     }
 
-    /// Returns what there is room for.
+    /// Returns how much room the disk has.
     fn room(&mut self) -> Result<Room, StoreError> {
         Ok(Room::Enough)
     }
 
-    /// Returns what there is room for after [`StoreError::Full`]. Fails while nothing can be stored.
+    /// Returns how much room the disk has after [`StoreError::Full`]. Fails while nothing can be stored.
     fn find_room(&mut self) -> Result<Room, StoreError> {
         self.room()
     }

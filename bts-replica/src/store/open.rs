@@ -314,7 +314,7 @@ fn refuse_later(
     }
 }
 
-/// Returns what a commit contains besides its records, and counts these.
+/// Counts the records of a commit, and returns its other contents.
 fn read_changes(
     log_dir: &LogDir,
     reader: &FrameReader,

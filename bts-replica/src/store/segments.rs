@@ -296,8 +296,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Writes the last commit again, and makes the log durable. If only the process crashed, the commit may still be in memory.
-    /// If a sync failed, the system may not write the data again by itself.
+    /// Writes the last commit again, and makes the log durable. After a crash of the process, the commit may exist only in the page
+    /// cache. After a failed sync, the system may never write these pages unless they are written again.
     pub(super) fn rewrite_last_commit(
         &mut self,
         last: Tail,

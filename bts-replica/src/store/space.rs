@@ -50,8 +50,8 @@ impl DiskSpace {
         self.is_short
     }
 
-    /// Returns what there is room for. If the ballast is gone, this is at most the reserve: a write has found the disk full, even
-    /// if the file system reports free space.
+    /// Returns how much room the disk has. If the ballast is gone, the result is `Reserve` at best: a write has found the disk
+    /// full, even if the file system reports free space.
     pub(super) fn look(
         &mut self,
         dir: &dyn Directory,

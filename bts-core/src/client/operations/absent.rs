@@ -18,7 +18,7 @@ const ROUNDS_MAX: usize = 4;
 pub(super) struct Absence {
     rounds: Vec<Round2>,
     again: Backoff,
-    /// How long the client waits for answers to round 2 before it also tries something else.
+    /// How long the client waits only for answers to round 2.
     timeout: Span,
 }
 
@@ -55,7 +55,7 @@ impl Absence {
         let empty = replies.all().iter();
         let empty = empty.filter_map(|(replica, answer)| Some((*replica, answer.empty?)));
         let empty: BTreeMap<_, _> = empty.collect();
-        if empty.len() < enough || !self.has_news(&empty) {
+        if empty.len() < enough || !self.has_new_check(&empty) {
             return false;
         }
         if self.again.fires(step.now, step.timeout()) {
@@ -66,7 +66,7 @@ impl Absence {
         false
     }
 
-    /// Returns until when the client waits for answers to the last round 2, before it also tries something else.
+    /// Returns the time until which the client waits only for answers to the last round 2.
     pub(super) fn expected_until(&self) -> Option<Time> {
         self.rounds.last().map(|round| round.at + self.timeout)
     }
@@ -116,7 +116,7 @@ impl Absence {
     }
 
     /// Returns whether a replica has begun an absence check that the last round 2 did not ask about.
-    fn has_news(&self, empty: &BTreeMap<ReplicaId, AbsenceCheckId>) -> bool {
+    fn has_new_check(&self, empty: &BTreeMap<ReplicaId, AbsenceCheckId>) -> bool {
         self.rounds.last().is_none_or(|last| {
             empty
                 .iter()

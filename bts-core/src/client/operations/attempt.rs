@@ -15,7 +15,7 @@ use crate::message::{ClientBody, Refused, ReplyBody, TakeRequest};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Time after which the client repeats its Take, so that the replicas know that it waits. It doubles with each repetition.
+/// Time after which the client repeats its Take, to show the replicas that it still waits. The time doubles with each repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
 /// Minimum repetition interval after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
@@ -136,8 +136,8 @@ impl Attempt {
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
                 let is_fact = self.lost.len() >= size.weak_quorum();
-                // Replicas also say "removed" if they have forgotten that this Take won. That happens only after another client
-                // has ended this client's session, because this client was away for long.
+                // Replicas also say "removed" if this Take won and they have forgotten the decision. They forget it only if this
+                // client was unreachable for so long that another client has ended its session.
                 is_fact.then_some(match was_away {
                     true => AttemptOutcome::Refused(Refused::SessionEnded),
                     false => AttemptOutcome::Lost,
@@ -161,7 +161,7 @@ impl Attempt {
         }
     }
 
-    /// Returns whether this client may have been away for so long that another one has ended its session.
+    /// Returns whether this client may have been unreachable for so long that another client has ended its session.
     fn may_have_lost_session(&self, step: &Step<'_>) -> bool {
         let is_recent = |at: &&Time| step.now.since(**at) < SESSION_SUSPECT_AFTER;
         let recent = self.heard.values().filter(is_recent).count();
@@ -184,7 +184,7 @@ impl Attempt {
 
     /// Decides when to repeat the Take after `q` replicas have voted for it. The replicas answer a repetition when they know
     /// which Take has won. If `F` replicas can vote in time, the client first waits for them. If some votes are late, it repeats
-    /// the Take at once. If some replicas are disconnected, the others report the result on their own.
+    /// the Take at once. If some replicas are disconnected, the others report the result without a repetition.
     fn expect_others(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);
@@ -215,8 +215,8 @@ impl Attempt {
         step.close(self.request);
     }
 
-    /// Sends the content to a replica that lacks it. Even one that named the entry may lack it after a crash, because the
-    /// reply to the `Read` of a take does not wait for the disk.
+    /// Sends the content to a replica that lacks it. A replica that reported the entry may have lost it in a crash, because replies
+    /// to the `Read` of a take do not wait for the disk.
     fn supply(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let content = verified(step, &mut self.content, &self.take.id);
         if let Some(content) = content {

@@ -125,8 +125,7 @@ impl Reading {
         step.ask_as(self.request, asked, body);
     }
 
-    /// Asks the other replicas if a thrifty quorum does not suffice (R-4.2e): it takes too long, or it reports an entry that the
-    /// client cannot return yet.
+    /// Asks the other replicas if the thrifty quorum is too slow, or reports an entry that the client cannot return yet (R-4.2e).
     fn extend_quorum(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         let Some(due_at) = self.thrifty.due_at() else {
             return;
@@ -281,7 +280,7 @@ impl Reading {
         self.on_quorum(step);
     }
 
-    /// Records an entry that a replica has reported on its own.
+    /// Records an entry that a replica has pushed.
     fn on_push(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
         if self.candidates.has_too_many_of(from) {
             return;

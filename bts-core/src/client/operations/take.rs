@@ -25,7 +25,7 @@ pub(in crate::client) struct Take {
     refused: BTreeMap<EntryId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
     is_cancelled: bool,
-    /// Saves time for this take and the next ones. The operation would also work without it.
+    /// Prefetched candidates for this take and the next ones. They only save time.
     prefetch: TakePrefetch,
 }
 
@@ -208,8 +208,8 @@ impl Take {
         self.prefetch.on_sent(step);
     }
 
-    /// Begins an `rdp` for equal tuples. The replies to it prove that the tuple was present, because they are durable, unlike
-    /// those to the `Read` of a take (R-4.2a, A9).
+    /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
+    /// to the `Read` of a take are only hints (R-4.2a, A9).
     fn decline(&mut self, step: &mut Step<'_>, choice: &ChosenEntry) {
         let space = choice.id.space().clone();
         let template = Template::from(choice.tuple.clone());

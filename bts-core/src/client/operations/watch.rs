@@ -18,7 +18,7 @@ const START_WAIT: Span = Span::from_millis(100);
 const PAUSE_MIN: Span = Span::from_millis(2);
 /// Maximum time between two requests to a replica, because the notice of a change may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// Maximum time by which unread journal pages can delay a warning. Malicious writers could otherwise delay it forever.
+/// Maximum time by which unread journal pages can delay the event `Missed`. Malicious writers could otherwise delay it forever.
 const LAG_MAX: Span = Span::from_millis(30_000);
 /// Maximum number of unconsumed events before fetching pauses.
 const UNCONSUMED_MAX: usize = 256;

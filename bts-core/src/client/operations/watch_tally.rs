@@ -13,7 +13,7 @@ use crate::time::{Span, Time};
 
 /// How long the client expects further reports of a change after the first one.
 const REPORTS_WITHIN: Span = Span::from_millis(2_000);
-/// Maximum number of removals that wait until the writing of their tuple is delivered.
+/// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
 /// Identifies a change: the hash of its id and tuple, and whether the tuple was taken.
@@ -28,11 +28,12 @@ pub(super) struct WatchTally {
     unconfirmed: BTreeMap<ReplicaId, Recent<()>>,
     /// Delivered changes with the replicas that have reported them, until all have.
     delivered: Recent<ReplicaSet>,
-    /// Confirmed removals of tuples whose writing is unconfirmed. A faulty replica could otherwise reverse the two events.
+    /// Confirmed removals that wait until the write of their tuple is confirmed. A faulty replica could otherwise reverse the two
+    /// events.
     delayed_removals: Recent<TupleChange>,
-    /// The replicas that have reported a gap since the last warning.
+    /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
-    /// The last warning covers all changes that were reported before this time.
+    /// The last `Missed` event covers all changes that were reported before this time.
     warned_until: Time,
     /// The value of `read_until` at the last check for overdue changes.
     checked_until: Time,

@@ -2,8 +2,8 @@
 //! all contents with one peer, one range of ids after the other. It runs at full speed when the peer connects, and otherwise
 //! slowly in the background. So a lost message leaves no permanent gap.
 //!
-//! Each replica fetches only for itself, and its peers do the same. The lists that peers send need no proof, because contents and
-//! decisions prove themselves.
+//! Each replica fetches only for itself, and its peers do the same. The lists that peers send need no proof, because the replica
+//! verifies each content and decision that it fetches.
 //!
 //! This file handles the messages and timers. `pass.rs` holds the state of a pass, and `range.rs` computes digests.
 
@@ -192,7 +192,7 @@ impl AntiEntropy {
                 missing.filter(|(id, hash)| ctx.state.lacks(id, hash) && pass.has_room(id));
             // Without room for new entries, nothing is fetched. A new pass begins when there is room again.
             match ctx.room {
-                Room::Enough => fetching.waiting = in_turns(missing, share, shares),
+                Room::Enough => fetching.waiting = own_share_first(missing, share, shares),
                 Room::Reserve(_) | Room::Nothing(_) => fetching.lacked = missing.count() as u64,
             }
         }
@@ -258,7 +258,7 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the entries of a writer, because their quota has no room for an entry that the peer sent.
+    /// Skips the entries of a writer whose quota has no room for an entry that the peer sent.
     pub(super) fn skip_writer_of(&mut self, peer: ReplicaId, id: &EntryId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_writer_of(id);
@@ -338,10 +338,14 @@ impl AntiEntropy {
     }
 }
 
-/// Orders missing contents for one peer. Several peers usually list the same contents to a replica that was away. The replica
-/// partitions them by hash. It asks each peer for its own share first, and then for the others in reverse order. It fetches a content twice
-/// only if a peer is slow.
-fn in_turns(missing: impl Iterator<Item = Item>, share: usize, shares: usize) -> VecDeque<Item> {
+/// Orders missing contents for one peer. After an outage, several peers usually list the same contents. The replica divides these
+/// among the peers by hash. It asks each peer for that peer's share first, and then for the other shares in reverse order. It
+/// fetches a content twice only if a peer is slow.
+fn own_share_first(
+    missing: impl Iterator<Item = Item>,
+    share: usize,
+    shares: usize,
+) -> VecDeque<Item> {
     let is_own = |(_, hash): &Item| {
         let of = usize::from(hash.0.0[0]).checked_rem(shares);
         of.is_none_or(|of| of == share)

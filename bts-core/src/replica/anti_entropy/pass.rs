@@ -20,7 +20,8 @@ const FETCHES_AT_ONCE: usize = 32;
 /// After this many consecutive ranges in which the peer listed missing contents but sent none, the pass continues in the
 /// background.
 const FRUITLESS_MAX: u32 = 4;
-/// How often a pass at full speed may be repeated because the last one fetched some of the missing contents, but not all.
+/// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of the missing contents, but not
+/// all.
 const REPEATS_MAX: u32 = 64;
 /// Initial and maximum number of possibly removed entries that the replica asks a peer about at once.
 const MAYBE_REMOVED_FIRST: usize = 16;
@@ -33,8 +34,7 @@ pub(super) struct Pass {
     pub(super) is_fast: bool,
     /// Whether another pass at full speed follows.
     again: bool,
-    /// How often a pass at full speed was repeated since the peer connected, because it had fetched some of the missing contents,
-    /// but not all.
+    /// Repetitions since the peer connected, at most [`REPEATS_MAX`].
     repeats: u32,
     /// The end of the last range that was compared, or `None` before the first.
     pub(super) after: Option<EntryId>,
@@ -123,7 +123,7 @@ impl Pass {
         self.without_room.clear();
     }
 
-    /// Forgets what the peer was asked, because the connection ended.
+    /// Drops the open requests to the peer, because the connection ended.
     pub(super) fn interrupt(&mut self) {
         self.stage = Stage::Nothing;
         self.maybe_removed = MaybeRemoved::default();
@@ -153,7 +153,7 @@ impl Pass {
             if fetching.asked.is_empty() && !fetching.waiting.is_empty())
     }
 
-    /// Returns whether the peer may ask about a range now. If so, the request counts.
+    /// Returns whether the rate limit lets the peer ask about a range now. If so, charges the request to this limit.
     pub(super) fn may_ask(&mut self, now: Time) -> bool {
         let limit = now + RANGE_EVERY.times(RANGES_AT_ONCE);
         let may = self.spent_until <= limit;
@@ -168,8 +168,8 @@ impl Pass {
         charged_to(id).is_none_or(|writer| !self.without_room.contains(writer))
     }
 
-    /// Skips the entries of a writer in this pass, because their quota has no room for an entry that the peer sent. Otherwise
-    /// these entries would delay others, and be sent in vain.
+    /// Skips the entries of a writer whose quota is full, for the rest of this pass. The replica would refuse them, and they would
+    /// delay other entries.
     pub(super) fn skip_writer_of(&mut self, id: &EntryId) {
         let Some(writer) = charged_to(id) else {
             return;

@@ -142,7 +142,7 @@ impl Context {
         };
         self.fetches.open_of.release(&account, 1);
         if !self.fetches.paused.is_empty() {
-            self.effects.arm(Timer::Tell, self.now + RESUME_AFTER);
+            self.effects.arm(Timer::Announce, self.now + RESUME_AFTER);
         }
     }
 

@@ -25,7 +25,7 @@ impl Context {
     /// Counts and reports a refusal, and sends it to the client.
     pub(in crate::replica) fn refuse(&mut self, to: ClientRef, request: RequestId, why: Refused) {
         self.rejections.refused += 1;
-        self.effects.tell(Event::Refused {
+        self.effects.report(Event::Refused {
             by: Principal::Client(to),
             why: why.to_string(),
         });
@@ -37,7 +37,7 @@ impl Context {
         if let Some(key) = self.key_of(by) {
             *self.rejections.forged.entry(key).or_default() += 1;
         }
-        self.effects.tell(Event::Forged { by, what });
+        self.effects.report(Event::Forged { by, what });
     }
 
     /// Counts and reports an invalid message of a client, and refuses the request.
@@ -66,6 +66,6 @@ impl Context {
         };
         let Some(accused) = accused else { return };
         *self.rejections.equivocations.entry(accused).or_default() += 1;
-        self.effects.tell(Event::Equivocation(Box::new(evidence)));
+        self.effects.report(Event::Equivocation(Box::new(evidence)));
     }
 }

@@ -58,8 +58,8 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if a Take stores more than it removes and there is no room for it, or if kept decisions contain too many
-    /// removed replacements of its client. Takes without a replacement are never refused, because they free space.
+    /// Returns a refusal if there is no room for the replacement of a Take. This also applies if kept decisions contain too many
+    /// earlier replacements of its client. Takes without a replacement are never refused, because they free space.
     pub(in crate::replica) fn refuse_growth(&self, take: &TakePayload) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {

@@ -1,5 +1,5 @@
-//! Access lists as a part of index keys. So a client finds exactly the entries that it may see. Other entries cost it no time,
-//! and cannot hide them.
+//! Access lists as a part of index keys. So a client finds exactly the entries that it may see. Entries that it may not see cost no
+//! time, and cannot crowd the others out of a reply.
 
 use crate::configuration::Policy;
 use crate::content::Attributes;

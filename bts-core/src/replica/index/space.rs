@@ -33,7 +33,7 @@ pub(in crate::replica) trait Positioned: 'static {
     fn body(&self) -> (Tuple, Option<Attributes>);
 }
 
-/// A space with no more contents than this has no index, because an index would need more memory than the contents.
+/// A space with at most this many contents has no index, because an index would need more memory than the contents.
 const SCANNED_MAX: usize = 4;
 /// When a chunk of an index is built, each full `LONG_BYTES` of a tuple count as one more entry.
 const LONG_BYTES: usize = 1 << 10;
@@ -55,7 +55,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     missing: Option<Bound<Position>>,
     /// The client key that first needed it.
     client: PublicKey,
-    /// Whether another index was dropped to make room for it.
+    /// Whether it evicted another index.
     replaces: bool,
     last_use: u64,
 }
@@ -181,7 +181,8 @@ impl<T: Positioned> SpaceIndex<T> {
     }
 
     /// Begins an index for this client, unless it exists. Each index costs memory, and makes each `out` into the space slower. So
-    /// the number of indexes is limited for each client key and for the space. The least recently used one makes room.
+    /// the number of indexes is limited for each client key and for the space. At a limit, the least recently used index is
+    /// evicted.
     fn begin(&mut self, shape: &Shape, client: PublicKey) {
         if self.shapes.contains_key(shape) {
             return;
@@ -204,7 +205,7 @@ impl<T: Positioned> SpaceIndex<T> {
         self.shapes.insert(shape.clone(), index);
     }
 
-    /// Returns whether another index was dropped to make room for this one.
+    /// Returns whether this index evicted another one.
     pub(in crate::replica) fn replaces(&self, shape: &Shape) -> bool {
         self.shapes.get(shape).is_some_and(|index| index.replaces)
     }
@@ -231,7 +232,7 @@ impl<T: Positioned> SpaceIndex<T> {
         let Some(from) = &index.missing else {
             return true;
         };
-        // The client will use the index next, so it must not be the first to make room.
+        // The client will use the index next, so it must not be evicted first.
         (self.uses, index.last_use) = (self.uses + 1, self.uses + 1);
         let from = from.map(|position| At(Projection::default(), position));
         let from = from.as_ref().map(|at| {

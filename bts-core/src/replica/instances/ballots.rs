@@ -1,5 +1,5 @@
-//! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view change, so that no faulty
-//! client or proposer can exhaust them (B1). The proposer of a ballot proposes when it has `P` promises for the ballot.
+//! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view change, so that no faulty client
+//! or proposer can use up the ballot numbers (B1). The proposer of a ballot proposes when it has `P` promises for the ballot.
 
 use std::collections::BTreeMap;
 

@@ -32,7 +32,7 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 is at least this many times as long as most recent Takes needed to be decided.
+/// The timeout of ballot 0 is at least this multiple of the time in which Takes are usually decided.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -40,12 +40,12 @@ pub(super) struct Instances {
     pending: IdMap<Pending>,
     /// Number of open instances of each opener.
     opened: Usage<Opener>,
-    /// Bytes of the Takes that the promises of each peer brought.
+    /// For each peer, the bytes of the Takes that came with its promises.
     promised: Usage<ReplicaId>,
     /// Takes that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
-    /// How long clients need to decide a Take.
+    /// How long Takes need until they are decided, without a recovery.
     deciding: Estimate,
     /// Which peers give their first votes in time.
     stragglers: StragglerDetector,
@@ -135,8 +135,8 @@ impl Instances {
         }
     }
 
-    /// Closes an instance, and tells its clients whether their Takes won. If first votes decided, the winner has heard that from
-    /// the voters, and is told only if it repeated its request.
+    /// Closes an instance, and tells its clients whether their Takes won. If first votes decided, the winner has counted them
+    /// itself. It then gets a reply only if it has repeated its request.
     pub(super) fn close(&mut self, ctx: &mut Context, id: &EntryId) {
         let Some(pending) = self.pending.remove(id) else {
             return;
@@ -235,8 +235,8 @@ impl Instances {
         }
     }
 
-    /// Returns the timeout of a ballot (R-5.1a). It is doubled in each ballot. It grows if clients lately needed longer to decide
-    /// Takes. Recoveries would make a busy cluster slower still.
+    /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot. It also grows if recent decisions were slow,
+    /// because recoveries would slow down a busy cluster further.
     fn timeout_of(&self, ctx: &Context, ballot: Ballot) -> Span {
         let set = ctx.options.ballot_timeout;
         let needed = self.deciding.bound().times(TIMEOUT_SLACK);

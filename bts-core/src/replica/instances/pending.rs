@@ -37,7 +37,7 @@ pub(super) struct Pending {
     pub(super) takes: BTreeMap<TakeHash, Verified<TakePayload>>,
     /// The latest valid promise of each replica, with the Takes that came with it.
     pub(super) promises: BTreeMap<ReplicaId, Promised>,
-    /// Bytes of the Takes that the promises of each replica brought.
+    /// For each replica, the bytes of the Takes that came with its promises.
     pub(super) promised: BTreeMap<ReplicaId, usize>,
     pub(super) votes: Votes,
     /// The proposal of this replica, if it is the proposer of its current ballot.
@@ -46,9 +46,9 @@ pub(super) struct Pending {
     clients: BTreeMap<ClientRef, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
     is_awaited: bool,
-    /// When the missing first votes are late.
+    /// The deadline for the missing first votes.
     pub(super) votes_due: Option<Time>,
-    /// Whether they are late. Then the replica no longer waits for them.
+    /// Whether this deadline has passed. Then the replica no longer waits for these votes.
     pub(super) are_votes_late: bool,
     /// When the ballot times out, once its timeout has begun.
     pub(super) times_out_at: Option<Time>,
@@ -110,9 +110,9 @@ impl Pending {
             && (is_over(self.votes_due) || (is_over(self.times_out_at) && may_commit()))
     }
 
-    /// Sets the time after which missing first votes are late. If somebody waits for the end of the instance, and one Take has
-    /// `q` votes or several compete, the missing votes get as much time as the others took, but at least `MISSING_AFTER`.
-    /// Otherwise they have time until ballot 0 times out.
+    /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
+    /// a client or a read waits for the instance, and either one Take has `q` votes or several Takes compete. The missing votes
+    /// then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_rivals) = self.votes.leading();
         let is_waiting = most >= size.quorum() || has_rivals;
@@ -123,7 +123,7 @@ impl Pending {
         }
     }
 
-    /// Drops the Take that a recovery would choose last if too many are known. Keeps the Take of this replica's first vote.
+    /// If too many Takes are known, drops the one that a recovery would choose last. Keeps the Take of this replica's first vote.
     pub(super) fn drop_worst_take(&mut self, ctx: &Context, first: Option<TakeHash>) {
         if self.takes.len() > TAKES_PER_INSTANCE_MAX {
             let others = self

@@ -1,5 +1,5 @@
-//! Proposals of the higher ballots, and the prepare votes that they get. The proposer handles its own proposal like
-//! every other replica.
+//! Proposals of the higher ballots, and the prepare votes that they get. The proposer checks its own proposal as the other
+//! replicas do.
 
 use std::collections::BTreeMap;
 

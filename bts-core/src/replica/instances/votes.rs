@@ -20,8 +20,8 @@ use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Batching delay of first votes, which lets several share one signature. It rarely delays an operation, because the
-/// client has its answer when `F` replicas have told it that they voted.
+/// Batching delay of first votes, which lets several share one signature. It rarely delays an operation, because the client counts
+/// the `Voted` replies itself.
 const SEND_AFTER: Span = Span::from_millis(5);
 /// If votes name an unknown Take, the replica waits this long for the client to send it. Then it asks its peers.
 const EXPECT_TAKE_WITHIN: Span = Span::from_millis(50);
@@ -224,7 +224,7 @@ impl Instances {
         known
     }
 
-    /// Notes a Take that was asked for because votes name it.
+    /// Handles a Take that the replica fetched because votes name it.
     pub(in crate::replica) fn on_take_fetched(
         &mut self,
         ctx: &mut Context,

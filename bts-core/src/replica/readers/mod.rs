@@ -66,7 +66,7 @@ impl SessionState {
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     sessions: BTreeMap<ClientRef, SessionState>,
-    /// Sessions that disconnected lately, by client key.
+    /// Recently disconnected sessions, by client key.
     left: BTreeMap<PublicKey, BTreeMap<Session, Time>>,
     waiters: Waiters,
     pushes: Pushes,
@@ -179,8 +179,8 @@ impl Readers {
         self.memory.of(key)
     }
 
-    /// Begins an absence check. The oldest ones of the session make room for it. Returns `None` if that is not enough, because
-    /// other sessions of the client key use all of its memory.
+    /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if that is not enough,
+    /// because other sessions of the client key use all of its memory.
     fn begin_check(
         &mut self,
         client: &ClientRef,
@@ -225,7 +225,7 @@ impl Readers {
         state.checks.get_mut(place).map(|(_, check)| check)
     }
 
-    /// Notes up to which instant an absence check was checked, so that earlier arrivals are not checked again.
+    /// Advances an absence check to this instant, so that the replica does not examine earlier arrivals again.
     fn advance_check(&mut self, client: &ClientRef, id: AbsenceCheckId, since: Option<Lsn>) {
         if let Some(check) = self.check_mut(client, id) {
             check.since = since;
@@ -241,14 +241,14 @@ impl Readers {
     }
 
     /// Notes that another client has asked for a reserved entry.
-    fn want(&mut self, id: &EntryId) {
+    fn note_wanted(&mut self, id: &EntryId) {
         if let Some(held) = self.reservations.get_mut(id) {
             held.wanted = true;
         }
     }
 
-    /// Reserves an entry until `until`. If another client asked for the entry during the last reservation, the client key that
-    /// held this reservation must first wait for as long as a reservation lasts.
+    /// Reserves an entry until `until`. A client key cannot renew a reservation at once if another client asked for the entry
+    /// meanwhile. It must first wait for the length of one reservation.
     fn reserve(&mut self, id: &EntryId, client: ClientRef, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
             return;

@@ -1,6 +1,6 @@
-//! Offers of entries to blocked operations. All blocked `rd`s that match are told. Blocked `in`s compete for the entry,
-//! so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4 and more others. Client keys that
-//! ignored an offer come last until they take an entry that they did not write.
+//! Offers of entries to blocked operations. The replica pushes a new entry to all blocked `rd`s that match. Blocked `in`s
+//! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4 and more
+//! others. Client keys that ignored an offer come last until they take an entry that they did not write.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ impl Readers {
         }
     }
 
-    /// Plans an offer of the entry to further `in`s at this time, unless one is planned already.
+    /// Schedules an offer of the entry to further `in`s for this time, unless one is already scheduled.
     pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &EntryId, at: Time) {
         let new = || Offers {
             next_at: at,
@@ -92,8 +92,8 @@ impl Readers {
         }
     }
 
-    /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that one client hears
-    /// of the entry from a quorum (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
+    /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
+    /// entry to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
     /// turn, or when a client takes the entry.
     fn offer_next(&mut self, ctx: &mut Context, id: &EntryId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
@@ -167,7 +167,7 @@ impl Readers {
         set.max(needed.min(set.times(OFFER_STRETCH_MAX)))
     }
 
-    /// Notes how long a client needed to take an entry, if it was the first that was offered the entry.
+    /// Measures the time from the first offer of an entry to its Take, if the Take comes from the client that got this offer.
     pub(in crate::replica) fn note_answer_to_offer(
         &mut self,
         ctx: &Context,

@@ -1,4 +1,4 @@
-//! Tells blocked operations about entries, a few operations at a time, because one entry may match thousands of them. Other
+//! Pushes entries to blocked operations in small rounds, because one entry may match thousands of operations. Other
 //! requests are handled in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -37,7 +37,7 @@ impl Pushes {
         self.pending.entry(waiter).or_default().push_back(named);
     }
 
-    /// Drops what is pending for an operation.
+    /// Drops the pending pushes of an operation.
     pub(super) fn forget(&mut self, waiter: &WaiterKey) {
         self.pending.remove(waiter);
     }
@@ -62,7 +62,7 @@ impl Pushes {
 }
 
 impl Readers {
-    /// Tells some of the blocked operations, if a round is due.
+    /// Sends the next round of pushes, if it is due.
     pub(in crate::replica) fn on_pushes(&mut self, ctx: &mut Context) {
         let pushes = &mut self.pushes;
         if pushes.due().is_none_or(|(due, _)| due > ctx.now) {

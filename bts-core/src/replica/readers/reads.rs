@@ -189,8 +189,8 @@ impl Readers {
     ) -> Vec<Candidate> {
         let mut bytes = 0;
         let mut candidate = |(id, hash): (EntryId, ContentHash)| {
-            let is_told = full && bytes < ctx.options.limits.reply_bytes;
-            let content = is_told.then(|| ctx.state.content(&id, &hash)).flatten();
+            let is_included = full && bytes < ctx.options.limits.reply_bytes;
+            let content = is_included.then(|| ctx.state.content(&id, &hash)).flatten();
             let content = content.and_then(|content| ctx.disclose_content(client, &content));
             bytes += content.as_ref().map_or(0, codec::encoded_len);
             let status = self.status(ctx, &id, &hash, *client);
@@ -349,7 +349,7 @@ impl Readers {
         let reserved = named.iter().filter(|(p, _)| *p == Preference::Reserved);
         for (_, (id, _)) in reserved {
             let ends = self.reserved_for(id, ctx.now).map_or(until, |(_, end)| end);
-            self.want(id);
+            self.note_wanted(id);
             self.offer_at(ctx, id, ends);
         }
     }

@@ -77,7 +77,7 @@ impl Waiters {
         self.all.get(key)
     }
 
-    /// Returns whether a client key may wait with this template, besides what it waits for already.
+    /// Returns whether the limit on template shapes lets a client key also wait with this template.
     pub(super) fn has_room_for_shape(
         &self,
         key: &PublicKey,
@@ -128,7 +128,7 @@ impl Waiters {
         }
     }
 
-    /// Returns the waiters of this kind that match, of those client keys that may see the entry.
+    /// Returns the matching waiters of this kind whose clients may see the entry.
     pub(super) fn matching(
         &self,
         space: &SpaceName,

@@ -24,7 +24,7 @@ impl Readers {
         }
         let page = match watch.cursor {
             Some(cursor) => read_journal(ctx, &from, &watch, cursor),
-            // The start waits for no instance, because a malicious client can keep one undecided.
+            // A watch starts without waiting for pending instances, because a malicious client can keep one undecided.
             None => JournalPage {
                 from: None,
                 changes: Vec::new(),
@@ -61,7 +61,7 @@ impl Readers {
     }
 }
 
-/// Returns the page that follows a cursor. Changes that do not match count for the limits too, so a page may be empty.
+/// Returns the page that follows a cursor. The limits of a page also count the changes that do not match, so a page may be empty.
 fn read_journal(
     ctx: &Context,
     client: &ClientRef,

@@ -44,7 +44,7 @@ impl DurableState {
         index.is_none_or(|index| index.build(shape, client, chunk))
     }
 
-    /// Returns whether another index was dropped to make room for this one.
+    /// Returns whether this index evicted another one.
     pub(in crate::replica) fn replaces_index(&mut self, space: &SpaceName, shape: &Shape) -> bool {
         let index = self.present.index_of(space);
         index.is_some_and(|index| index.replaces(shape))
@@ -81,8 +81,8 @@ impl DurableState {
         }
     }
 
-    /// Returns whether nothing has arrived after this record that matches and that the client may see. Also returns
-    /// false if there were too many changes to tell.
+    /// Returns whether no match that the client may see has arrived after this record. Returns false if there were too many changes
+    /// to check.
     pub(in crate::replica) fn was_empty_since(
         &self,
         since: Lsn,

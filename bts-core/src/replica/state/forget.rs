@@ -87,7 +87,7 @@ impl DurableState {
         self.present.version_of(swap) == Some(swap.next().version())
     }
 
-    /// Returns the entries that are gone, and for which the decision that ended them was forgotten.
+    /// Returns the removed entries whose last decision is forgotten.
     pub(in crate::replica) fn forgotten(&self) -> &RemovedRanges {
         self.removed.forgotten()
     }

@@ -110,7 +110,8 @@ impl Journal {
         })
     }
 
-    /// Returns the record after which the journal is complete, if the journal may lack changes that follow this cursor.
+    /// Checks whether the journal may lack changes that follow this cursor. If so, returns the record after which the journal is
+    /// complete.
     pub(in crate::replica) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
         let watermark = self
             .spaces

@@ -80,7 +80,7 @@ impl Written {
 }
 
 impl Present {
-    /// Adds a content, and returns it, unless it was there.
+    /// Adds a content, and returns it. Returns `None` if the content is already present.
     pub(super) fn insert(
         &mut self,
         content: &HeldContent,
@@ -125,7 +125,7 @@ impl Present {
         Some(held)
     }
 
-    /// Adds a packed entry during a replay, and returns it, unless it was there.
+    /// Adds a packed entry during a replay, and returns it. Returns `None` if it is already present.
     pub(super) fn load(
         &mut self,
         written: PackedWritten,

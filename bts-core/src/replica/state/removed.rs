@@ -1,4 +1,5 @@
-//! Removed entries. They are stored with their decisions as long as these are kept, and then as ranges of counters.
+//! Removed entries. The replica first stores their decisions. After it has forgotten these, it stores only ranges of counters
+//!
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -37,14 +38,14 @@ pub(super) struct Removed {
     by_number: BTreeMap<Lsn, EntryId>,
     /// Winners of kept decisions, with the numbers of their Takes and of the records.
     won: BTreeSet<(ClientRef, TakeNumber, Lsn)>,
-    /// Entries that are gone, and for which the decision that ended them was forgotten.
+    /// Removed entries whose last decision is forgotten.
     forgotten: RemovedRanges,
     /// The records of these ranges.
     range_records: BTreeMap<WriterSession, RangeRecords>,
 }
 
 impl Removed {
-    /// Returns whether an entry is gone for good. The caller must know that no version of it is present.
+    /// Returns whether an entry has ended. The caller must know that no version of it is present.
     pub(super) fn has_ended(&self, id: &EntryId) -> bool {
         self.kept.contains_key(&id.at(0)) || self.forgotten.contains(id)
     }

@@ -12,7 +12,7 @@ impl DiskStore {
         let is_short = self.space.is_short();
         let Some(compaction) = &mut self.compaction else {
             let is_due = is_short || self.added >= SEGMENT_BYTES / 16;
-            if self.compacted.is_none() && is_due && self.files.has_news() {
+            if self.compacted.is_none() && is_due && self.files.has_new_obsolete() {
                 self.added = 0;
                 let chosen = self.files.choose(is_short);
                 let new = Compaction::new(self.salt, chosen);
@@ -59,6 +59,6 @@ impl DiskStore {
         if let Writing::Open(log) = &mut self.log {
             log.maintain(&self.state, is_short)?;
         }
-        Ok(is_short && (self.compaction.is_some() || self.files.has_news()))
+        Ok(is_short && (self.compaction.is_some() || self.files.has_new_obsolete()))
     }
 }
