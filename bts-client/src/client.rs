@@ -5,20 +5,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{PublicKey, ReplicaId, Session};
-use bts_core::limits::{CANDIDATES_MAX, CLIENT_FRAME_BYTES_MAX};
-use bts_core::message::{Hello, HelloRole, Refused, Report};
+use bts_core::limits::CANDIDATES_MAX;
+use bts_core::message::{Refused, Report};
 use bts_core::time::Span;
-use bts_link::{LinkLimits, MemberDialer, Traffic};
+use bts_link::Traffic;
+use bts_link::cluster::Cluster;
 use tokio::runtime;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::call::{Call, Command, Commands, Ended, WatchEvents};
 use crate::config::{Config, Timeout};
-use crate::connection::{Connection, printable};
-use crate::driver::{Driver, EVENTS_MAX};
+use crate::connection::printable;
+use crate::driver::Driver;
 use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
 use crate::process::Process;
 use crate::replicas::ConnectionTable;
@@ -112,11 +112,6 @@ impl Client {
     fn start_here(
         config: Config,
     ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), ConnectError> {
-        let limits = LinkLimits {
-            frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
-            ..LinkLimits::default()
-        };
-        let dialer = Arc::new(MemberDialer::bind(&config.identity, limits)?);
         let config = Arc::new(config);
         let configuration = config.cluster.configuration();
         let size = configuration.size();
@@ -134,25 +129,15 @@ impl Client {
             thrifty_from: THRIFTY_FROM,
             roots: Process::current().verified.clone(),
         });
-        let table = Arc::new(ConnectionTable::new(size.replicas()));
-        let (events, received) = mpsc::channel(EVENTS_MAX);
-        let connection = |(replica, member): (ReplicaId, &bts_link::cluster::Member)| Connection {
-            replica,
-            member: member.clone(),
-            hello: Hello {
-                version: PROTOCOL_VERSION,
-                cluster: config.cluster.id(),
-                configuration: configuration.signing_context().configuration,
-                role: HelloRole::Client { session },
-            },
-            dialer: Arc::clone(&dialer),
-            connections: Arc::clone(&table),
-            events: events.clone(),
-        };
-        let connections = config.cluster.members().map(connection).collect();
+        let table = Arc::new(ConnectionTable::new(config.cluster.clone()));
         let (commands, commanded) = Commands::channel();
-        let driver = Driver::new(Arc::clone(&config), Arc::clone(&table), machine);
-        let driving = driver.run(commanded, received, connections, Arc::clone(&dialer));
+        let driver = Driver::new(
+            config.identity.clone(),
+            session,
+            Arc::clone(&table),
+            machine,
+        )?;
+        let driving = driver.run(commanded);
         let shared = Arc::new(Shared {
             config,
             connections: table,
@@ -169,9 +154,14 @@ impl Client {
         &self.shared.config
     }
 
+    /// Returns the current configuration of the cluster. It is newer than that of the settings if operators have changed it.
+    pub fn cluster(&self) -> Arc<Cluster> {
+        self.shared.connections.cluster()
+    }
+
     /// Returns the state of the connection to each replica.
     pub fn links(&self) -> Vec<(ReplicaId, LinkState)> {
-        let replicas = self.shared.config.cluster.configuration().replicas();
+        let replicas = self.cluster().configuration().replicas();
         replicas.zip(self.shared.connections.states()).collect()
     }
 
@@ -202,8 +192,9 @@ impl Client {
                 report: position.map(|position| reports.swap_remove(position).1),
             }
         };
-        let members = self.shared.config.cluster.members();
-        Ok(members
+        Ok(self
+            .cluster()
+            .members()
             .zip(self.shared.connections.states())
             .map(status)
             .collect())
@@ -272,7 +263,7 @@ impl Shared {
                 answered,
             } => {
                 let replicas = answered.keys().copied().collect();
-                let mut answers = self.connections.answers(&self.config.cluster, replicas);
+                let mut answers = self.connections.answers(replicas);
                 for (replica, refused) in answered {
                     if let Some(refused) = refused {
                         let reason = printable(&refused.to_string());
@@ -305,6 +296,7 @@ impl Shared {
 fn error_of_outcome(outcome: Outcome) -> Error {
     match outcome {
         Outcome::Refused(Refused::SessionEnded) => Error::SessionEnded,
+        Outcome::Refused(Refused::Excluded) => Error::Excluded,
         Outcome::Refused(refused @ (Refused::IllFormed(_) | Refused::Forged(_))) => {
             Error::Malformed(printable(&refused.to_string()))
         }

@@ -5,16 +5,22 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::ids::ReplicaId;
-use bts_core::message::{Hello, HelloReply, Reply};
-use bts_link::cluster::Member;
-use bts_link::{Closer, FrameReader, FrameWriter, LinkError, MemberDialer};
+use bts_core::ids::{ReplicaId, Session};
+use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
+use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
+use bts_link::cluster::{Cluster, Member};
+use bts_link::{
+    Closer, FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, MemberDialer,
+};
 use tokio::sync::mpsc;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::LinkState;
 use crate::replicas::ConnectionTable;
 
+/// Maximum number of reply batches that wait for the driver, from all replicas together.
+const EVENTS_MAX: usize = 64;
 /// How long a replica may take to answer the Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first pause before another attempt.
@@ -37,21 +43,72 @@ pub(crate) enum Event {
     Replies(ReplicaId, Vec<Reply>),
     /// The connection ended, or could not be made.
     Disconnected(ReplicaId),
+    /// A replica has proved that the cluster has moved on to this configuration.
+    Reconfigured(Box<Cluster>),
+}
+
+/// The connections to all replicas of one configuration. Dropping them ends their tasks.
+pub(crate) struct Connections {
+    pub(crate) dialer: Arc<MemberDialer>,
+    pub(crate) events: mpsc::Receiver<Event>,
+    _tasks: JoinSet<()>,
+}
+
+impl Connections {
+    /// Begins to connect to the replicas in the table. Must be called within the runtime of the driver.
+    pub(crate) fn open(
+        dialer: Arc<MemberDialer>,
+        table: &Arc<ConnectionTable>,
+        session: Session,
+    ) -> Self {
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        let (cluster, mut tasks) = (table.cluster(), JoinSet::new());
+        for (replica, member) in cluster.members() {
+            let connection = Connection {
+                replica,
+                member: member.clone(),
+                hello: Hello {
+                    version: PROTOCOL_VERSION,
+                    cluster: cluster.id(),
+                    configuration: cluster.configuration().hash(),
+                    role: HelloRole::Client { session },
+                },
+                dialer: Arc::clone(&dialer),
+                connections: Arc::clone(table),
+                events: sender.clone(),
+            };
+            tasks.spawn(connection.run());
+        }
+        Self {
+            dialer,
+            events,
+            _tasks: tasks,
+        }
+    }
+}
+
+/// Binds the sockets of a client.
+pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<MemberDialer>, LinkError> {
+    let limits = LinkLimits {
+        frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
+        ..LinkLimits::default()
+    };
+    MemberDialer::bind(identity, limits).map(Arc::new)
 }
 
 /// One replica, and what is needed to reach it.
-pub(crate) struct Connection {
-    pub(crate) replica: ReplicaId,
-    pub(crate) member: Member,
-    pub(crate) hello: Hello,
-    pub(crate) dialer: Arc<MemberDialer>,
-    pub(crate) connections: Arc<ConnectionTable>,
-    pub(crate) events: mpsc::Sender<Event>,
+struct Connection {
+    replica: ReplicaId,
+    member: Member,
+    hello: Hello,
+    dialer: Arc<MemberDialer>,
+    connections: Arc<ConnectionTable>,
+    events: mpsc::Sender<Event>,
 }
 
 impl Connection {
     /// Keeps the replica connected until the driver has ended.
-    pub(crate) async fn run(self) {
+    async fn run(self) {
         let mut pause = PAUSE_MIN;
         loop {
             let state = match self.connect().await {
@@ -114,11 +171,11 @@ impl Connection {
             .ok_or_else(|| {
                 LinkState::Unreachable("it closed the connection without an answer".into())
             })?;
-        self.check_hello_reply(&answer)?;
+        self.check_hello_reply(&answer).await?;
         Ok((reader, writer, closer))
     }
 
-    fn check_hello_reply(&self, answer: &[u8]) -> Result<(), LinkState> {
+    async fn check_hello_reply(&self, answer: &[u8]) -> Result<(), LinkState> {
         let untrusted = |what: String| Err(LinkState::NotTrusted(what));
         match codec::decode_client(answer) {
             Ok(HelloReply::Ack {
@@ -133,8 +190,25 @@ impl Connection {
             Ok(HelloReply::Refused(reason) | HelloReply::LogRejected(reason)) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
+            Ok(HelloReply::Changing) => Err(LinkState::Unreachable(
+                "it waits for a change of the configuration".into(),
+            )),
+            Ok(HelloReply::Ended(transition)) => match self.next_cluster(&transition) {
+                Ok(next) => {
+                    let _ = self.events.send(Event::Reconfigured(Box::new(next))).await;
+                    Err(LinkState::Connecting)
+                }
+                Err(error) => untrusted(format!("it sent an invalid transition: {error}")),
+            },
             Err(error) => untrusted(format!("its answer is invalid: {error}")),
         }
+    }
+
+    /// Verifies an encoded transition, and returns the configuration after it.
+    fn next_cluster(&self, transition: &[u8]) -> Result<Cluster, String> {
+        let transition = codec::decode_client(transition).map_err(|error| error.to_string())?;
+        let next = self.connections.cluster().after(&transition);
+        next.map_err(|error| error.to_string())
     }
 
     /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver has ended.

@@ -11,23 +11,23 @@ use std::time::Duration;
 
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
-use bts_core::ids::ReplicaId;
+use bts_core::ids::{ReplicaId, Session};
 use bts_core::message::ClientRequest;
+use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
-use bts_link::{FrameWriter, MemberDialer};
+use bts_link::cluster::Cluster;
+use bts_link::{FrameWriter, LinkError, LocalIdentity};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::{JoinSet, yield_now};
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::call::{Command, Ended, Invocation, WatchEvents};
 use crate::clock::Clock;
-use crate::config::{Config, Timeout};
-use crate::connection::{Connection, Event};
+use crate::config::Timeout;
+use crate::connection::{Connections, Event, bind};
 use crate::error::{ConnectError, Effect};
 use crate::replicas::ConnectionTable;
 
-/// Maximum number of reply batches that wait for the driver, from all replicas together.
-pub(crate) const EVENTS_MAX: usize = 64;
 /// Maximum number of commands, and of events, that are handled before the outputs are sent.
 const BATCH_MAX: usize = 64;
 /// How long the background work may take after the client was closed.
@@ -72,7 +72,10 @@ impl Encoded {
 type QuorumWaiter = oneshot::Sender<Result<(), ConnectError>>;
 
 pub(crate) struct Driver {
-    pub(crate) config: Arc<Config>,
+    identity: LocalIdentity,
+    session: Session,
+    size: ClusterSize,
+    links: Connections,
     pub(crate) connections: Arc<ConnectionTable>,
     machine: Client,
     outputs: Outputs,
@@ -95,13 +98,18 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    /// Creates the driver, and begins to connect. Must be called within the runtime that will run the driver.
     pub(crate) fn new(
-        config: Arc<Config>,
+        identity: LocalIdentity,
+        session: Session,
         connections: Arc<ConnectionTable>,
         machine: Client,
-    ) -> Self {
-        Self {
-            config,
+    ) -> Result<Self, LinkError> {
+        Ok(Self {
+            links: Connections::open(bind(&identity)?, &connections, session),
+            size: connections.cluster().configuration().size(),
+            identity,
+            session,
             connections,
             machine,
             outputs: Outputs::default(),
@@ -117,21 +125,11 @@ impl Driver {
             ending: false,
             own: BTreeSet::new(),
             next_own: u64::MAX,
-        }
+        })
     }
 
     /// Runs until the client is closed, or until its last handle is dropped. Then finishes the background work.
-    pub(crate) async fn run(
-        mut self,
-        mut commands: mpsc::UnboundedReceiver<Command>,
-        mut events: mpsc::Receiver<Event>,
-        connections: Vec<Connection>,
-        dialer: Arc<MemberDialer>,
-    ) {
-        let mut tasks = JoinSet::new();
-        for connection in connections {
-            tasks.spawn(connection.run());
-        }
+    pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut listening = true;
         let mut timer = pin!(sleep_until(self.wake()));
         while !self.is_finished() {
@@ -148,11 +146,11 @@ impl Driver {
                         self.close(None);
                     }
                 },
-                Some(event) = events.recv() => self.on_event(event),
+                Some(event) = self.links.events.recv() => self.on_event(event),
                 () = &mut timer => self.on_time(),
             }
             for _ in 0..BATCH_MAX {
-                match (commands.try_recv(), events.try_recv()) {
+                match (commands.try_recv(), self.links.events.try_recv()) {
                     (Err(_), Err(_)) => break,
                     (command, event) => {
                         command
@@ -172,7 +170,7 @@ impl Driver {
             self.on_command(command);
         }
         self.send();
-        self.leave(events, &dialer).await;
+        self.leave().await;
     }
 
     fn on_command(&mut self, command: Command) {
@@ -199,7 +197,7 @@ impl Driver {
         match event {
             Event::Connected(replica, writer) => {
                 self.writers.insert(replica, writer);
-                self.trquorum();
+                self.track_quorum();
                 self.input(Input::Connected(replica));
                 self.answer_quorum_waiters();
             }
@@ -210,12 +208,38 @@ impl Driver {
             }
             Event::Disconnected(replica) => {
                 if self.writers.remove(&replica).is_some() {
-                    self.trquorum();
+                    self.track_quorum();
                     self.input(Input::Disconnected(replica));
                 }
                 self.answer_quorum_waiters();
             }
+            Event::Reconfigured(next) => self.reconfigure(*next),
         }
+    }
+
+    /// Connects to the replicas of the next configuration. The events of the old connections are dropped with their channel.
+    fn reconfigure(&mut self, next: Cluster) {
+        let identity = self.identity.clone().also_trusting(&next);
+        let dialer = match bind(&identity) {
+            Ok(dialer) => dialer,
+            // A replica shows the transition again at the next attempt to connect.
+            Err(error) => {
+                return tracing::warn!("cannot connect to the new configuration: {error}");
+            }
+        };
+        let configuration = Arc::clone(next.configuration());
+        tracing::info!(
+            number = configuration.number(),
+            "the cluster has a new configuration"
+        );
+        self.links.dialer.close("the configuration has ended");
+        self.connections.reconfigure(next);
+        self.links = Connections::open(dialer, &self.connections, self.session);
+        (self.identity, self.size) = (identity, configuration.size());
+        self.writers.clear();
+        self.track_quorum();
+        self.renew_waiting();
+        self.input(Input::Reconfigured(configuration));
     }
 
     fn invoke(&mut self, invocation: Invocation) {
@@ -276,7 +300,7 @@ impl Driver {
         waiting.extend(closed);
     }
 
-    /// Ends the session when the client closes and its background work is done. The replicas can then delete what they
+    /// Ends the session when the client closes and its background work is done. The replicas can then delete what they
     /// store for the session. Does nothing without a quorum.
     fn end_session(&mut self) {
         let now = self.now();
@@ -389,7 +413,8 @@ impl Driver {
     }
 
     /// Closes the client after the replicas have received all messages. Each replica then ends its side of the connection.
-    async fn leave(mut self, mut events: mpsc::Receiver<Event>, dialer: &MemberDialer) {
+    async fn leave(mut self) {
+        let Connections { events, dialer, .. } = &mut self.links;
         self.connections.leave();
         let mut open = std::mem::take(&mut self.writers)
             .into_keys()

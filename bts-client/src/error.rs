@@ -61,6 +61,11 @@ pub enum Error {
          minute: create a new client; operations that had begun may still take effect"
     )]
     SessionEnded,
+    /// The operators have removed the client key from the cluster. Operations that had begun may have taken effect.
+    #[error(
+        "the operators have excluded this client key from the cluster; operations that had begun may have taken effect"
+    )]
+    Excluded,
     /// The tuple or template breaks a rule of the protocol. The operation had no effect.
     #[error("malformed: {0}")]
     Malformed(String),

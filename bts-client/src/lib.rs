@@ -23,7 +23,7 @@
 //! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
-//! - [`admin`] replaces replicas of a cluster.
+//! - [`admin`] changes the replicas, clients and rights of a cluster.
 //! - [`history`] reads and writes histories of operations, for programs that check them.
 //!
 //! `docs/guide/` in the repository is a programming guide with more examples.

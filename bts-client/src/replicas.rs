@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_core::ids::ReplicaId;
 use bts_link::cluster::Cluster;
@@ -17,6 +17,8 @@ const REFUSALS_FIRM: u32 = 2;
 /// The state of all connections.
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
+    /// The current configuration. It may be newer than the cluster file.
+    cluster: Mutex<Arc<Cluster>>,
     links: Mutex<Vec<Link>>,
     leaving: AtomicBool,
     came_up: Notify,
@@ -33,18 +35,25 @@ struct Link {
 }
 
 impl ConnectionTable {
-    pub(crate) fn new(replicas: usize) -> Self {
-        let link = Link {
-            state: LinkState::Connecting,
-            refusals: 0,
-            open: None,
-            before: Traffic::default(),
-        };
+    pub(crate) fn new(cluster: Cluster) -> Self {
         Self {
-            links: Mutex::new(vec![link; replicas]),
+            links: Mutex::new(new_links(&cluster)),
+            cluster: Mutex::new(Arc::new(cluster)),
             leaving: AtomicBool::new(false),
             came_up: Notify::new(),
         }
+    }
+
+    pub(crate) fn cluster(&self) -> Arc<Cluster> {
+        Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Forgets the connections to the replicas of the old configuration, except for their traffic.
+    pub(crate) fn reconfigure(&self, next: Cluster) {
+        let mut links = new_links(&next);
+        links[0].before = self.traffic();
+        *self.lock() = links;
+        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
     /// Sets the state. Returns whether it has changed.
@@ -116,7 +125,8 @@ impl ConnectionTable {
     }
 
     /// Returns which replicas answered, with the state of the connections to the others.
-    pub(crate) fn answers(&self, cluster: &Cluster, answered: Vec<ReplicaId>) -> ReplicaAnswers {
+    pub(crate) fn answers(&self, answered: Vec<ReplicaId>) -> ReplicaAnswers {
+        let cluster = self.cluster();
         let silent = cluster.members().zip(self.states());
         let silent = silent.filter(|((replica, _), _)| !answered.contains(replica));
         ReplicaAnswers {
@@ -138,18 +148,52 @@ impl ConnectionTable {
     }
 }
 
+fn new_links(cluster: &Cluster) -> Vec<Link> {
+    let link = Link {
+        state: LinkState::Connecting,
+        refusals: 0,
+        open: None,
+        before: Traffic::default(),
+    };
+    vec![link; cluster.configuration().size().replicas()]
+}
+
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
     use std::time::Duration;
 
+    use bts_certs::{Authority, Subject, Validity};
+    use bts_core::configuration::{Member, Policy};
+    use bts_core::ids::{ClusterId, PublicKey};
     use tokio::time::timeout;
 
     use super::*;
 
+    fn table_of_two() -> ConnectionTable {
+        let authority = Authority::create(Validity::days(1)).expect("an authority");
+        let member = |index| {
+            let subject = Subject::replica(index, &["127.0.0.1"]).expect("a name");
+            let local = authority.member(&subject, Validity::days(1));
+            let identity = local.expect("a certificate").identity().clone();
+            Member {
+                name: identity.name,
+                address: format!("127.0.0.1:{}", 7400 + index),
+                key: PublicKey(identity.key),
+            }
+        };
+        let cluster = Cluster::new(
+            ClusterId([7; 32]),
+            0,
+            &[0, 1].map(member),
+            &Policy::default(),
+        );
+        ConnectionTable::new(cluster.expect("a cluster"))
+    }
+
     #[test]
     fn replicas_refusal_counts_after_two_in_a_row() {
-        let (connections, replica) = (ConnectionTable::new(2), ReplicaId(1));
+        let (connections, replica) = (table_of_two(), ReplicaId(1));
         let refusal = || LinkState::RefusesUs("not ready".into());
         connections.set(replica, refusal());
         assert_eq!(connections.firm_refusals(), 0);
@@ -167,7 +211,7 @@ mod tests {
 
     #[tokio::test]
     async fn replicas_reconnect_wakes_the_other_connections() {
-        let connections = ConnectionTable::new(2);
+        let connections = table_of_two();
         let (one, other) = (ReplicaId(0), ReplicaId(1));
         let mut waiting = pin!(connections.any_reconnects());
         let moment = Duration::from_millis(1);

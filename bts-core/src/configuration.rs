@@ -1,7 +1,8 @@
 //! The configuration of a cluster: its replicas, how many of them may be faulty, and the policy. It is the same at all correct
-//! replicas, and does not change while the cluster runs.
+//! replicas. A change ends one configuration, and begins the next.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU16;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -9,7 +10,7 @@ use thiserror::Error;
 use crate::codec;
 use crate::crypto::sign::SigningContext;
 use crate::expiry::Expiry;
-use crate::hash::{Digest, Domain, Hasher};
+use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
@@ -77,11 +78,34 @@ pub struct Policy {
     pub others: SpacePolicy,
     /// Clients that may use the cluster. A valid certificate is not enough.
     pub clients: Allow,
-    /// The public keys of the operators, who may change the members of the cluster.
+    /// The public keys of the operators, who approve changes of the configuration.
     pub operators: BTreeSet<PublicKey>,
+    /// How many operators must approve a change. `None` means a majority.
+    pub approvals: Option<NonZeroU16>,
+    /// The names by which operators know the clients. They give no rights.
+    pub names: BTreeMap<String, PublicKey>,
 }
 
 impl Policy {
+    /// Returns how many operators must approve a change.
+    pub fn approvals_needed(&self) -> usize {
+        let majority = self.operators.len() / 2 + 1;
+        self.approvals.map_or(majority, |set| set.get().into())
+    }
+
+    /// Removes a key from all lists. If `clients` is `All`, the key can still connect, and keeps the rights granted to all.
+    pub fn remove(&mut self, key: &PublicKey) {
+        self.operators.remove(key);
+        self.names.retain(|_, named| named != key);
+        let spaces = self.spaces.values_mut().chain([&mut self.others]);
+        let rights = spaces.flat_map(|it| [&mut it.insert, &mut it.read, &mut it.take]);
+        for allow in rights.chain([&mut self.clients]) {
+            if let Allow::Keys(keys) = allow {
+                keys.remove(key);
+            }
+        }
+    }
+
     /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may show
     /// entries and Takes of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
@@ -140,7 +164,7 @@ impl Policy {
         !rights.read.includes(client) || (to_take && !rights.take.includes(client))
     }
 
-    /// Returns the hash of the policy. Replicas compare it when they connect.
+    /// Returns the hash of the policy.
     pub fn hash(&self) -> Digest {
         Hasher::new(Domain::Configuration)
             .part(b"policy")
@@ -167,6 +191,26 @@ pub enum ConfigurationError {
     KeyTwice { one: ReplicaId, other: ReplicaId },
 }
 
+/// A replica: its name, address and key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Member {
+    /// The name in its certificate. Peers check it when they connect.
+    pub name: String,
+    /// Its address, `host:port`. The host is an IP address or a DNS name.
+    pub address: String,
+    /// The key of its certificate, which is its identity.
+    pub key: PublicKey,
+}
+
+/// The state with which a configuration continues the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Genesis {
+    /// Root of the Merkle tree over the decisions of earlier configurations.
+    pub decisions_root: Digest,
+    /// The records with which each replica begins its write-ahead log.
+    pub state: FileId,
+}
+
 /// The configuration of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
@@ -176,7 +220,7 @@ pub struct Configuration {
     policy: Policy,
     context: SigningContext,
     number: u64,
-    decisions_root: Option<Digest>,
+    genesis: Option<Genesis>,
 }
 
 impl Configuration {
@@ -189,18 +233,17 @@ impl Configuration {
         faults: usize,
         policy: Policy,
     ) -> Result<Self, ConfigurationError> {
-        Self::with_decisions_root(cluster, number, replicas, faults, policy, None)
+        Self::with_genesis(cluster, number, replicas, faults, policy, None)
     }
 
-    /// Creates a configuration that may continue an earlier one. Then `decisions_root` is the root of the Merkle tree over the
-    /// decisions of earlier configurations.
-    pub fn with_decisions_root(
+    /// Creates a configuration that continues an earlier one if it has a genesis.
+    pub fn with_genesis(
         cluster: ClusterId,
         number: u64,
         replicas: Vec<PublicKey>,
         faults: usize,
         policy: Policy,
-        decisions_root: Option<Digest>,
+        genesis: Option<Genesis>,
     ) -> Result<Self, ConfigurationError> {
         let size = ClusterSize::new(replicas.len(), faults)?;
         let mut by_key = BTreeMap::new();
@@ -212,17 +255,8 @@ impl Configuration {
                 });
             }
         }
-        let hasher = Hasher::new(Domain::Configuration)
-            .number(number)
-            .number(replicas.len() as u64)
-            .number(faults as u64);
-        let hasher = replicas
-            .iter()
-            .fold(hasher, |hasher, key| hasher.part(&key.0));
-        let hasher = decisions_root
-            .iter()
-            .fold(hasher, |h, root| h.part(&root.0));
-        let configuration = hasher.finish();
+        let encoded = codec::encode(&(number, &replicas, faults, policy.hash(), genesis));
+        let configuration = Hasher::new(Domain::Configuration).part(&encoded).finish();
         let context = SigningContext {
             cluster,
             configuration,
@@ -234,7 +268,7 @@ impl Configuration {
             policy,
             context,
             number,
-            decisions_root,
+            genesis,
         })
     }
 
@@ -243,9 +277,24 @@ impl Configuration {
         self.number
     }
 
-    /// Returns the root of the Merkle tree over the decisions of earlier configurations, or `None` for the first one.
-    pub fn decisions_root(&self) -> Option<Digest> {
-        self.decisions_root
+    /// Returns the hash of everything in the configuration, except the id of the cluster.
+    pub fn hash(&self) -> Digest {
+        self.context.configuration
+    }
+
+    /// Returns the state with which the configuration began, or `None` for the first one.
+    pub fn genesis(&self) -> Option<Genesis> {
+        self.genesis
+    }
+
+    /// Returns the configuration for which stopped replicas sign their votes. It has another hash, so these votes cannot
+    /// be confused with votes about entries.
+    pub fn for_agreement(&self) -> Self {
+        let hasher = Hasher::new(Domain::Reconfiguration).part(b"agreement");
+        let mut agreement = self.clone();
+        agreement.context.configuration = hasher.part(&self.hash().0).finish();
+        agreement.genesis = None;
+        agreement
     }
 
     pub fn size(&self) -> ClusterSize {
@@ -264,6 +313,11 @@ impl Configuration {
     /// Returns all replicas in order.
     pub fn replicas(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         (0..self.size.replicas() as u16).map(ReplicaId)
+    }
+
+    /// Returns the public keys of all replicas in order.
+    pub fn keys(&self) -> &[PublicKey] {
+        &self.replicas
     }
 
     pub fn key_of(&self, replica: ReplicaId) -> Option<PublicKey> {

@@ -45,11 +45,10 @@ impl Policy {
     }
 
     /// Returns whether the policy allows the Take of an entry with these attributes. The client needs the right to take and,
-    /// for a swap, the right to insert. An expiry ignores the access lists.
+    /// for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
     pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
-            return Attributes::expires(attributes)
-                && self.may_take(&take.client, take.id.space(), None);
+            return Attributes::expires(attributes);
         }
         let space = take.id.space();
         let may_insert = take.replacement.is_none() || self.may_insert(&take.client, space);
@@ -98,7 +97,7 @@ impl From<Tuple> for NewTuple {
     }
 }
 
-/// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
+/// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
 /// Takes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndPayload {
@@ -389,7 +388,7 @@ impl Verifier {
         self.own(Kind::Take, take, bytes)
     }
 
-    /// Verifies the end of a session: its signature, and that the signer is the client key of the session.
+    /// Verifies the end of a session: its signature, and that the signer is the client key of the session.
     pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, InvalidMessage> {
         let end: Verified<EndPayload> = self.payload(Kind::EndSession, signed)?;
         end.well_formed(&end.signer())

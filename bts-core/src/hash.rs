@@ -16,6 +16,23 @@ impl Digest {
     }
 }
 
+/// Identifies the content of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileId {
+    pub hash: Digest,
+    /// Number of bytes.
+    pub length: u64,
+}
+
+impl FileId {
+    pub fn of(bytes: &[u8]) -> Self {
+        Self {
+            hash: Hasher::new(Domain::File).part(bytes).finish(),
+            length: bytes.len() as u64,
+        }
+    }
+}
+
 /// Writes the first 8 hex digits of a hash, a public key or a cluster id.
 pub(crate) fn write_short_hex(bytes: &[u8; 32], f: &mut fmt::Formatter<'_>) -> fmt::Result {
     bytes[..4]
@@ -59,10 +76,10 @@ pub enum Domain {
     Projection = 9,
     /// The contents in a range of ids, for anti-entropy.
     Range = 10,
-    /// The snapshot of a replica.
-    Snapshot = 11,
-    /// The initial state of a configuration.
-    Genesis = 12,
+    /// A snapshot or an initial state.
+    File = 11,
+    /// A change of the configuration, or a value that stopped replicas vote on.
+    Reconfiguration = 12,
     /// An index key for entries with access lists.
     Audience = 13,
     /// The name of a key or a log.

@@ -23,3 +23,5 @@ pub mod template;
 pub mod time;
 pub mod tuple;
 pub mod verified;
+
+pub use replica::reconfiguration;

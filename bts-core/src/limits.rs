@@ -101,7 +101,7 @@ pub const FETCHES_PER_SENDER_MAX: usize = 4096;
 /// Maximum number of connected sessions of one client key.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of disconnected sessions of one client key that have not ended. Only sessions that won a kept decision count. At
-/// this number, Takes of new sessions get no first vote.
+/// this number, Takes of new sessions get no first vote.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for which a session counts as present after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;
@@ -117,8 +117,15 @@ pub const RANGE_CONTENTS_MAX: usize = 1024;
 /// Maximum number of contents of one entry that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
 /// writers sign more than one.
 pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
-/// Maximum number of records in a part of a snapshot, or of the initial state of a configuration.
-pub const RECORDS_PER_PART_MAX: usize = 32 * 1024;
+/// Maximum number of operators.
+pub const OPERATORS_MAX: usize = 64;
+/// Maximum length of an encoded change of the configuration. A key in the policy takes 33 bytes.
+pub const CHANGE_BYTES_MAX: usize = 256 * 1024;
+/// Maximum length of a request about changes, and of a value that stopped replicas vote on. Both add signatures to a change.
+pub const SIGNED_CHANGE_BYTES_MAX: usize = CHANGE_BYTES_MAX + 160 * 1024;
+/// Maximum length of a reply about changes: four changes, and the promises of all replicas with their certificates.
+pub const CHANGE_REPLY_BYTES_MAX: usize =
+    4 * SIGNED_CHANGE_BYTES_MAX + REPLICAS_MAX * REPLICAS_MAX * 1400;
 /// Maximum number of verified signatures that a process remembers.
 pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 

@@ -3,7 +3,6 @@
 //!
 //! Each message states here whether it waits until the records behind it are durable.
 
-mod admin;
 mod anti_entropy;
 mod disclosed;
 mod hello;
@@ -24,7 +23,6 @@ use crate::ids::{
 use crate::template::Template;
 use crate::tuple::Tuple;
 
-pub use admin::{AdminReply, AdminRequest, ConfigurationStatus};
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
@@ -80,7 +78,7 @@ pub enum ClientBody {
         /// Where the last page ended, or `None` for the first page.
         after: Option<Digest>,
     },
-    /// Ends a session of the client key with a signed [`crate::content::EndPayload`]. The replica replies `Ack`.
+    /// Ends a session of the client key with a signed [`crate::content::EndPayload`]. The replica replies `Ack`.
     EndSession(SignedBytes),
     /// Requests the sessions of the client key. The replica replies `Sessions`.
     Sessions,
@@ -348,9 +346,9 @@ pub enum Refused {
     /// The replica has no room on its disk. The client may repeat the request later.
     #[error("no room: {0}")]
     NoRoom(String),
-    /// The configuration has ended. The client needs the next cluster file.
-    #[error("this configuration of the cluster has ended: use the newest cluster file")]
-    Ended,
+    /// A change of the policy has excluded the client.
+    #[error("the operators have excluded this client key from the cluster")]
+    Excluded,
     /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
     /// Take.
     #[error("too many disconnected sessions of this client key have not ended yet")]
@@ -361,12 +359,12 @@ impl Refused {
     /// Returns whether the client may repeat the request later.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Limit(_)
-            | Self::Starting
-            | Self::NoRoom(_)
-            | Self::Ended
-            | Self::TooManySessions => true,
-            Self::Forbidden(_) | Self::IllFormed(_) | Self::SessionEnded | Self::Forged(_) => false,
+            Self::Limit(_) | Self::Starting | Self::NoRoom(_) | Self::TooManySessions => true,
+            Self::Forbidden(_)
+            | Self::IllFormed(_)
+            | Self::SessionEnded
+            | Self::Forged(_)
+            | Self::Excluded => false,
         }
     }
 }

@@ -39,14 +39,14 @@ pub struct Presented {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum LogLoss {
     #[error(
-        "replica {0} has lost records: it uses another write-ahead log than before, and may have lost votes. The \
-         operator must replace it (bts admin replace)"
+        "replica {0} has lost records: it uses another write-ahead log than before, and may have lost votes. \
+         `bts admin change` gives it a new copy of the data"
     )]
     Whole(ReplicaId),
     /// The peer has an older copy of its log.
     #[error(
         "replica {peer} has lost records: its write-ahead log ends at {now}, but was durable up to {before}. It may have \
-         lost votes. The operator must replace it (bts admin replace)"
+         lost votes. `bts admin change` gives it a new copy of the data"
     )]
     Part {
         /// The peer.
@@ -153,11 +153,11 @@ pub enum LogState {
 }
 
 impl LogState {
-    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events
-    /// and `Stop`, so it gives no vote that contradicts a lost one.
+    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events,
+    /// so it gives no vote that contradicts a lost one.
     pub fn admits(self, input: &Input) -> bool {
         match input {
-            Input::Stop(_) | Input::Synced(_) | Input::Room(_) => true,
+            Input::Synced(_) | Input::Room(_) => true,
             Input::ClientConnected(_)
             | Input::ClientGone(_)
             | Input::Client(..)

@@ -37,10 +37,15 @@ impl ClusterSize {
         if n == 0 || n > REPLICAS_MAX {
             return Err(ClusterSizeError::OutOfRange { n });
         }
-        if f > (n - 1) / 3 {
+        if f > Self::faults_max(n) {
             return Err(ClusterSizeError::TooFewReplicas { n, f });
         }
         Ok(Self { n, f })
+    }
+
+    /// Returns the largest `f` that a cluster of `n` replicas tolerates.
+    pub fn faults_max(n: usize) -> usize {
+        n.saturating_sub(1) / 3
     }
 
     /// Returns the number of replicas, `n`.
@@ -92,11 +97,25 @@ impl ClusterSize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
+    /// Returns how many of `heard` replicas must confirm that a decision was stored, if `n-f` replicas have stored it. At most `f`
+    /// lack it, and `f` more may deny it. The result is at least 1 for `P` replicas.
+    pub fn removal_claims_min(self, heard: usize) -> usize {
+        heard.saturating_sub(2 * self.f)
+    }
+
     /// Returns the number of replicas that take turns as the proposer of the higher ballots, `f+1`. At least one of them is
     /// correct.
     pub fn ballot_proposers(self) -> usize {
         self.f + 1
     }
+}
+
+/// Returns the highest value that `count` of the values reach, or `None` if there are fewer. For `count = f+1`, the value of a
+/// correct replica is at least as high.
+pub fn reached_by<T: Ord>(count: usize, values: impl IntoIterator<Item = T>) -> Option<T> {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_unstable();
+    values.into_iter().nth_back(count.checked_sub(1)?)
 }
 
 #[cfg(test)]

@@ -95,8 +95,8 @@ pub struct Verifier {
 enum Trust {
     /// All signatures.
     Nobody,
-    /// None, because the replica verified the messages before it wrote them to its own write-ahead log.
-    OwnLog,
+    /// None, because this replica has verified the same bytes before.
+    VerifiedBefore,
 }
 
 impl Verifier {
@@ -115,10 +115,11 @@ impl Verifier {
         }
     }
 
-    /// Creates a verifier for the replay of a replica's own write-ahead log. It checks everything except signatures.
-    pub(crate) fn of_own_log(configuration: Arc<Configuration>) -> Self {
+    /// Creates a verifier that checks everything except signatures. Use it only for bytes that this replica has verified before:
+    /// its own write-ahead log, and records that it has seen in another snapshot.
+    pub(crate) fn without_signature_checks(configuration: Arc<Configuration>) -> Self {
         Self {
-            trust: Trust::OwnLog,
+            trust: Trust::VerifiedBefore,
             ..Self::new(configuration)
         }
     }
@@ -229,7 +230,7 @@ impl Verifier {
             .configuration
             .signing_context()
             .leaf(kind, signer, payload);
-        if self.trust == Trust::OwnLog {
+        if self.trust == Trust::VerifiedBefore {
             return Ok(leaf);
         }
         let root = batch::root(leaf, &seal.path).ok_or(InvalidMessage::PathTooLong)?;

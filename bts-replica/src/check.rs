@@ -8,7 +8,7 @@ use bts_core::message::{ClientBody, ClientRequest, Reply, ReplyBody, Report};
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Time;
 
-use crate::home;
+use crate::reconfiguration::{DataDir, History};
 use crate::run::options;
 use crate::settings::Settings;
 use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals};
@@ -30,12 +30,17 @@ pub struct Checked {
 /// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at a
 /// start. The replica must not be running.
 pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreError> {
-    let dir = &match settings {
-        Some(settings) => home::store_dir(dir, settings.cluster.configuration().number()),
-        None => home::current_store(dir).map_err(|error| StoreError::Other(error.to_string()))?,
-    };
+    let data_dir = DataDir(dir.to_owned());
+    let stored = data_dir.stored()?;
+    let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);
+    let history = settings.map(restore).transpose()?;
+    // During a change, or on standby, the newest store belongs to an older configuration.
+    let settings = history.as_ref().map(|history| &history.settings);
+    let settings = settings
+        .filter(|it| it.id().is_some() && it.cluster.configuration().number() == stored.newest_log);
+    let dir = &data_dir.store(stored.newest_log);
     let (mut store, found) = DiskStore::inspect(dir)?;
-    let ours = settings.map(Settings::store_identity);
+    let ours = settings.and_then(Settings::store_identity);
     if let Some(ours) = ours.filter(|ours| ours != store.identity()) {
         return Err(StoreError::Foreign {
             path: dir.to_owned(),
@@ -75,7 +80,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreEr
     })
 }
 
-const NAMES: [&str; 11] = [
+const NAMES: [&str; 10] = [
     "contents",
     "first votes",
     "ballots entered",
@@ -84,7 +89,6 @@ const NAMES: [&str; 11] = [
     "decisions",
     "ranges of forgotten entries",
     "settled sessions",
-    "stops",
     "ended sessions",
     "expiries",
 ];
@@ -99,9 +103,8 @@ fn kind(record: &Record) -> usize {
         Record::Decided(_) => 5,
         Record::Forgot(..) => 6,
         Record::Settled(..) => 7,
-        Record::Stopped(_) => 8,
-        Record::Ended(_) => 9,
-        Record::Expired(..) => 10,
+        Record::Ended(_) => 8,
+        Record::Expired(..) => 9,
     }
 }
 

@@ -2,14 +2,12 @@
 //!
 //! Each connection decodes its own frames. An invalid frame ends the connection, and counts against the public key.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec::{self, DecodeError};
 use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use bts_core::message::{AdminReply, AdminRequest, ConfigurationStatus, Hello, HelloReply};
-use bts_core::peer_logs::LogState;
+use bts_core::message::{Hello, HelloReply};
 use bts_link::{Authenticated, FrameReader, FrameWriter, Identity, Link, LinkError};
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -18,9 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::event_log::EventKind;
 use crate::handshake::{Admitted, LogPositions};
 use crate::inbox::{BATCH_BYTES, Batch, Lane, Sender};
-use crate::operator_link::{next_request, send_reply};
 use crate::session_registry::HandshakeGuard;
-use crate::settings::Durability;
 use crate::shared::{Arrival, Connection, Shared};
 
 /// Maximum length of a Hello. A real one has about 130 bytes.
@@ -35,43 +31,22 @@ const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
 /// to two minutes.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Serves a connection to its end.
-pub(crate) async fn serve(shared: Arc<Shared>, peer: Authenticated) {
-    let Authenticated { identity, mut link } = peer;
-    let key = PublicKey(identity.key);
-    let handshake = match shared.registry.begin_handshake(key) {
-        Ok(handshake) => handshake,
-        Err(too_many) => return link.closer.close(&too_many.to_string()),
-    };
-    link.reader.set_frame_bytes_max(HELLO_BYTES_MAX);
-    let hello = match read_hello(&mut link.reader).await {
-        Ok(hello) => hello,
-        Err(NoHello::ConnectionEnded) => return,
-        Err(NoHello::Broke(why)) => {
-            shared.record_told(EventKind::Broke, key, &identity, &why);
-            return link.closer.close(&why);
-        }
-    };
+/// Serves a connection that has sent this Hello, until it ends.
+pub(crate) async fn serve(
+    shared: &Shared,
+    peer: Authenticated,
+    hello: Hello,
+    handshake: HandshakeGuard,
+) {
+    let Authenticated { identity, link } = peer;
     match shared.handshake.admit(&identity, &hello) {
         Ok(Admitted::Client(client)) => {
-            serve_client(&shared, client, &identity, link, handshake).await;
+            serve_client(shared, client, &identity, link, handshake).await;
         }
         Ok(Admitted::Replica(peer)) => {
-            serve_peer(&shared, peer, &identity, link, handshake).await;
+            serve_peer(shared, peer, &identity, link, handshake).await;
         }
-        Ok(Admitted::Operator) => {
-            drop(handshake);
-            let note = "as an operator";
-            shared
-                .event_log
-                .record(EventKind::Connected, key, &identity, &note);
-            let ack = shared.handshake.ack(LogPositions::default());
-            send_hello(&link.writer, &ack);
-            while let Some(request) = next_request(&mut link).await {
-                send_reply(&link, &answer_operator(&shared, &request));
-            }
-        }
-        Err(error) => refuse(&shared, &identity, link, error.reply()).await,
+        Err(error) => refuse(shared, &identity, link, error.reply()).await,
     }
 }
 
@@ -115,43 +90,6 @@ async fn serve_client(
     let who = (client.key, &*identity.to_string());
     read(shared, &mut reader, &lane, who, decode).await;
     lane.tell(Arrival::ClientClosed(client, id));
-}
-
-/// Answers an operator. A running replica accepts no order except to stop. When it has stopped, the connection ends.
-fn answer_operator(shared: &Shared, request: &AdminRequest) -> AdminReply {
-    let configuration = shared.configuration();
-    let status = ConfigurationStatus {
-        configuration: configuration.signing_context().configuration,
-        number: configuration.number(),
-        stopped: None,
-    };
-    match request {
-        AdminRequest::ConfigurationStatus => AdminReply::ConfigurationStatus(status),
-        AdminRequest::Stop { .. } if shared.settings.durability == Durability::Memory => {
-            AdminReply::Refused("it stores nothing (durability = memory), so it has no data for the next configuration".into())
-        }
-        AdminRequest::Stop { .. } if shared.log_state() == LogState::Rejected => {
-            AdminReply::Refused(
-                "it has lost records, according to its peers, so its data cannot be used: add --lost for it"
-                    .into(),
-            )
-        }
-        AdminRequest::Stop {
-            configuration,
-            reconfiguration_id,
-        } if *configuration == status.configuration => {
-            shared.tell(Arrival::Stop(*reconfiguration_id));
-            AdminReply::ConfigurationStatus(status)
-        }
-        AdminRequest::Stop { .. } => {
-            AdminReply::Refused("it is in another configuration: use the newest cluster file".into())
-        }
-        AdminRequest::SnapshotHeader
-        | AdminRequest::Records { .. }
-        | AdminRequest::Begin { .. }
-        | AdminRequest::Part { .. }
-        | AdminRequest::Finish => AdminReply::Refused("it has not stopped yet".into()),
-    }
 }
 
 async fn serve_peer(
@@ -317,7 +255,7 @@ async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloRe
     let key = PublicKey(identity.key);
     let why = match &reply {
         HelloReply::Refused(why) | HelloReply::LogRejected(why) => why.clone(),
-        HelloReply::Ack { .. } => String::new(),
+        HelloReply::Ack { .. } | HelloReply::Ended(_) | HelloReply::Changing => String::new(),
     };
     shared.record_told(EventKind::ConnectionRefused, key, identity, &why);
     reply_and_close(link, &reply, &why).await;

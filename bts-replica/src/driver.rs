@@ -8,6 +8,7 @@ mod answers;
 mod storing;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -103,12 +104,12 @@ where
         })
     }
 
-    /// Runs until the store fails, or until the configuration has ended at this replica. Cancel-safe.
-    pub(crate) async fn run(&mut self) -> Result<(), StoreError> {
+    /// Runs until the store fails. Cancel-safe.
+    pub(crate) async fn run(&mut self) -> Result<Infallible, StoreError> {
         let inbox = self.shared.inbox.clone();
         // A restored machine has messages to send before any input arrives.
         self.finish_batch()?;
-        while !self.has_ended() {
+        loop {
             let wake_at = self.wake_at();
             let takes_more = self.takes_more();
             let handled = tokio::select! {
@@ -129,13 +130,6 @@ where
                 tokio::task::yield_now().await;
             }
         }
-        Ok(())
-    }
-
-    /// Returns whether the machine has stopped for good, and all its records are durable.
-    fn has_ended(&self) -> bool {
-        let is_durable = self.next_commit.records.is_empty() && !self.writer.is_busy();
-        self.machine.stopped().is_some() && is_durable && !self.has_stopped_storing()
     }
 
     fn on_time(&mut self) {
@@ -191,7 +185,6 @@ where
             }
             Arrival::LogAccepted(peer) => self.update_acceptance(|log| log.on_accepted(peer)),
             Arrival::LogRejected(peer) => self.update_acceptance(|log| log.on_rejected(peer)),
-            Arrival::Stop(reconfiguration_id) => self.handle(Input::Stop(reconfiguration_id)),
         }
     }
 

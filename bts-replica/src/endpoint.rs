@@ -1,84 +1,163 @@
-//! Accepts connections until the replica stops.
+//! Accepts connections for the whole life of the process, and passes each to the part that its Hello asks for.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::ids::PublicKey;
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
-use bts_link::{LinkLimits, Listener};
+use bts_core::message::{Hello, HelloReply, HelloRole};
+use bts_core::peer_logs::LogState;
+use bts_core::reconfiguration::Condition;
+use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::timeout;
 
-use crate::connection::serve;
+use crate::connection::{HELLO_BYTES_MAX, NoHello, read_hello, reply_and_close, serve};
+use crate::event_log::EventKind;
+use crate::handshake::{CHANGING, HelloError};
+use crate::reconfiguration::{Handle, History, Turns};
 use crate::run_error::RunError;
+use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
 use crate::shared::Shared;
 
-/// How long to retry if the previous listener's socket still uses the address.
-const REBIND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two attempts to listen.
-const REBIND_PAUSE: Duration = Duration::from_millis(5);
+/// How long a Hello waits for the end of a change, before its sender is told to try again.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Listens for clients and peers at the address in the settings.
-pub(crate) async fn listen(settings: &Settings, again: Again) -> Result<Listener, RunError> {
+/// What the process does at present.
+#[derive(Clone, Debug)]
+pub(crate) struct Stage {
+    pub(crate) history: Arc<History>,
+    /// The replica, unless it has stopped for a change or is on standby.
+    pub(crate) running: Option<Arc<Shared>>,
+}
+
+/// The state that all incoming connections share.
+#[derive(Clone, Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) stage: watch::Receiver<Stage>,
+    /// Counts connections until they are served.
+    pub(crate) handshakes: SessionRegistry,
+    pub(crate) turns: Arc<Turns>,
+    /// `None` if the replica stores nothing.
+    pub(crate) reconfiguration: Option<Handle>,
+}
+
+pub(crate) fn listen(settings: &Settings) -> Result<Listener, RunError> {
     let limits = LinkLimits {
         frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
         queue_bytes_max: settings.connections.queue_bytes,
     };
-    bind(settings, limits, again).await
-}
-
-/// Whether this process has used the address before.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Again {
-    /// The address is new to this process. If it is in use, another process uses it.
-    No,
-    /// This process has listened there before. The old socket may briefly outlive its listener.
-    Yes,
-}
-
-/// Binds the address in the settings.
-pub(crate) async fn bind(
-    settings: &Settings,
-    limits: LinkLimits,
-    again: Again,
-) -> Result<Listener, RunError> {
     let address = settings.listen;
-    let began = Instant::now();
-    loop {
-        match Listener::bind(address, &settings.identity, limits) {
-            Ok(listener) => return Ok(listener),
-            Err(_) if again == Again::Yes && began.elapsed() < REBIND_TIMEOUT => {
-                sleep(REBIND_PAUSE).await;
-            }
-            Err(source) => return Err(RunError::Listen { address, source }),
-        }
-    }
-}
-
-/// Serves each connection in its own task, until `stop` contains a reason.
-pub(crate) async fn accept(
-    shared: Arc<Shared>,
-    mut listener: Listener,
-    mut stop: watch::Receiver<Option<String>>,
-) {
-    let mut connections = JoinSet::new();
-    let reason = loop {
-        tokio::select! {
-            reason = stopped(&mut stop) => break reason,
-            Some(_) = connections.join_next() => {}
-            peer = listener.accept() => match peer {
-                Some(peer) => drop(connections.spawn(serve(shared.clone(), peer))),
-                None => break String::new(),
-            },
-        }
-    };
-    listener.shutdown(&reason).await;
+    Listener::bind(address, &settings.identity, limits)
+        .map_err(|source| RunError::Listen { address, source })
 }
 
 /// Waits until the replica stops, and returns the reason.
 pub(crate) async fn stopped(stop: &mut watch::Receiver<Option<String>>) -> String {
     match stop.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),
-        Err(_) => "this replica is stopping".into(),
+        Err(_) => "this replica is shutting down".into(),
+    }
+}
+
+impl Endpoint {
+    /// Serves each connection in its own task, until the sender of `stage` is dropped.
+    pub(crate) async fn accept(mut self, mut listener: Listener) {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                changed = self.stage.changed() => {
+                    if changed.is_err() {
+                        break;
+                    }
+                    // Without an authority, the configuration says whose handshakes succeed.
+                    if let Err(error) = listener.set_identity(&self.stage.borrow().history.settings.identity) {
+                        tracing::error!("cannot accept the keys of the new configuration: {error}");
+                    }
+                }
+                Some(_) = connections.join_next() => {}
+                peer = listener.accept() => match peer {
+                    Some(peer) => drop(connections.spawn(self.clone().serve(peer))),
+                    None => break,
+                },
+            }
+        }
+        listener.shutdown("this replica is shutting down").await;
+    }
+
+    async fn serve(mut self, mut peer: Authenticated) {
+        let (key, closer) = (PublicKey(peer.identity.key), peer.link.closer.clone());
+        let handshake = match self.handshakes.begin_handshake(key) {
+            Ok(handshake) => handshake,
+            Err(too_many) => return closer.close(&too_many.to_string()),
+        };
+        peer.link.reader.set_frame_bytes_max(HELLO_BYTES_MAX);
+        let hello = match read_hello(&mut peer.link.reader).await {
+            Ok(hello) => hello,
+            Err(NoHello::ConnectionEnded) => return,
+            Err(NoHello::Broke(why)) => {
+                if let Some(shared) = &self.stage.borrow().running {
+                    shared.record_told(EventKind::Broke, key, &peer.identity, &why);
+                }
+                return closer.close(&why);
+            }
+        };
+        if hello.role == HelloRole::Reconfiguration {
+            // The connection keeps counting as a handshake, which limits the number of such connections.
+            return self.serve_reconfiguration(key, &hello, peer.link).await;
+        }
+        let has_ended = |stage: &Stage| stage.history.ended.contains_key(&hello.configuration);
+        let is_ready = self
+            .stage
+            .wait_for(|stage| stage.running.is_some() || has_ended(stage));
+        drop(timeout(CHANGE_TIMEOUT, is_ready).await);
+        let Stage { history, running } = self.stage.borrow().clone();
+        match (history.ended.get(&hello.configuration), running) {
+            (Some(transition), _) => {
+                let reply = HelloReply::Ended(transition.to_vec());
+                reply_and_close(peer.link, &reply, "your configuration has ended").await;
+            }
+            (None, Some(shared)) => {
+                let mut stop = shared.stop.subscribe();
+                tokio::select! {
+                    () = serve(&shared, peer, hello, handshake) => {}
+                    reason = stopped(&mut stop) => closer.close(&reason),
+                }
+            }
+            (None, None) => reply_and_close(peer.link, &HelloReply::Changing, CHANGING).await,
+        }
+    }
+
+    async fn serve_reconfiguration(&self, key: PublicKey, hello: &Hello, link: Link) {
+        let cluster = self.stage.borrow().history.settings.cluster.id();
+        if hello.version != PROTOCOL_VERSION {
+            return link
+                .closer
+                .close(&HelloError::Version(hello.version).to_string());
+        }
+        if hello.cluster != cluster {
+            return link.closer.close(&HelloError::Cluster.to_string());
+        }
+        let Some(handle) = self.reconfiguration.clone() else {
+            let why = "this replica stores nothing (durability = memory), so it cannot take part in a change";
+            return link.closer.close(why);
+        };
+        let is_trusted = || {
+            let stage = self.stage.borrow();
+            let current = stage.history.settings.cluster.configuration();
+            current.replica_of(&key).is_some() || current.policy().operators.contains(&key)
+        };
+        let ask = |request| {
+            let Stage { history, running } = self.stage.borrow().clone();
+            let condition = Condition {
+                has_lost_records: running.is_some_and(|it| it.log_state() == LogState::Rejected),
+                lacks_room: history.lacks_room(),
+            };
+            handle.ask(key, request, condition)
+        };
+        self.turns.serve(link, (key, is_trusted), ask).await;
     }
 }

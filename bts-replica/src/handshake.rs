@@ -13,6 +13,8 @@ use bts_core::peer_logs::{LogLoss, PeerLogs, Peers, Presented};
 use bts_link::cluster::Cluster;
 use bts_link::{Identity, Role};
 
+pub(crate) const CHANGING: &str = "this replica waits for a change of the configuration";
+
 /// The role in which the other side of a connection was admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admitted {
@@ -20,8 +22,6 @@ pub(crate) enum Admitted {
     Client(ClientRef),
     /// A peer.
     Replica(ReplicaId),
-    /// An operator, who may change the members of the cluster.
-    Operator,
 }
 
 /// Why a connection is refused. The text is sent to the other side.
@@ -32,27 +32,18 @@ pub(crate) enum HelloError {
     #[error("this replica belongs to another cluster: compare `id` in the cluster files")]
     Cluster,
     #[error(
-        "your cluster file differs from that of this replica: if a replica was replaced, use the new file; \
-         otherwise compare `faults`, and the keys and order of the replicas"
+        "your cluster file differs from that of this replica: compare `faults`, the policy, and the keys and order of \
+         the replicas. `bts admin show` prints the current file"
     )]
     Configuration,
-    #[error(
-        "your [policy] differs from that of this replica: use the same cluster file everywhere"
-    )]
-    Policy,
     #[error("you connect as a client, but your certificate is that of a {0}")]
     NotAClient(Role),
     #[error("you connect as a client, but your public key is that of replica {0}")]
     KeyOfReplica(ReplicaId),
     #[error(
-        "the policy of this cluster does not admit your public key: see policy.clients in the cluster file"
+        "the policy of this cluster does not admit your public key: its operators can add it with `bts admin change --add`"
     )]
     NotAdmitted,
-    #[error(
-        "your public key is not that of an operator: see policy.operators in the cluster file. Replicas read \
-         this file only when they start"
-    )]
-    NotAnOperator,
     #[error("you connect as replica {claimed}, but your certificate is that of a {role}")]
     NotAReplica { claimed: ReplicaId, role: Role },
     #[error("you connect as replica {0}, but your public key is not the one in the cluster file")]
@@ -67,6 +58,8 @@ pub(crate) enum HelloError {
     RefusedUs(String),
     #[error("{0}")]
     RejectedOurLog(String),
+    #[error("the configuration of this replica has ended")]
+    Ended(Vec<u8>),
 }
 
 impl HelloError {
@@ -140,9 +133,6 @@ impl Handshake {
         if hello.cluster != context.cluster {
             return Err(HelloError::Cluster);
         }
-        if hello.role == HelloRole::Operator {
-            return admit_operator(&self.cluster, identity);
-        }
         if hello.configuration != context.configuration {
             return Err(HelloError::Configuration);
         }
@@ -154,15 +144,11 @@ impl Handshake {
             HelloRole::Replica {
                 replica,
                 incarnation,
-                policy,
                 stream_next: _,
                 position,
                 run,
             } => {
                 self.recognize(replica, identity)?;
-                if policy != self.cluster.configuration().policy().hash() {
-                    return Err(HelloError::Policy);
-                }
                 let presented = Presented {
                     incarnation,
                     position,
@@ -171,7 +157,7 @@ impl Handshake {
                 self.peer_logs().check(replica, presented)?;
                 Ok(Admitted::Replica(replica))
             }
-            HelloRole::Operator => admit_operator(&self.cluster, identity),
+            HelloRole::Reconfiguration => unreachable!("the endpoint serves these connections"),
         }
     }
 
@@ -186,7 +172,6 @@ impl Handshake {
             role: HelloRole::Replica {
                 replica: self.id,
                 incarnation: self.incarnation,
-                policy: configuration.policy().hash(),
                 stream_next: positions.stream_next,
                 position: positions.position,
                 run: self.run,
@@ -211,6 +196,8 @@ impl Handshake {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::LogRejected(reason) => Err(HelloError::RejectedOurLog(reason)),
+            HelloReply::Changing => Err(HelloError::RefusedUs(CHANGING.into())),
+            HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
             HelloReply::Ack { version, .. } if version != PROTOCOL_VERSION => {
                 Err(HelloError::Version(version))
             }
@@ -268,17 +255,5 @@ impl Handshake {
         self.peer_logs
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Checks that `identity` is that of an operator. It need not be admitted as a client.
-pub(crate) fn admit_operator(
-    cluster: &Cluster,
-    identity: &Identity,
-) -> Result<Admitted, HelloError> {
-    let operators = &cluster.configuration().policy().operators;
-    match operators.contains(&PublicKey(identity.key)) {
-        true => Ok(Admitted::Operator),
-        false => Err(HelloError::NotAnOperator),
     }
 }

@@ -113,7 +113,9 @@ fn describe(settings: &Settings) -> String {
     let size = settings.cluster.configuration().size();
     format!(
         "the settings are valid: replica {} of {} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
-        settings.id,
+        settings
+            .id()
+            .map_or("on standby".into(), |id| id.to_string()),
         size.replicas(),
         settings.cluster.id(),
         size.faults(),

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::ReplicaId;
-use bts_core::limits::PEER_FRAME_BYTES_MAX;
+use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
+use bts_core::reconfiguration::Reply;
 use bts_link::cluster::Member;
 use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, MemberDialer};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{log_positions, send_hello};
@@ -19,6 +19,7 @@ use crate::endpoint::stopped;
 use crate::event_log::EventKind;
 use crate::handshake::HelloError;
 use crate::inbox::{Lane, Sender};
+use crate::reconfiguration::Handle;
 use crate::shared::{Arrival, Connection, Shared};
 
 /// Bounds of the pause before dialing again.
@@ -28,17 +29,16 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const UNDER_WAY: Duration = Duration::from_millis(200);
 /// After a connection that lasted this long, the pause begins at its minimum again.
 const LASTING: Duration = Duration::from_secs(10);
-/// Longest answer to a Hello, in bytes.
-const REPLY_BYTES_MAX: usize = 4096;
 /// Timeout for the answer to a Hello.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps a connection to one peer until `stop` contains a reason.
+/// Keeps a connection to one peer until the replica stops.
 pub(crate) async fn keep_connected(
     shared: Arc<Shared>,
     peer: ReplicaId,
-    mut stop: watch::Receiver<Option<String>>,
+    reconfiguration: Option<Handle>,
 ) {
+    let mut stop = shared.stop.subscribe();
     let Some(member) = shared.settings.cluster.member(peer).cloned() else {
         return;
     };
@@ -48,6 +48,7 @@ pub(crate) async fn keep_connected(
         peer,
         member,
         lane,
+        reconfiguration,
         dialer: None,
         is_connected: false,
     };
@@ -67,6 +68,7 @@ struct Route {
     peer: ReplicaId,
     member: Member,
     lane: Lane<Arrival>,
+    reconfiguration: Option<Handle>,
     dialer: Option<MemberDialer>,
     is_connected: bool,
 }
@@ -80,7 +82,7 @@ enum DialError {
     Hello(#[from] HelloError),
     #[error("its answer is invalid: {0}")]
     Answer(String),
-    #[error("this replica is stopping, or its disk is full")]
+    #[error("this replica is shutting down, or its disk is full")]
     Stopping,
 }
 
@@ -148,7 +150,7 @@ impl Route {
         let Some(positions) = log_positions(&self.lane, self.peer).await else {
             return Err(DialError::Stopping);
         };
-        link.reader.set_frame_bytes_max(REPLY_BYTES_MAX);
+        link.reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
         send_hello(&link.writer, &self.shared.handshake.hello(positions));
         let frame = match timeout(REPLY_TIMEOUT, link.reader.next()).await {
             Ok(frame) => frame?,
@@ -165,6 +167,13 @@ impl Route {
                     self.shared.tell(Arrival::LogRejected(self.peer));
                 }
                 link.closer.close(&error.to_string());
+                if let (HelloError::Ended(bytes), Some(handle)) = (&error, &self.reconfiguration)
+                    && let Ok(transition) = codec::decode_client(bytes)
+                {
+                    handle
+                        .pass_reply(self.member.key, Reply::Ended(transition))
+                        .await;
+                }
                 Err(error.into())
             }
         }
@@ -202,6 +211,7 @@ impl Route {
             DialError::Hello(HelloError::RefusedUs(_) | HelloError::RejectedOurLog(_)) => {
                 (EventKind::RefusedUs, "it said: ")
             }
+            DialError::Hello(HelloError::Ended(_)) => (EventKind::RefusedUs, "it said: "),
             DialError::Hello(_) => (EventKind::ConnectionRefused, "it was told: "),
             DialError::Answer(_) | DialError::Link(LinkError::OtherKey(_)) => {
                 (EventKind::ConnectionRefused, "")

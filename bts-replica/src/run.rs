@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -12,127 +12,215 @@ use bts_core::peer_logs::Peers;
 use bts_core::replica::{Options, Unreplayable};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
-use bts_link::Listener;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::driver::{Driver, MachineFactory};
-use crate::endpoint::{Again, accept, listen};
+use crate::endpoint::{Endpoint, Stage, listen};
 use crate::peers::keep_connected;
+use crate::reconfiguration::{DataDir, Handle, History, Order, Reconfiguration};
 use crate::run_error::RunError;
-use crate::settings::{Durability, STORE_BYTES_MIN, Settings};
+use crate::session_registry::SessionRegistry;
+use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{DiskStore, MemoryStore, StateAtOpen, Store};
+use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, Store};
 use crate::writer::Writer;
-use crate::{home, reconfiguration};
 
 /// Maximum time for closing all connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The default for `stored_bytes_per_client` is the space of the store divided by this.
 const CLIENT_FRACTION: u64 = 4;
-/// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
-const MEMORY_FRACTION: u64 = 3;
 
 /// Runs a replica until `shutdown` completes. Then it closes the store and, within a second, all connections.
 ///
-/// If an operator replaces a member of the cluster, the replica continues in the next configuration. `make` creates the machine
-/// from its write-ahead log, and is called again whenever the store was opened again. Pass [`crate::replica`], or another machine
-/// for tests. Call this function within a tokio runtime, preferably one with a single thread.
+/// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again
+/// whenever a store was opened. Pass [`crate::replica`], or another machine for tests. Call this function within a tokio runtime,
+/// preferably one with a single thread.
 pub async fn run<M: StateMachine>(
-    mut settings: Settings,
-    mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<(), RunError> {
-    let (mut shutdown, mut again) = (pin!(shutdown), Again::No);
-    loop {
-        let one = (settings.clone(), again);
-        let end = run_in_configuration(one, &mut make, &mut shutdown).await?;
-        again = Again::Yes;
-        let Durability::Sync(home) = &settings.durability else {
-            return Ok(());
-        };
-        if end == End::Shutdown {
-            return Ok(());
-        }
-        let home = home.clone();
-        match reconfiguration::serve(settings.clone(), &home, &mut shutdown).await? {
-            Some(next) => settings = settings.in_configuration(next)?,
-            None => return Ok(()),
-        }
-    }
-}
-
-/// Why a replica stopped without an error.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum End {
-    /// It was told to stop.
-    Shutdown,
-    /// Its configuration has ended.
-    Configuration,
-}
-
-async fn run_in_configuration<M: StateMachine>(
-    (mut settings, again): (Settings, Again),
+    settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
     shutdown: impl Future<Output = ()>,
-) -> Result<End, RunError> {
-    if let Some(bytes) = settings.storage.stored_bytes_per_client {
-        settings.limits.stored_bytes_per_client = bytes;
-    }
-    match settings.durability.clone() {
-        Durability::Memory => {
-            let store = Opened {
-                store: MemoryStore::default(),
-                incarnation: Incarnation(rand::random()),
-                peers: Peers::new(),
-                is_accepted: false,
-            };
-            run_with((settings, again), store, Writer::memory, make, shutdown).await
+) -> Result<(), RunError> {
+    let _lock = match &settings.durability {
+        Durability::Sync(dir) => Some(LockedDir::for_process(dir)?),
+        Durability::Memory => None,
+    };
+    let listener = listen(&settings)?;
+    tracing::info!(
+        "listening on {}",
+        listener.local_addr().unwrap_or(settings.listen)
+    );
+    let handshakes = SessionRegistry::new(settings.connections);
+    let (mut reconfiguration, history) = match settings.durability.clone() {
+        Durability::Memory => (None, History::new(settings)),
+        Durability::Sync(dir) => {
+            let (reconfiguration, history) = Reconfiguration::start(settings, DataDir(dir))?;
+            (Some(reconfiguration), history)
         }
-        Durability::Sync(home) => {
-            let dir = dir_of(&settings, &home)?;
-            let (mut store, found) = DiskStore::open(&dir, &settings.store_identity())?;
-            introduce_store(&dir, &store, &found);
-            let default = || Some((host_memory()? / MEMORY_FRACTION).max(STORE_BYTES_MIN));
-            let space = store.limit_space(settings.storage.store_bytes.or_else(default))?;
-            if settings.storage.stored_bytes_per_client.is_none() {
-                settings.limits.stored_bytes_per_client = space / CLIENT_FRACTION;
+    };
+    let stage = watch::Sender::new(Stage {
+        history: Arc::new(history),
+        running: None,
+    });
+    let mut endpoint = Endpoint {
+        stage: stage.subscribe(),
+        handshakes,
+        turns: Arc::default(),
+        reconfiguration: reconfiguration.as_ref().map(|it| it.handle.clone()),
+    };
+    // The data directory may have a newer configuration than the settings.
+    endpoint.stage.mark_changed();
+    let mut process = Process {
+        stage,
+        reconfiguration: endpoint.reconfiguration.clone(),
+        tasks: JoinSet::new(),
+    };
+    process.tasks.spawn(endpoint.accept(listener));
+    let mut shutdown = pin!(shutdown);
+    let result = match &mut reconfiguration {
+        Some(it) => process.follow(&mut it.orders, make, &mut shutdown).await,
+        None => process.run_replica(make, shutdown).await,
+    };
+    tracing::info!("stopping");
+    drop(process.stage);
+    let goodbyes = async { while process.tasks.join_next().await.is_some() {} };
+    let _ = timeout(SHUTDOWN_TIMEOUT, goodbyes).await;
+    if let Some(reconfiguration) = reconfiguration {
+        reconfiguration.close().await;
+    }
+    result
+}
+
+/// The state that outlasts a configuration.
+struct Process {
+    stage: watch::Sender<Stage>,
+    reconfiguration: Option<Handle>,
+    /// The tasks that own sockets.
+    tasks: JoinSet<()>,
+}
+
+impl Process {
+    /// Starts and stops the replica as the reconfigurer orders.
+    async fn follow<M: StateMachine>(
+        &mut self,
+        orders: &mut mpsc::UnboundedReceiver<Order>,
+        mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
+        mut shutdown: impl Future<Output = ()> + Unpin,
+    ) -> Result<(), RunError> {
+        let mut serves = false;
+        loop {
+            let next = async {
+                tokio::select! {
+                    () = &mut shutdown => Ok(None),
+                    order = orders.recv() => order.map(Some).ok_or(RunError::Reconfigurer),
+                }
+            };
+            let order = match serves {
+                true => self.run_replica(&mut make, next).await?,
+                false => next.await,
+            };
+            serves = match order? {
+                None => return Ok(()),
+                Some(Order::Serve) => true,
+                Some(Order::Stop(_stopped)) => false,
+                Some(Order::Enter(history)) => {
+                    self.stage
+                        .send_modify(|stage| stage.history = history.into());
+                    false
+                }
+            };
+            while self.tasks.try_join_next().is_some() {}
+        }
+    }
+
+    /// Runs the replica in the current configuration until `end` completes.
+    async fn run_replica<M: StateMachine, T>(
+        &mut self,
+        make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
+        end: impl Future<Output = T>,
+    ) -> Result<T, RunError> {
+        let mut settings = self.stage.borrow().history.settings.clone();
+        if let Some(bytes) = settings.storage.stored_bytes_per_client {
+            settings.limits.stored_bytes_per_client = bytes;
+        }
+        match settings.durability.clone() {
+            Durability::Memory => {
+                let store = Opened {
+                    store: MemoryStore::default(),
+                    incarnation: Incarnation(rand::random()),
+                    peers: Peers::new(),
+                    is_accepted: false,
+                };
+                self.run_with(settings, store, Writer::memory, make, end)
+                    .await
             }
-            let store = Opened {
-                incarnation: store.incarnation(),
-                peers: store.peers().clone(),
-                is_accepted: store.is_accepted(),
-                store,
-            };
-            run_with((settings, again), store, Writer::thread, make, shutdown).await
+            Durability::Sync(home) => {
+                let dir = DataDir(home).store(settings.cluster.configuration().number());
+                let owner = settings
+                    .store_identity()
+                    .expect("only a replica of the configuration runs");
+                let (mut store, found) = DiskStore::open(&dir, &owner)?;
+                introduce_store(&dir, &store, &found);
+                let space = store.limit_space(settings.store_bytes())?;
+                if settings.storage.stored_bytes_per_client.is_none() {
+                    settings.limits.stored_bytes_per_client = space / CLIENT_FRACTION;
+                }
+                let store = Opened {
+                    incarnation: store.incarnation(),
+                    peers: store.peers().clone(),
+                    is_accepted: store.is_accepted(),
+                    store,
+                };
+                self.run_with(settings, store, Writer::thread, make, end)
+                    .await
+            }
         }
     }
-}
 
-/// Returns the memory of the host, or the limit of the container if that is less. Returns `None` on systems other than Linux.
-fn host_memory() -> Option<u64> {
-    let host = std::fs::read_to_string("/proc/meminfo").ok()?;
-    // "MemTotal:       24589940 kB"
-    let kib: u64 = host.split_whitespace().nth(1)?.parse().ok()?;
-    // Without a limit the file says "max", or is not there.
-    let container = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let container = container.and_then(|limit| limit.trim().parse().ok());
-    Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
-}
-
-/// Returns the directory of the store. The store of a later configuration must exist, because an operator has sent its initial
-/// state. Only the replicas that the cluster file names as empty create it themselves (R-6.11).
-fn dir_of(settings: &Settings, home: &Path) -> Result<PathBuf, RunError> {
-    let number = settings.cluster.configuration().number();
-    let dir = home::store_dir(home, number);
-    let genesis = settings.cluster.genesis();
-    let begins_empty = genesis.is_none_or(|genesis| genesis.empty.contains(&settings.id));
-    match begins_empty || dir.exists() {
-        true => Ok(dir),
-        false => Err(RunError::NotBegun { dir, number }),
+    async fn run_with<M: StateMachine, S: Store, T>(
+        &mut self,
+        settings: Settings,
+        opened: Opened<S>,
+        start_writer: fn(S) -> io::Result<Writer<S>>,
+        make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
+        end: impl Future<Output = T>,
+    ) -> Result<T, RunError> {
+        let Opened {
+            store,
+            incarnation,
+            peers,
+            is_accepted,
+        } = opened;
+        let shared = Arc::new(Shared::new(settings, incarnation, peers, is_accepted));
+        introduce(&shared, incarnation);
+        let factory =
+            MachineFactory::new(options(&shared.settings, incarnation), make, start_writer);
+        let mut driver = Driver::start(shared.clone(), store, factory)?;
+        self.stage
+            .send_modify(|stage| stage.running = Some(shared.clone()));
+        for peer in shared.is_up.keys() {
+            self.tasks.spawn(keep_connected(
+                shared.clone(),
+                *peer,
+                self.reconfiguration.clone(),
+            ));
+        }
+        let ended = tokio::select! {
+            ended = end => Ok(ended),
+            Err(error) = driver.run() => Err(error),
+        };
+        self.stage.send_modify(|stage| stage.running = None);
+        let closed = match ended {
+            Ok(ended) => driver.close().await.map(|()| ended),
+            Err(error) => Err(error),
+        };
+        shared.stop.send_replace(Some(
+            "this replica is shutting down, or changes its configuration".into(),
+        ));
+        Ok(closed?)
     }
 }
 
@@ -142,49 +230,6 @@ struct Opened<S> {
     incarnation: Incarnation,
     peers: Peers,
     is_accepted: bool,
-}
-
-async fn run_with<M: StateMachine, S: Store>(
-    (settings, again): (Settings, Again),
-    opened: Opened<S>,
-    start_writer: fn(S) -> io::Result<Writer<S>>,
-    make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
-    shutdown: impl Future<Output = ()>,
-) -> Result<End, RunError> {
-    let Opened {
-        store,
-        incarnation,
-        peers,
-        is_accepted,
-    } = opened;
-    let shared = Arc::new(Shared::new(settings, incarnation, peers, is_accepted));
-    let listener = listen(&shared.settings, again).await?;
-    introduce(&shared, &listener, incarnation);
-    let factory = MachineFactory::new(options(&shared.settings, incarnation), make, start_writer);
-    let mut driver = Driver::start(shared.clone(), store, factory)?;
-    let (stop, stopped) = watch::channel(None);
-    let mut tasks = JoinSet::new();
-    tasks.spawn(accept(shared.clone(), listener, stopped.clone()));
-    for peer in shared.is_up.keys() {
-        tasks.spawn(keep_connected(shared.clone(), *peer, stopped.clone()));
-    }
-    let result = tokio::select! {
-        () = shutdown => Ok(End::Shutdown),
-        ended = driver.run() => ended.map(|()| End::Configuration),
-    };
-    tracing::info!("stopping");
-    let closed = match result {
-        Ok(end) => driver.close().await.map(|()| end),
-        Err(error) => Err(error),
-    };
-    let goodbye = match &closed {
-        Ok(End::Configuration) => "this configuration of the cluster has ended",
-        Ok(End::Shutdown) | Err(_) => "this replica is stopping",
-    };
-    stop.send_replace(Some(goodbye.into()));
-    let goodbyes = async { while tasks.join_next().await.is_some() {} };
-    let _ = timeout(SHUTDOWN_TIMEOUT, goodbyes).await;
-    Ok(closed?)
 }
 
 /// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it.
@@ -204,7 +249,9 @@ pub fn serve<M: StateMachine>(
 
 pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options {
     Options {
-        id: settings.id,
+        id: settings
+            .id()
+            .expect("only a replica of the configuration runs"),
         configuration: settings.cluster.configuration().clone(),
         key: settings.identity.signing_key().clone(),
         incarnation,
@@ -224,20 +271,18 @@ pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options 
 }
 
 /// Logs which replica this is, and warns if it stores nothing.
-fn introduce(shared: &Shared, listener: &Listener, incarnation: Incarnation) {
-    let Settings {
+fn introduce(shared: &Shared, incarnation: Incarnation) {
+    let (
         id,
-        cluster,
-        identity,
-        listen,
-        ..
-    } = &shared.settings;
+        Settings {
+            cluster, identity, ..
+        },
+    ) = (shared.id, &shared.settings);
     let size = cluster.configuration().size();
-    let address = listener.local_addr().unwrap_or(*listen);
     tracing::info!(
-        "this is replica {id} of cluster {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}; listening on \
-         {address}",
+        "this is replica {id} of cluster {} in configuration {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
         cluster.id(),
+        cluster.configuration().number(),
         identity.identity(),
         size.replicas(),
         size.faults(),

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, SESSIONS_PER_CLIENT_MAX};
+use bts_core::reconfiguration::Transition;
 use bts_core::replica::Limits;
 use bts_core::time::Span;
 use bts_link::cluster::{Cluster, Member};
@@ -17,11 +18,12 @@ use bts_link::{Identity, LocalIdentity, Role};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::home;
 use crate::store::StoreIdentity;
 
 /// Minimum for `store_bytes`: the smallest reserve, and some entries besides it.
-pub(crate) const STORE_BYTES_MIN: u64 = 48 << 20;
+const STORE_BYTES_MIN: u64 = 48 << 20;
+/// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
+const MEMORY_FRACTION: u64 = 3;
 /// Minimum for `stored_bytes_per_client`: the largest swap.
 const CLIENT_BYTES_MIN: u64 = 1 << 20;
 
@@ -29,7 +31,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 ///
 /// ```toml
 /// cluster = "cluster.toml"         # paths are relative to this file
-/// index = 0                        # optional: which replica of the cluster file this must be
+/// index = 0                        # optional: which replica of the first configuration this must be
 /// certificate = "replica-0.crt"
 /// key = "replica-0.key"
 /// ca = "ca.crt"                    # without it, the replica trusts the keys in the cluster file
@@ -56,7 +58,6 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub cluster: Cluster,
-    pub id: ReplicaId,
     pub identity: LocalIdentity,
     pub listen: SocketAddr,
     /// Where its write-ahead log is stored.
@@ -145,15 +146,19 @@ pub enum MemberError {
 }
 
 impl Settings {
-    /// Returns the default settings for the replica to which `identity` belongs.
+    /// Returns the default settings for the replica to which `identity` belongs. If the cluster does not contain this replica,
+    /// it waits until operators add it.
     pub fn new(
         cluster: Cluster,
         identity: LocalIdentity,
         listen: SocketAddr,
         durability: Durability,
     ) -> Result<Self, MemberError> {
+        match member_id(&cluster, identity.identity()) {
+            Err(MemberError::NotAMember(_)) if durability != Durability::Memory => {}
+            checked => drop(checked?),
+        }
         Ok(Self {
-            id: member_id(&cluster, identity.identity())?,
             cluster,
             identity,
             listen,
@@ -185,10 +190,7 @@ impl Settings {
         let content: SettingsFile = file.parse()?;
         let durability = content.durability(file, data_dir)?;
         let listen = content.listen(file)?;
-        let mut cluster = Cluster::load(&file.resolve(&content.cluster))?;
-        if let Durability::Sync(home) = &durability {
-            cluster = home::newest(home, cluster)?;
-        }
+        let cluster = Cluster::load(&file.resolve(&content.cluster))?;
         let identity = LocalIdentity::load_member(
             &file.resolve(content.certificate.get_ref()),
             &file.resolve(&content.key),
@@ -198,7 +200,8 @@ impl Settings {
         .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
         let mut settings = Self::new(cluster, identity, listen, durability)
             .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
-        if let Some(index) = &content.index {
+        // Changes of the cluster may move a replica to another index.
+        if let (Some(index), 0) = (&content.index, settings.cluster.configuration().number()) {
             let checked = settings.check_index(*index.get_ref());
             checked.map_err(|reason| file.wrong(index.span(), reason))?;
         }
@@ -208,7 +211,9 @@ impl Settings {
     }
 
     fn check_index(&self, index: u16) -> Result<(), String> {
-        let (last, actual) = (self.cluster.configuration().size().replicas() - 1, self.id);
+        let last = self.cluster.configuration().size().replicas() - 1;
+        let actual =
+            member_id(&self.cluster, self.identity.identity()).map_err(|why| why.to_string())?;
         if usize::from(index) > last {
             return Err(format!(
                 "the index is {index}, but the cluster has the replicas s0 to s{last}"
@@ -220,27 +225,51 @@ impl Settings {
         }
     }
 
-    /// Returns the same settings for another configuration of the cluster.
-    pub(crate) fn in_configuration(self, cluster: Cluster) -> Result<Self, MemberError> {
-        Ok(Self {
-            id: member_id(&cluster, self.identity.identity())?,
-            identity: self.identity.in_configuration(&cluster),
-            cluster,
-            ..self
-        })
+    /// Returns the index of this replica, or `None` if the configuration does not contain it.
+    pub fn id(&self) -> Option<ReplicaId> {
+        self.cluster.configuration().replica_of(&self.public_key())
     }
 
-    /// Returns the identity that the store of this replica must have.
-    pub(crate) fn store_identity(&self) -> StoreIdentity {
-        let configuration = self.cluster.configuration();
-        let context = configuration.signing_context();
-        StoreIdentity {
-            cluster: context.cluster,
-            configuration: context.configuration,
-            replica: self.id,
-            key: PublicKey(self.identity.identity().key),
+    /// Returns how many bytes the store may have, apart from the size of the disk.
+    pub(crate) fn store_bytes(&self) -> Option<u64> {
+        let default = || Some((host_memory()? / MEMORY_FRACTION).max(STORE_BYTES_MIN));
+        self.storage.store_bytes.or_else(default)
+    }
+
+    pub(crate) fn public_key(&self) -> PublicKey {
+        PublicKey(self.identity.identity().key)
+    }
+
+    /// Moves on to the configuration after a verified transition, unless the settings have it already, or a later one.
+    pub(crate) fn follow(&mut self, transition: &Transition) {
+        if transition.change().number > self.cluster.configuration().number()
+            && let Ok(next) = Cluster::of_verified(transition)
+        {
+            self.identity = self.identity.clone().also_trusting(&next);
+            self.cluster = next;
         }
     }
+
+    /// Returns the identity that the store of this replica must have, or `None` if the configuration does not contain it.
+    pub(crate) fn store_identity(&self) -> Option<StoreIdentity> {
+        Some(StoreIdentity {
+            cluster: self.cluster.id(),
+            configuration: self.cluster.configuration().hash(),
+            replica: self.id()?,
+            key: self.public_key(),
+        })
+    }
+}
+
+/// Returns the memory of the host, or the limit of the container if that is less. Returns `None` on systems other than Linux.
+pub(crate) fn host_memory() -> Option<u64> {
+    let host = std::fs::read_to_string("/proc/meminfo").ok()?;
+    // "MemTotal:       24589940 kB"
+    let kib: u64 = host.split_whitespace().nth(1)?.parse().ok()?;
+    // Without a limit the file says "max", or is not there.
+    let container = std::fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
+    let container = container.and_then(|limit| limit.trim().parse().ok());
+    Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
 }
 
 fn member_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, MemberError> {

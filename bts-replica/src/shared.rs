@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::configuration::Configuration;
-use bts_core::hash::Digest;
 use bts_core::ids::{ClientRef, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::peer_logs::{LogAcceptance, LogState, Peers};
@@ -40,8 +39,6 @@ pub(crate) enum Arrival {
     LogAccepted(ReplicaId),
     /// This peer has rejected the log of this replica, because records are missing.
     LogRejected(ReplicaId),
-    /// An operator ordered the replica to stop for the reconfiguration with this id.
-    Stop(Digest),
 }
 
 /// The number of a connection.
@@ -62,6 +59,9 @@ pub(crate) struct Connection {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
+    pub(crate) id: ReplicaId,
+    /// Gets a reason when the replica stops. All its connections then end.
+    pub(crate) stop: watch::Sender<Option<String>>,
     pub(crate) handshake: Handshake,
     pub(crate) inbox: Inbox<Arrival>,
     pub(crate) event_log: EventLog,
@@ -74,8 +74,7 @@ pub(crate) struct Shared {
 }
 
 /// The reason for which a replica refuses clients if its peers have rejected its log.
-pub(crate) const LOG_REJECTED: &str =
-    "this replica has lost records, according to its peers: the operator must replace it";
+pub(crate) const LOG_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
 
 impl Shared {
     /// Creates the shared state. `is_accepted` says whether enough peers have accepted the log in an earlier run.
@@ -86,10 +85,15 @@ impl Shared {
         is_accepted: bool,
     ) -> Self {
         let configuration = settings.cluster.configuration();
-        let peers = configuration.replicas().filter(|id| *id != settings.id);
+        let id = settings
+            .id()
+            .expect("only a replica of the configuration runs");
+        let peers = configuration.replicas().filter(|peer| *peer != id);
         let acceptance = LogAcceptance::new(configuration.size(), is_accepted);
         Self {
-            handshake: Handshake::new(settings.cluster.clone(), settings.id, incarnation, known),
+            id,
+            stop: watch::Sender::new(None),
+            handshake: Handshake::new(settings.cluster.clone(), id, incarnation, known),
             inbox: Inbox::new(),
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
@@ -111,7 +115,7 @@ impl Shared {
 
     /// Reports something to the driver.
     pub(crate) fn tell(&self, arrival: Arrival) {
-        let own = Sender::Replica(self.settings.id);
+        let own = Sender::Replica(self.id);
         self.inbox.lane(own).tell(arrival);
     }
 
@@ -128,7 +132,7 @@ impl Shared {
         match known.await.map(|acceptance| acceptance.state()) {
             Ok(LogState::Accepted) => Ok(()),
             Ok(LogState::Rejected) => Err(LOG_REJECTED),
-            Ok(LogState::Pending) | Err(_) => Err("this replica is stopping"),
+            Ok(LogState::Pending) | Err(_) => Err("this replica is shutting down"),
         }
     }
 

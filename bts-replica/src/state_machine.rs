@@ -2,7 +2,6 @@
 
 use std::fmt;
 
-use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::replica::{Input, Options, Outputs, Record, Replica};
 use bts_core::time::Time;
@@ -20,10 +19,6 @@ pub trait StateMachine {
 
     /// Returns the number of the next decision that the replica expects from this peer. The Hello contains it.
     fn stream_next(&self, peer: ReplicaId) -> u64;
-
-    /// Returns the id of the reconfiguration for which the replica has stopped, or `None` if it has not. A stopped
-    /// replica logs nothing more.
-    fn stopped(&self) -> Option<Digest>;
 }
 
 /// The arguments for creating a machine, at the start of the process and after the disk was full.
@@ -60,10 +55,6 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         M::stream_next(self, peer)
     }
-
-    fn stopped(&self) -> Option<Digest> {
-        M::stopped(self)
-    }
 }
 
 impl StateMachine for Replica {
@@ -77,9 +68,5 @@ impl StateMachine for Replica {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         Self::stream_next(self, peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        Self::stopped(self)
     }
 }

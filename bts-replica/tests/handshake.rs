@@ -8,8 +8,8 @@ use bts_certs::deployment::settings_path;
 use bts_certs::directory::{self, Existing};
 use bts_certs::{Authority, Subject, Validity};
 use bts_core::hash::Digest;
-use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId};
-use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, ReplyBody};
+use bts_core::ids::{ClusterId, ReplicaId};
+use bts_core::message::{ClientBody, Hello, HelloReply, ReplyBody};
 use bts_link::{LinkLimits, Listener};
 use common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
 use tokio::time::timeout;
@@ -78,15 +78,6 @@ async fn handshake_refused_replica_is_told_why() {
     }
     let why = "this replica has the same index";
     refused(&rig, "replica-0", &rig.replica_hello(0, 1), why).await;
-    let other_policy = rig.hello(HelloRole::Replica {
-        replica: ReplicaId(3),
-        incarnation: Incarnation(1),
-        policy: Digest([1; 32]),
-        stream_next: 0,
-        position: Lsn(0),
-        run: 5,
-    });
-    refused(&rig, "replica-3", &other_policy, "your [policy] differs").await;
     let hello = rig.replica_hello(3, 2);
     let (_link, reply) = rig.greet("replica-3", 0, &hello).await;
     let HelloReply::Ack {
@@ -199,12 +190,13 @@ async fn handshake_replica_is_ready_after_enough_peers() {
 
 #[tokio::test]
 async fn handshake_only_clients_of_the_policy_are_accepted() {
-    let rig = Fixture::new(1);
+    let mut rig = Fixture::new(1);
     let path = settings_path(rig.path(), "cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     let w1 = rig.member("w1").identity().key_hex();
     let text = text.replace("clients = \"all\"", &format!("clients = [\"{w1}\"]"));
     std::fs::write(&path, text).expect("written");
+    rig.cluster = bts_link::cluster::Cluster::load(&path).expect("a cluster file");
     let _running = rig.start(0);
     let _welcome = rig.client("w1", 0, 1).await;
     refused(
@@ -259,7 +251,11 @@ async fn handshake_shutdown_tells_everybody() {
     let running = rig.start(0);
     let client = rig.client("w1", 0, 7).await;
     let stopped = tokio::task::spawn_blocking(move || running.stop());
-    assert!(end_of(&client).await.contains("this replica is stopping"));
+    assert!(
+        end_of(&client)
+            .await
+            .contains("this replica is shutting down")
+    );
     let stopped = timeout(TIMEOUT, stopped).await;
     let stopped = stopped.expect("it stops in time").expect("no panic");
     stopped.expect("it ends well");

@@ -189,7 +189,7 @@ fn command_logs_its_settings_and_ends_at_a_signal() {
     let rig = Fixture::new(4);
     for signal in ["-TERM", "-INT"] {
         let mut child = Process::start(&settings_path(rig.path(), "replica-2"));
-        let line = child.next_line();
+        let line = child.next_line() + &child.next_line();
         for part in [
             "replica s2",
             "n = 4, f = 1, q = 3, F = 4",

@@ -55,7 +55,7 @@ pub struct Request {
 pub enum IssueError {
     #[error("the authority cannot be used: {0}")]
     Authority(String),
-    #[error("the authority's certificate expired at {0}: make a new authority")]
+    #[error("the authority's certificate expired at {0}: run `bts-certs renew`")]
     AuthorityExpired(OffsetDateTime),
     /// The request is damaged, or its signature does not prove possession of its private key.
     #[error("the request cannot be used: {0}")]
@@ -72,7 +72,18 @@ pub enum IssueError {
 impl Authority {
     /// Makes a new authority with a new private key.
     pub fn create(validity: Validity) -> Result<Self, IssueError> {
-        let key = KeyPair::generate_for(&PKCS_ED25519)?;
+        Self::with_key(KeyPair::generate_for(&PKCS_ED25519)?, validity)
+    }
+
+    /// Returns the same authority with a new certificate, unless the old one is valid for longer.
+    pub(crate) fn renewed(self, validity: Validity) -> Result<Self, IssueError> {
+        match self.not_after >= validity.not_after {
+            true => Ok(self),
+            false => Self::with_key(KeyPair::from_pem(&self.key_pem())?, validity),
+        }
+    }
+
+    fn with_key(key: KeyPair, validity: Validity) -> Result<Self, IssueError> {
         // Each authority has its own name, so that errors can distinguish certificates of another authority from those with a bad
         // signature.
         let tag = key.public_key_raw().get(..4).map(hex).unwrap_or_default();
@@ -145,7 +156,7 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    fn sign(
+    pub(crate) fn sign(
         &self,
         key: &impl PublicKeyData,
         subject: &Subject,

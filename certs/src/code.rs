@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
+use bts_link::replica_name;
 use data_encoding::BASE32_DNSSEC;
 use sha2::{Digest, Sha256};
 
@@ -27,7 +28,7 @@ pub enum JoinRole {
     /// A replica at this address, `host:port`.
     Replica(String),
     Client,
-    /// A client that may also replace replicas.
+    /// A client that also approves changes of the cluster.
     Operator,
 }
 
@@ -93,7 +94,14 @@ impl FromStr for JoinCode {
         if code.to_string() != text {
             return Err(JoinCodeError::Damaged);
         }
-        code.role.subject(&code.name)?;
+        // An authority names its replicas by their index. `join` does not allow these names.
+        let index = code.name.rsplit('-').next().and_then(|it| it.parse().ok());
+        match (&code.role, index.map(replica_name)) {
+            (JoinRole::Replica(address), Some(name)) if name == code.name => {
+                check_address(address).map_err(JoinCodeError::Address)?;
+            }
+            (role, _) => drop(role.subject(&code.name)?),
+        }
         Ok(code)
     }
 }

@@ -4,18 +4,21 @@
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
 //! `ca.crt`, `cluster.toml` and the three files of its member.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::UdpSocket;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 
-use bts_core::configuration::Policy;
+use bts_core::configuration::{Allow, Policy};
 use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::quorum::ClusterSize;
 use bts_link::cluster::{Cluster, Member};
 use bts_link::{Identity, Role, replica_name};
 use ed25519_dalek::SigningKey;
 
 use crate::authority::Validity;
+use crate::code::JoinCode;
 use crate::directory::{ClusterPlan, DirectoryError, Existing, create_cluster};
 use crate::directory::{Kind, check_absent, write_files};
 use crate::settings;
@@ -27,7 +30,7 @@ pub struct DeploymentPlan {
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
     pub addresses: Vec<String>,
-    /// Names of the clients that may change the members of the cluster.
+    /// Names of the clients that approve changes of the cluster. If there are any, the cluster file lists its clients.
     pub operators: Vec<String>,
     /// Whether the replicas store nothing, so that they cannot restart. This is only for tests.
     pub in_memory: bool,
@@ -49,7 +52,7 @@ impl DeploymentPlan {
                 authority_validity: Validity::days(2),
                 validity: Validity::days(2),
             },
-            faults: (replicas.saturating_sub(1) / 3) as usize,
+            faults: ClusterSize::faults_max(replicas as usize),
             addresses: free_addresses(replicas as usize)?,
             operators: Vec::new(),
             in_memory: true,
@@ -93,8 +96,18 @@ pub fn create_deployment(
     let keys: Vec<PublicKey> = replicas.map(|one| PublicKey(one.key)).collect();
     let is_operator = |one: &&Identity| plan.operators.contains(&one.name);
     let operators = identities.iter().filter(is_operator);
+    let clients = identities.iter().filter(|one| one.role == Role::Client);
+    let names: BTreeMap<_, _> = clients
+        .map(|one| (one.name.clone(), PublicKey(one.key)))
+        .collect();
     let policy = Policy {
+        // Without operators, nobody could add a client to the list.
+        clients: match operators.clone().next() {
+            Some(_) => Allow::Keys(names.values().copied().collect()),
+            None => Allow::All,
+        },
         operators: operators.map(|one| PublicKey(one.key)).collect(),
+        names,
         ..Policy::default()
     };
     let cluster = cluster_of(plan, &keys, policy)?;
@@ -102,13 +115,13 @@ pub fn create_deployment(
     Ok(identities)
 }
 
-/// Writes the settings of a client that was added later, unless they exist.
-pub fn add_client_settings(dir: &Path, name: &str) -> Result<(), DirectoryError> {
-    let path = settings_path(dir, name);
+/// Writes the settings of a member that is added later, unless they exist.
+pub fn add_settings(dir: &Path, code: &JoinCode) -> Result<(), DirectoryError> {
+    let path = settings_path(dir, &code.name);
     if path.exists() {
         return Ok(());
     }
-    let file = (path, settings::client(name, true), Kind::Public);
+    let file = (path, settings::of(code, true), Kind::Public);
     write_files(dir, &[file], Existing::Keep)
 }
 
@@ -157,7 +170,13 @@ fn settings_files(
 ) -> Vec<(PathBuf, String, Kind)> {
     let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
     for (replica, member) in cluster.members() {
-        let text = settings::replica(&member.name, &member.address, Some(replica), plan.in_memory);
+        let text = settings::replica(
+            &member.name,
+            &member.address,
+            Some(replica),
+            true,
+            plan.in_memory,
+        );
         files.push((member.name.clone(), text));
     }
     for name in &plan.members.clients {

@@ -13,7 +13,7 @@ use bts_link::{Identity, LoadError, LocalIdentity, is_usable_name};
 use crate::authority::{Authority, IssueError, Issued, Request, Validity};
 use crate::subject::{Subject, SubjectError};
 
-const AUTHORITY: &str = "ca";
+pub(crate) const AUTHORITY: &str = "ca";
 
 /// The treatment of existing files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::PublicKey;
+use bts_core::quorum::ClusterSize;
 use bts_link::cluster::{Cluster, Member};
 use bts_link::hex;
 use bts_link::toml_file::{FileError, TomlFile};
@@ -71,12 +72,9 @@ pub struct ClusterSummary {
 pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinError> {
     let subject = role.subject(name)?;
     let (issued, key) = Issued::self_signed(&subject).map_err(DirectoryError::from)?;
-    let settings = match &role {
-        JoinRole::Replica(address) => settings::replica(name, address, None, false),
-        JoinRole::Client | JoinRole::Operator => settings::client(name, false),
-    };
     let name = name.to_owned();
     let code = JoinCode { role, name, key };
+    let settings = settings::of(&code, false);
     let mut files = Vec::from(member_files(dir, &subject, issued));
     files.push((settings_path(dir, &code.name), settings, Kind::Public));
     let path = dir.join(format!("{}.code", code.name));
@@ -95,7 +93,7 @@ pub fn combine(
         return Err(JoinError::Unusable(name));
     }
     let (replicas, policy) = (replicas_of(codes), policy_of(codes));
-    let faults = faults.unwrap_or(faults_max(replicas.len()));
+    let faults = faults.unwrap_or(ClusterSize::faults_max(replicas.len()));
     if replicas.is_empty() || replicas.len() == codes.len() {
         let why = "it needs at least one replica and one client";
         return Err(JoinError::Unusable(why.into()));
@@ -118,7 +116,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
     let text = read(path.clone())?;
     let cluster = Cluster::parse(&TomlFile::given(path, text.clone()))?;
-    if cluster.genesis().is_some() {
+    if cluster.configuration().genesis().is_some() {
         return Err(JoinError::NotNew);
     }
     if !cluster.has_derived_id() {
@@ -141,13 +139,18 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     let (policy, expected) = (cluster.configuration().policy(), policy_of(&codes));
     let replicas = cluster.members().map(|(_, member)| member);
     if !replicas.eq(&replicas_of(&codes))
+        || policy.names != expected.names
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
     {
         let why = "the members in the file do not match its join codes";
         return Err(JoinError::Altered(why.into()));
     }
+    if policy.approvals_needed() < expected.approvals_needed() {
+        let why = "the file lets a minority of the operators change the cluster";
+        return Err(JoinError::Altered(why.into()));
+    }
     let size = cluster.configuration().size();
-    let faults = faults.unwrap_or(faults_max(size.replicas()));
+    let faults = faults.unwrap_or(ClusterSize::faults_max(size.replicas()));
     if size.faults() != faults {
         let (found, expected) = (size.faults(), faults);
         return Err(JoinError::Faults { found, expected });
@@ -158,10 +161,6 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
         has_restrictions: !policy.spaces.is_empty() || policy.others != SpacePolicy::default(),
         hash: hex(&Sha256::digest(text)),
     })
-}
-
-fn faults_max(replicas: usize) -> usize {
-    replicas.saturating_sub(1) / 3
 }
 
 /// Returns the codes of the members that have joined in this directory.
@@ -204,9 +203,13 @@ fn policy_of(codes: &[JoinCode]) -> Policy {
         let members = codes.iter().filter(|code| roles.contains(&code.role));
         members.map(|code| code.key).collect()
     };
+    let clients = codes
+        .iter()
+        .filter(|code| !matches!(code.role, JoinRole::Replica(_)));
     Policy {
         clients: Allow::Keys(keys(&[JoinRole::Client, JoinRole::Operator])),
         operators: keys(&[JoinRole::Operator]),
+        names: clients.map(|code| (code.name.clone(), code.key)).collect(),
         ..Policy::default()
     }
 }

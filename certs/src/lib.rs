@@ -12,10 +12,12 @@ pub mod deployment;
 mod describe;
 pub mod directory;
 pub mod join;
+mod renew;
 mod settings;
 mod subject;
 
 pub use authority::{Authority, IssueError, Issued, Request, Validity};
 pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
+pub use renew::renew;
 pub use subject::{Subject, SubjectError};

@@ -5,11 +5,22 @@ use std::net::{IpAddr, SocketAddr};
 use bts_core::ids::ReplicaId;
 use bts_link::toml_file::quoted;
 
-/// Returns the settings of a replica. Only a deployment with an authority knows the `index` beforehand.
+use crate::code::{JoinCode, JoinRole};
+
+/// Returns the settings of the member with this join code.
+pub(crate) fn of(code: &JoinCode, has_authority: bool) -> String {
+    match &code.role {
+        JoinRole::Replica(address) => replica(&code.name, address, None, has_authority, false),
+        JoinRole::Client | JoinRole::Operator => client(&code.name, has_authority),
+    }
+}
+
+/// Returns the settings of a replica. The `index` is known only if the cluster file is made together with the replica.
 pub(crate) fn replica(
     name: &str,
     address: &str,
     index: Option<ReplicaId>,
+    has_authority: bool,
     in_memory: bool,
 ) -> String {
     format!(
@@ -22,7 +33,7 @@ pub(crate) fn replica(
          data_dir = {data}\n\
          durability = {durability}\n",
         index = index.map_or(String::new(), |index| format!("index = {}\n", index.0)),
-        files = member_files(name, index.is_some()),
+        files = member_files(name, has_authority),
         listen = quoted(&listen_address(address)),
         data = quoted(&format!("{name}.data")),
         durability = quoted(if in_memory { "memory" } else { "sync" }),

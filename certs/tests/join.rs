@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
+use bts_certs::join::{check, combine, join};
 use bts_certs::{JoinCode, JoinRole};
 use bts_link::cluster::Cluster;
 use bts_link::hex;
@@ -173,4 +174,27 @@ fn join_refuses_bad_input_and_replaces_no_key() {
         );
     }
     assert_eq!(key(), before);
+}
+
+#[test]
+fn join_file_that_lets_one_operator_decide_is_noticed() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let dir = folder.path();
+    let replica = ("paris", JoinRole::Replica("paris:7400".into()));
+    let members = [
+        replica,
+        ("ann", JoinRole::Operator),
+        ("ben", JoinRole::Operator),
+    ];
+    let codes = members.map(|(name, role)| join(dir, name, role).expect("a new name"));
+    let path = combine(dir, &codes, None).expect("good codes");
+    check(dir, None).expect("the file is unaltered");
+    let text = fs::read_to_string(&path).expect("the file");
+    fs::write(
+        path,
+        text.replace("[policy]\n", "[policy]\napprovals = 1\n"),
+    )
+    .expect("ours");
+    let error = check(dir, None).expect_err("one key could change the cluster");
+    assert!(error.to_string().contains("a minority"), "{error}");
 }

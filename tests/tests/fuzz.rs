@@ -8,18 +8,13 @@ use std::time::{Duration, Instant};
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakePayload};
-use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, SpaceName, TakeHash};
-use bts_core::message::{
-    AdminReply, AdminRequest, ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody,
-    Report,
-};
+use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, Report};
+use bts_core::reconfiguration::{self, SnapshotReader, encode_records};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
-use bts_core::replica::reconfiguration::{Snapshot, sign_snapshot};
 use bts_core::tuple::{Field, Tuple};
-use bts_core::verified::Verifier;
 use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::{TARGETS, Target};
 use bts_tests::kit::node::Message;
@@ -124,8 +119,6 @@ fn fuzz_long_messages_take_bounded_memory() {
             body: report(count),
         };
         demand_little_memory("reply", &codec::encode(&reply));
-        let records = vec![Vec::new().into(); count];
-        demand_little_memory("admin", &codec::encode(&AdminReply::Records(records)));
         let flags = Tuple(vec![Field::Bool(true); count]);
         let payload = codec::encode(&flags);
         demand_little_memory("payload", &[&[5], payload.as_slice()].concat());
@@ -158,26 +151,9 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
         let ranges = vec![(2, last)];
         Record::Forgot(session.clone(), ranges)
     });
-    let reconfiguration_id = Digest([7; 32]);
-    let records = prepared.chain(gone);
-    let records: Vec<_> = records
-        .chain([Record::Stopped(reconfiguration_id)])
-        .map(|record| codec::encode(&record))
-        .collect();
-    let signer = Signer::new(setup.replica_key(3), *configuration.signing_context());
-    let header = sign_snapshot(
-        &signer,
-        reconfiguration_id,
-        records.iter().map(Vec::as_slice),
-    );
+    let file = encode_records(prepared.chain(gone));
     let began = Instant::now();
-    let snapshot = Snapshot::verify(
-        &Verifier::new(configuration),
-        ReplicaId(3),
-        reconfiguration_id,
-        header,
-        records,
-    );
+    let snapshot = SnapshotReader::new(&configuration).read(ReplicaId(3), &file, false);
     assert!(snapshot.is_ok());
     assert!(began.elapsed() < Duration::from_secs(120));
 }
@@ -245,9 +221,9 @@ fn decoder(target: &str, bytes: &[u8]) -> Option<fn(&[u8]) -> bool> {
             |bytes| is(codec::decode_client::<Hello>(bytes)),
             |bytes| is(codec::decode_client::<HelloReply>(bytes)),
         ],
-        "admin" => &[
-            |bytes| is(codec::decode_peer::<AdminRequest>(bytes)),
-            |bytes| is(codec::decode_peer::<AdminReply>(bytes)),
+        "reconfigurer" => &[
+            |bytes| is(codec::decode_client::<reconfiguration::Request>(bytes)),
+            |bytes| is(codec::decode_peer::<reconfiguration::Reply>(bytes)),
         ],
         _ => &[],
     };
@@ -265,9 +241,9 @@ fn demand_little_memory(target: &str, bytes: &[u8]) {
             drop(codec::decode_client::<Hello>(bytes));
             drop(codec::decode_client::<HelloReply>(bytes));
         }
-        "admin" => {
-            drop(codec::decode_peer::<AdminRequest>(bytes));
-            drop(codec::decode_peer::<AdminReply>(bytes));
+        "reconfigurer" => {
+            drop(codec::decode_client::<reconfiguration::Request>(bytes));
+            drop(codec::decode_peer::<reconfiguration::Reply>(bytes));
         }
         "snapshot" => drop(codec::decode_peer::<Record>(bytes)),
         "payload" => {

@@ -3,6 +3,7 @@
 
 use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
 use bts_tests::model::instance::{self, Bounds};
+use bts_tests::model::merge::{self, MergeBounds};
 use bts_tests::model::search::Verdict;
 use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
@@ -294,5 +295,18 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
         if later.is_some() {
             assert_eq!(violation(broken, false), later, "{broken:?}");
         }
+    }
+}
+
+///
+#[test]
+fn model_merge_keeps_decisions_and_revives_nothing() {
+    for replicas in [4, 5] {
+        let verdict = merge::run(&MergeBounds {
+            replicas,
+            faults: 1,
+        });
+        assert!(verdict.holds(), "n = {replicas}: {:#?}", verdict.violation);
+        assert_eq!(verdict.met.contains_key("in doubt"), replicas == 4);
     }
 }

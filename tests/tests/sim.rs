@@ -34,7 +34,7 @@ fn sim_seeds_hold() {
     );
 }
 
-/// The configuration ends at any time, and any replica may be faulty.
+/// the configuration changes while clients work, and any replica may be faulty.
 #[test]
 fn sim_reconfigurations_succeed() {
     for seed in 1_000..1_000 + RECONFIGURATIONS {
@@ -42,7 +42,7 @@ fn sim_reconfigurations_succeed() {
         swarm.reconfigures = true;
         let (report, world) = Run::of(swarm).finish();
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
-        assert_eq!(world.configuration.number(), 2, "seed {seed}");
+        assert!(world.configuration.number() > 1, "seed {seed}");
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_core::limits::{REPLICAS_MAX, TUPLE_BYTES_MAX};
+use bts_core::quorum::ClusterSize;
 use clap::{ArgAction, ValueEnum, value_parser};
 
 use crate::error::BenchError;
@@ -116,7 +117,7 @@ impl Bench {
 
     pub(crate) fn faults(&self) -> usize {
         self.faults
-            .unwrap_or((self.replicas as usize).saturating_sub(1) / 3)
+            .unwrap_or(ClusterSize::faults_max(self.replicas as usize))
     }
 
     pub(crate) fn producers(&self) -> Option<usize> {
@@ -137,10 +138,10 @@ impl Bench {
     /// Checks the options that depend on each other.
     pub(crate) fn check(&self) -> Result<(), BenchError> {
         let (n, f) = (self.replicas as usize, self.faults());
-        if n < 3 * f + 1 {
+        if f > ClusterSize::faults_max(n) {
             let why = format!(
                 "of {n} replicas, at most {} may be faulty, not {f}",
-                (n - 1) / 3
+                ClusterSize::faults_max(n)
             );
             return Err(BenchError::usage(why));
         }

@@ -39,7 +39,15 @@ fn shell_task_farm_survives_a_dead_worker_and_a_dead_replica() {
     drop(input);
     end(push);
 
-    let work = ["tasks", "work", "primes", "--lease", "3", "--", "factor"];
+    let work = [
+        "tasks",
+        "work",
+        "primes",
+        "--heartbeat-timeout",
+        "3",
+        "--",
+        "factor",
+    ];
     let mut doomed = start(&cluster, "alice", &work);
     let some = end(start(
         &cluster,
@@ -138,7 +146,14 @@ fn shell_task_list_shows_when_the_last_heartbeat_was() {
     drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
     end(push);
     let work = [
-        "tasks", "work", "silent", "--lease", "1", "--", "sleep", "20",
+        "tasks",
+        "work",
+        "silent",
+        "--heartbeat-timeout",
+        "1",
+        "--",
+        "sleep",
+        "20",
     ];
     let mut worker = start(&cluster, "bob", &work);
     let wait_for_silence = |seconds: u64| {

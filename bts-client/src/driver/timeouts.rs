@@ -27,7 +27,7 @@ impl Driver {
     }
 
     /// Records when the client lost its connections to a quorum.
-    pub(super) fn trquorum(&mut self) {
+    pub(super) fn track_quorum(&mut self) {
         self.no_quorum_since = match self.has_quorum() {
             true => None,
             false => self.no_quorum_since.or(Some(self.now())),
@@ -35,14 +35,14 @@ impl Driver {
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        let size = self.config.cluster.configuration().size();
+        let size = self.size;
         self.writers.len() >= size.quorum()
     }
 
     /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not
     /// answer the operation, or could not be reached for the whole timeout.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
-        let size = self.config.cluster.configuration().size();
+        let size = self.size;
         let is_answered = self.machine.answered(handle).len() >= size.quorum();
         let now = self.now();
         let Some(waiting) = self.calls.get_mut(&handle) else {
@@ -58,6 +58,21 @@ impl Driver {
             self.deadlines.insert((until, handle));
         }
         may_wait
+    }
+
+    /// Gives the replicas of a new configuration a whole timeout to answer the operations that wait for a match.
+    pub(super) fn renew_waiting(&mut self) {
+        let now = self.now();
+        for (handle, waiting) in &mut self.calls {
+            if let (Timeout::ExceptWaiting(timeout), Some(old)) =
+                (waiting.timeout, waiting.deadline)
+            {
+                let new = now + span(timeout);
+                waiting.deadline = Some(new);
+                self.deadlines.remove(&(old, *handle));
+                self.deadlines.insert((new, *handle));
+            }
+        }
     }
 
     /// Ends an operation that took too long. If it has a result at this moment, the caller gets the result.
@@ -103,7 +118,7 @@ impl Driver {
         if self.quorum_waiters.is_empty() {
             return;
         }
-        let (now, size) = (self.now(), self.config.cluster.configuration().size());
+        let (now, size) = (self.now(), self.size);
         let connected = self.has_quorum();
         let open = size
             .replicas()
@@ -117,7 +132,7 @@ impl Driver {
         for (_, waiter) in over {
             let answers = || {
                 self.connections
-                    .answers(&self.config.cluster, self.writers.keys().copied().collect())
+                    .answers(self.writers.keys().copied().collect())
             };
             let result = match (connected, refused) {
                 (true, _) => Ok(()),

@@ -12,6 +12,7 @@ mod fetch;
 mod op;
 mod operations;
 mod prefetch;
+mod reconfigure;
 mod replies;
 mod requests;
 mod rtt;
@@ -28,7 +29,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{ReplicaId, Session};
+use crate::ids::{ReplicaId, ReplicaSet, Session};
 use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
@@ -59,6 +60,8 @@ pub enum Input {
     /// The connection to a replica is down.
     Disconnected(ReplicaId),
     Reply(ReplicaId, Reply),
+    /// The cluster has moved on to this configuration. The caller has verified the transition, and has closed all connections.
+    Reconfigured(Arc<Configuration>),
     /// Only time has passed: [`Client::deadline`] is reached.
     Tick,
 }
@@ -101,6 +104,12 @@ pub struct Client {
     /// The times at which operations are to be woken.
     timers: BTreeSet<(Time, OperationId)>,
     begun: u64,
+    /// The replicas of the current configuration that have accepted the client.
+    accepted_by: ReplicaSet,
+    /// Whether a correct replica of an earlier configuration has accepted the client.
+    was_admitted: bool,
+    /// Whether a change has excluded the client. This is final, because the replicas forget the outcomes of its Takes.
+    is_excluded: bool,
 }
 
 /// An operation, with the state that all kinds of operations have.
@@ -125,6 +134,9 @@ impl Client {
             handles: BTreeMap::new(),
             timers: BTreeSet::new(),
             begun: 0,
+            accepted_by: ReplicaSet::default(),
+            was_admitted: false,
+            is_excluded: false,
         }
     }
 
@@ -144,6 +156,7 @@ impl Client {
             Input::Connected(replica) => self.on_connected(replica, out),
             Input::Disconnected(replica) => self.shared.rtt.on_disconnected(replica),
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
+            Input::Reconfigured(next) => self.on_reconfigured(now, next, out),
             Input::Tick => {}
         }
         self.on_time(now, out);
@@ -255,6 +268,7 @@ impl Client {
     }
 
     fn on_connected(&mut self, replica: ReplicaId, out: &mut Outputs) {
+        self.accepted_by.insert(replica);
         self.shared.rtt.on_connected(replica);
         let messages = self.shared.requests.on_connected(replica);
         self.shared.post(messages, out);
@@ -296,6 +310,10 @@ impl Client {
     }
 
     fn begin(&mut self, now: Time, handle: Option<Handle>, op: Op, out: &mut Outputs) {
+        if self.is_excluded {
+            let outcome = Outcome::Refused(Refused::Excluded);
+            return out.done.extend(handle.map(|handle| (handle, outcome)));
+        }
         let op_id = OperationId(self.begun);
         self.begun += 1;
         let mut step = Step {

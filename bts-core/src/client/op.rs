@@ -54,7 +54,7 @@ pub enum Op {
     },
     /// Requests a report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
-    /// Ends the sessions of crashed clients with the same client key. With `own`, also ends the client's own session.
+    /// Ends the sessions of crashed clients with the same client key. With `own`, also ends the client's own session.
     /// The caller must not begin other operations after that.
     End {
         /// Whether the client's own session ends too.
@@ -161,7 +161,7 @@ pub enum Outcome {
     Inspected(Vec<(ReplicaId, Report)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
-    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded`, it may still have had an effect.
+    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, it may still have had an effect.
     Refused(Refused),
     /// The tuple or template exceeds the limits. Nothing was sent.
     Malformed(String),

@@ -205,6 +205,14 @@ impl Requests {
         }
     }
 
+    /// Returns an empty set of requests whose ids continue after those of `old`.
+    pub(super) fn after(old: &Self) -> Self {
+        Self {
+            drawn: old.drawn,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn close_all(&mut self, operation: OperationId) {
         let requests: Vec<_> = self.of(operation).map(|(request, _)| request).collect();
         requests.into_iter().for_each(|request| self.close(request));

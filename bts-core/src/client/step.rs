@@ -13,6 +13,7 @@ use super::taken_entries::TakenEntries;
 use super::takes::TakeNumbers;
 use super::{Options, Outputs};
 use crate::codec;
+use crate::configuration::Configuration;
 use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
@@ -68,6 +69,19 @@ impl Shared {
             batcher: Batcher::default(),
             written: 0,
         }
+    }
+
+    /// Forgets everything about the replicas of the old configuration, including the open requests to them.
+    pub(super) fn reconfigure(&mut self, next: Arc<Configuration>) {
+        let mut options = self.options.clone();
+        options.configuration = next;
+        let old = std::mem::replace(self, Self::new(options));
+        // Only the state of the session is kept.
+        (self.takes, self.taken_entries, self.written) =
+            (old.takes, old.taken_entries, old.written);
+        (self.background, self.is_ending, self.batcher) =
+            (old.background, old.is_ending, old.batcher);
+        self.requests = Requests::after(&old.requests);
     }
 
     /// Returns the time within which a quorum usually answers.

@@ -59,6 +59,21 @@ impl Acceptor {
         }
     }
 
+    /// Restores an acceptor that has given no first vote, from its last promise and votes.
+    pub(crate) fn restored(
+        promised: Ballot,
+        voted: Option<(Ballot, TakeHash)>,
+        prepared: Option<ValidCertificate>,
+    ) -> Self {
+        let first = None;
+        Self {
+            promised,
+            first,
+            voted,
+            prepared,
+        }
+    }
+
     /// Returns whether the acceptor has promised and voted nothing.
     pub fn is_untouched(&self) -> bool {
         *self == Self::untouched()

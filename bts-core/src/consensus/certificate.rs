@@ -159,8 +159,8 @@ pub struct Certificate {
     pub payload: Vec<u8>,
     /// The voters, with their signatures.
     pub votes: Vec<(ReplicaId, Seal)>,
-    /// The proof that an earlier configuration decided this, in place of votes. It is the Merkle path from the statement
-    /// to [`crate::configuration::Configuration::decisions_root`].
+    /// The proof that an earlier configuration decided this, in place of votes. It is the Merkle path from the statement
+    /// to [`crate::configuration::Genesis::decisions_root`].
     #[serde(deserialize_with = "path_if_any")]
     pub carried: Option<Box<[PathStep]>>,
 }
@@ -355,7 +355,7 @@ impl Verifier {
         Ok(self.valid(certificate, statement))
     }
 
-    /// Verifies the proof that an earlier configuration decided this. Such a certificate has the kind `Commit`, and
+    /// Verifies the proof that an earlier configuration decided this. Such a certificate has the kind `Commit`, and
     /// contains no votes.
     fn carried(
         &self,
@@ -366,7 +366,8 @@ impl Verifier {
         let leaf = leaf.carried_leaf(&certificate.payload);
         let path = certificate.carried.as_deref().unwrap_or_default();
         let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
-        let has_our_root = self.configuration().decisions_root() == Some(root);
+        let genesis = self.configuration().genesis();
+        let has_our_root = genesis.is_some_and(|genesis| genesis.decisions_root == root);
         let has_form = certificate.votes.is_empty() && certificate.kind == VoteKind::Commit;
         match has_our_root && has_form {
             true => Ok(self.valid(certificate, statement)),

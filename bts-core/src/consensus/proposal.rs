@@ -7,7 +7,7 @@ use super::choose::{Choice, choose};
 use super::promise::{PromiseFault, ValidPromise};
 use super::value::Value;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::TakeHash;
+use crate::ids::{Ballot, EntryId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::verified::Verifier;
 
@@ -47,6 +47,28 @@ pub fn justify<V: Value>(
     values: &BTreeMap<TakeHash, V>,
     allows: impl Fn(&V) -> bool,
 ) -> Result<(JustifiedProposal, Choice<V>), Unjustified> {
+    let choice = choice_of(
+        verifier,
+        (&proposed.id, proposed.ballot),
+        promises,
+        values,
+        allows,
+    )?;
+    match &choice {
+        _ if choice.permits(proposed.hash) => Ok((JustifiedProposal(proposed), choice)),
+        Choice::Forced(_) => Err(InvalidMessage::NotPermitted.into()),
+        Choice::Free(_) => Err(Unjustified::OtherValues),
+    }
+}
+
+/// Verifies the promises in a proposal for this ballot of an instance. Returns the choice that they leave to the proposer.
+pub fn choice_of<V: Value>(
+    verifier: &Verifier,
+    instance: (&EntryId, Ballot),
+    promises: &[SignedBytes],
+    values: &BTreeMap<TakeHash, V>,
+    allows: impl Fn(&V) -> bool,
+) -> Result<Choice<V>, Unjustified> {
     let size = verifier.configuration().size();
     if promises.len() != size.promise_quorum() {
         return Err(InvalidMessage::WrongPromises.into());
@@ -55,7 +77,7 @@ pub fn justify<V: Value>(
     for signed in promises {
         let signed = verifier.signed_promise(signed.clone())?;
         let payload = &signed.promise;
-        if (&payload.id, payload.ballot) != (&proposed.id, proposed.ballot) {
+        if (&payload.id, payload.ballot) != instance {
             return Err(InvalidMessage::WrongInstance.into());
         }
         let known = |hash: &TakeHash| values.get(hash).cloned();
@@ -66,10 +88,5 @@ pub fn justify<V: Value>(
             Err(PromiseFault::NoAllowedValue) => return Err(Unjustified::NothingAllowed),
         }
     }
-    let choice = choose(size, &valid).map_err(|_| InvalidMessage::WrongPromises)?;
-    match &choice {
-        _ if choice.permits(proposed.hash) => Ok((JustifiedProposal(proposed), choice)),
-        Choice::Forced(_) => Err(InvalidMessage::NotPermitted.into()),
-        Choice::Free(_) => Err(Unjustified::OtherValues),
-    }
+    choose(size, &valid).map_err(|_| InvalidMessage::WrongPromises.into())
 }

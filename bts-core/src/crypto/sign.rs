@@ -13,7 +13,7 @@ use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 5;
+pub const PROTOCOL_VERSION: u16 = 6;
 
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,6 +38,8 @@ pub enum Kind {
     /// A decision of an earlier configuration. It has no signature. It is a leaf of the Merkle tree whose root is part of the
     /// present configuration.
     Carried = 8,
+    /// The approval of a change, by an operator.
+    Approval = 9,
 }
 
 /// The cluster and the configuration that signatures cover. Signatures of clients cover only the cluster, so that entries remain
@@ -60,9 +62,12 @@ impl SigningContext {
     pub fn leaf(&self, kind: Kind, signer: &PublicKey, payload: &[u8]) -> Digest {
         let configuration = match kind {
             Kind::Entry | Kind::Take | Kind::EndSession | Kind::Carried => [0; 32],
-            Kind::First | Kind::Prepare | Kind::Commit | Kind::Promise | Kind::Snapshot => {
-                self.configuration.0
-            }
+            Kind::First
+            | Kind::Prepare
+            | Kind::Commit
+            | Kind::Promise
+            | Kind::Snapshot
+            | Kind::Approval => self.configuration.0,
         };
         Hasher::new(Domain::Leaf)
             .part(&[kind as u8])

@@ -26,8 +26,6 @@ pub enum HelloRole {
     Replica {
         replica: ReplicaId,
         incarnation: Incarnation,
-        /// Hash of its policy. All replicas must have the same.
-        policy: Digest,
         /// The record at which the receiver is to continue its stream of decisions.
         stream_next: u64,
         /// The last durable record of its write-ahead log.
@@ -35,8 +33,9 @@ pub enum HelloRole {
         /// Identifies the run of its process, as in [`Presented`](crate::peer_logs::Presented).
         run: u64,
     },
-    /// An operator, who may change the members of the cluster and sends [`super::AdminRequest`]s. Its configuration may differ.
-    Operator,
+    /// An operator or a replica that sends [requests](crate::replica::reconfiguration::Request) about changes. Its
+    /// configuration may differ. It gets no reply to the Hello.
+    Reconfiguration,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,4 +56,8 @@ pub enum HelloReply {
     Refused(String),
     /// The replica refuses the connection, because the sender has lost its write-ahead log or a part of it (A8).
     LogRejected(String),
+    /// The sender's configuration has ended with this encoded [`Transition`](crate::replica::reconfiguration::Transition).
+    Ended(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// The replica waits for a change of the configuration. The sender should try again.
+    Changing,
 }

@@ -171,8 +171,9 @@ impl Collector {
         }
         let winner = take.taker();
         let settled = self.settled_by(&winner).max(ctx.state.settled(&winner));
-        // No client waits for the outcome of an expiry.
-        let has_ended = take.is_expiry() || ctx.state.has_ended(&winner);
+        // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
+        let is_excluded = !ctx.options.configuration.policy().admits(&winner.key);
+        let has_ended = take.is_expiry() || is_excluded || ctx.state.has_ended(&winner);
         let is_settled = take.number < settled || has_ended;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= ctx.size.promise_quorum();

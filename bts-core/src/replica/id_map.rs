@@ -4,9 +4,7 @@
 use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
-use super::ranges::WriterSession;
 use crate::ids::EntryId;
 
 #[derive(Debug)]
@@ -142,29 +140,6 @@ impl<V> IdMap<V> {
         self.0.remove::<dyn Hashed>(&at)
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    /// Returns the ids of version 0 in the map that this session wrote with these counters, in order.
-    pub(super) fn written_within(
-        &self,
-        session: &WriterSession,
-        seqs: RangeInclusive<u64>,
-    ) -> Vec<EntryId> {
-        let (first, last) = (*seqs.start(), *seqs.end());
-        if last.saturating_sub(first) < self.len() as u64 {
-            let all = seqs.map(|seq| session.id(seq));
-            return all.filter(|id| self.contains_key(id)).collect();
-        }
-        let written = |id: &EntryId| (id.version() == 0).then(|| session.seq_of(id)).flatten();
-        let seq_of = |id: &EntryId| written(id).map(|seq| seq.0);
-        let within = |id: &&EntryId| seq_of(id).is_some_and(|seq| seqs.contains(&seq));
-        let mut found: Vec<_> = self.keys().filter(within).cloned().collect();
-        found.sort_unstable();
-        found
-    }
-
     pub(super) fn keys(&self) -> impl Iterator<Item = &EntryId> {
         self.0.keys().map(HashedId::id)
     }
@@ -206,7 +181,6 @@ mod tests {
             assert_eq!(map.remove(id), twin.remove(id));
             assert!(!map.contains_key(id) && map.get(id).is_none());
         }
-        assert_eq!(map.len(), twin.len());
         assert!(ids().iter().all(|id| map.get(id) == twin.get(id)));
         let sorted: BTreeMap<_, _> = map.keys().map(|id| (id, map.get(id))).collect();
         assert!(
@@ -215,24 +189,6 @@ mod tests {
                 .eq(twin.iter().map(|(id, n)| (id, Some(n))))
         );
         assert_eq!(map.keys().count(), twin.len());
-    }
-
-    #[test]
-    fn id_map_finds_what_a_session_wrote() {
-        let mut map = IdMap::default();
-        for id in ids() {
-            map.insert(id, ());
-        }
-        let (session, _) = WriterSession::of(&ids()[0]);
-        for seqs in [3..=9, 0..=u64::MAX, 39..=50, 60..=70] {
-            let expected: Vec<_> = seqs.clone().take_while(|seq| *seq < 40).collect();
-            let expected: Vec<_> = expected.into_iter().map(|seq| session.id(seq)).collect();
-            assert_eq!(
-                map.written_within(&session, seqs.clone()),
-                expected,
-                "{seqs:?}"
-            );
-        }
     }
 
     /// Writers can choose ids with equal short hashes. The map must still tell these ids apart.

@@ -2,6 +2,7 @@
 //! state. The handlers in `on_*.rs` concern several components. All handlers collect their effects in the `Context`.
 
 mod anti_entropy;
+mod apply;
 mod collector;
 mod context;
 mod deferred;
@@ -11,13 +12,12 @@ mod expiries;
 mod id_map;
 mod index;
 mod instances;
-mod on_decide;
 mod on_end_session;
 mod on_expired;
 mod on_fetch;
-mod on_forgotten;
 mod on_out;
 mod on_read;
+mod on_removed;
 mod on_room;
 mod on_take;
 mod options;
@@ -32,12 +32,10 @@ mod replay;
 mod report;
 mod round_robin;
 mod state;
-mod stop;
 mod streams;
 mod timers;
 mod usage;
 
-use crate::hash::Digest;
 use crate::ids::{ClientRef, Lsn, ReplicaId};
 use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
@@ -83,8 +81,6 @@ pub enum Input {
     Tick,
     /// The disk became full, or has room again.
     Room(Room),
-    /// An operator stops the replica for the reconfiguration with this id. The driver has checked the operator's rights.
-    Stop(Digest),
 }
 
 #[derive(Debug)]
@@ -126,17 +122,14 @@ impl Replica {
         self.ctx.now = self.ctx.now.max(now);
         self.began.get_or_insert(self.ctx.now);
         let logged = self.ctx.effects.last();
-        match self.stopped().is_some() {
-            true => self.handle_stopped(input),
-            false => self.handle_running(input),
-        }
+        self.handle_input(input);
         if self.ctx.effects.last() > logged {
             self.streams.announce_position_soon(&mut self.ctx);
         }
         self.ctx.effects.drain_into(out);
     }
 
-    fn handle_running(&mut self, input: Input) {
+    fn handle_input(&mut self, input: Input) {
         match input {
             Input::ClientConnected(client) => {
                 self.deferred_for_index.forget(client);
@@ -158,10 +151,6 @@ impl Replica {
             }
             Input::Tick => {}
             Input::Room(room) => self.on_room_changed(room),
-            Input::Stop(reconfiguration_id) => self.on_stop(reconfiguration_id),
-        }
-        if self.stopped().is_some() {
-            return;
         }
         // Runs even if the disk is full, because the replica still answers reads.
         self.on_index_due();
@@ -200,11 +189,10 @@ impl Replica {
 
     /// Returns the time of the next [`Input::Tick`] that the replica needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
-        let has_ended = self.stopped().is_some();
-        let rests = !self.ctx.can_log() || has_ended;
-        let timer = self.ctx.effects.timers.next().filter(|_| !rests);
-        let others = [self.deferred_for_index.due(), self.readers.pushes().due()].into_iter();
-        let others = others.flatten().filter(|_| !has_ended);
+        let timer = self.ctx.effects.timers.next();
+        let timer = timer.filter(|_| self.ctx.can_log());
+        let others = [self.deferred_for_index.due(), self.readers.pushes().due()];
+        let others = others.into_iter().flatten();
         timer.into_iter().chain(others).min()
     }
 

@@ -1,4 +1,4 @@
-//! The end of sessions (R-6.12; A5, C3, E7). After the end of a session, no client needs the outcomes of its Takes. So replicas
+//! The end of sessions (R-6.9; A5, C3, E7). After the end of a session, no client needs the outcomes of its Takes. So replicas
 //! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas already know may
 //! still win. A session is ended by its own client, or by another client with the same client key.
 

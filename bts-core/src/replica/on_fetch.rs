@@ -1,6 +1,5 @@
 //! Fetches: the answers to peers and clients, and the handling of contents and Takes that peers send.
 
-use super::deferred::Deferred;
 use super::outcome::send_outcome;
 use super::streams::applied_message;
 use super::{Principal, Replica};
@@ -112,13 +111,6 @@ impl Replica {
             let key = FetchKey::Decision(id.clone());
             self.ctx.fetch(key, Principal::Client(from));
         }
-    }
-
-    /// Defers a message until an earlier version of its entry is gone here too, and fetches the decision about that version.
-    pub(super) fn defer_until(&mut self, earlier: EntryId, message: Deferred) {
-        let by = message.sender();
-        self.ctx.deferred_for_entry.keep(&earlier, message);
-        self.ctx.fetch(FetchKey::Decision(earlier), by);
     }
 
     /// Returns whether the replica has what it asked for, or no longer needs it.

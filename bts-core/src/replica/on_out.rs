@@ -7,7 +7,7 @@ use super::record::Change;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, RequestId};
+use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
 use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use crate::misbehavior::Evidence;
@@ -25,7 +25,7 @@ impl Replica {
             let why = "a client can only write entries that it signed".to_owned();
             return self.ctx.refuse(from, request, Refused::IllFormed(why));
         }
-        if !self.may_insert(&entry) {
+        if self.is_forbidden(&entry) {
             let mut why = format!("no right to insert into space {}", entry.id.space());
             if Attributes::expires(entry.attributes.as_ref()) {
                 why += ", or no right to take, which a TTL needs";
@@ -64,7 +64,7 @@ impl Replica {
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if let ContentProof::Entry(entry) = &held.proof
-            && !self.may_insert(entry)
+            && self.is_forbidden(entry)
         {
             let why = format!(
                 "its writer has no right to insert into space {}",
@@ -106,7 +106,7 @@ impl Replica {
     /// Stores an entry that a peer received by a write-back.
     pub(super) fn on_relay(&mut self, from: ReplicaId, entry: SignedBytes) {
         match self.ctx.verifier.entry(entry) {
-            Ok(entry) if self.may_insert(&entry) => {
+            Ok(entry) if !self.is_forbidden(&entry) => {
                 let content = HeldContent::from_entry(entry);
                 // If there is no room for the entry, anti-entropy finds it again later.
                 let _ = self.insert_copy(Principal::Replica(from), content);
@@ -141,7 +141,7 @@ impl Replica {
         held: HeldContent,
     ) -> Result<(), Refused> {
         match &held.proof {
-            ContentProof::Entry(entry) if !self.may_insert(entry) => Ok(()),
+            ContentProof::Entry(entry) if self.is_forbidden(entry) => Ok(()),
             _ => self.store_copy(by, held),
         }
     }
@@ -207,14 +207,10 @@ impl Replica {
         self.instances.advance(&mut self.ctx, &content.id);
     }
 
-    /// Notifies the replica's components that an `out` or a swap has stored a content.
-    pub(super) fn on_present(&mut self, content: &HeldContent) {
-        self.readers.announce(&mut self.ctx, content);
-        self.start_expiry_timer(content);
-        self.ctx.deferred_for_entry.wake(&content.id);
-    }
-
-    fn may_insert(&self, entry: &Verified<EntryPayload>) -> bool {
-        self.ctx.options.configuration.policy().allows_entry(entry)
+    /// Returns whether the policy forbids the replica to store an entry. An entry that an earlier policy allowed is not forbidden,
+    /// because the replica has held it from the start.
+    pub(super) fn is_forbidden(&self, entry: &Verified<EntryPayload>) -> bool {
+        !self.ctx.options.configuration.policy().allows_entry(entry)
+            && self.ctx.state.lacks(&entry.id, &ContentHash(entry.leaf()))
     }
 }

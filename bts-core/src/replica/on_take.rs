@@ -5,12 +5,31 @@ use super::deferred::Deferred;
 use super::outcome::reply_outcome;
 use super::streams::EXPECT_WITHIN;
 use super::{Principal, Replica};
-use crate::content::{Content, TakePayload};
+use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
-use crate::ids::{ClientRef, RequestId, TakeNumber};
+use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
+use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, FetchKey, Refused, ReplyBody, TakeRequest};
 use crate::verified::Verified;
+
+/// The reason why a Take gets no vote now.
+enum NoVote {
+    Invalid(InvalidMessage),
+    Refused(Refused),
+    /// The entry is gone.
+    Removed(Verified<TakePayload>),
+    /// The replica lacks the content.
+    NotHeld(Verified<TakePayload>),
+    /// The request, with its content, waits for the decision about this earlier version.
+    After(EntryId, Verified<TakePayload>, Option<Box<Content>>),
+}
+
+impl From<Refused> for NoVote {
+    fn from(refused: Refused) -> Self {
+        Self::Refused(refused)
+    }
+}
 
 impl Replica {
     /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another Take of this
@@ -27,20 +46,16 @@ impl Replica {
             Ok(take) => take,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
-        if self.ctx.hides_key(&from, &take.id) {
+        // A client may learn that it has won, even if a change has taken its rights since.
+        let decided = self.ctx.state.decision(&take.id);
+        let has_won = take.taker() == from && decided.is_some_and(|it| it.hash() == take.hash());
+        if !has_won && self.ctx.hides_key(&from, &take.id) {
             return self.ctx.refuse_key(from, request, &take.id);
         }
-        let Some(take) = self.admit_take(from, request, take, message.content) else {
-            return;
+        let take = match self.admit_take(from, take, message.content, settled_below) {
+            Ok(take) => take,
+            Err(why) => return self.answer_without_vote(from, request, why),
         };
-        let own = take.client == from.key && take.session == from.session;
-        if !own {
-            let why = "a client can only send takes that it signed".to_owned();
-            return self.ctx.refuse(from, request, Refused::IllFormed(why));
-        }
-        if let Some(refusal) = self.over_limit(&take, settled_below) {
-            return self.ctx.refuse(from, request, refusal);
-        }
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
         instances.add_take(ctx, take.clone(), None);
         instances.add_client(&take.id, from, request, take.hash());
@@ -63,68 +78,96 @@ impl Replica {
         instances.advance(ctx, &take.id);
     }
 
-    /// Checks a Take, and stores the content that came with it. Returns `None` if the client was answered, or if the request was
-    /// deferred.
+    /// Checks whether the replica may vote for a Take. Stores the content that came with it.
     fn admit_take(
         &mut self,
         from: ClientRef,
-        request: RequestId,
         take: Verified<TakePayload>,
         content: Option<Content>,
-    ) -> Option<AllowedTake> {
-        let by = Principal::Client(from);
-        let mut brought = None;
-        if let Some(content) = content
-            && !self.ctx.is_votable(&take)
-            && !self.ctx.state.is_removed(&take.id)
-        {
-            let content = match self.ctx.verifier.content(content, &take.id) {
-                Ok(content) => content,
-                Err(invalid) => {
-                    self.ctx.refuse_invalid(from, request, invalid);
-                    return None;
-                }
-            };
-            brought = Some(content.to_wire());
-            if let Err(refused) = self.store_attached_verified(by, content) {
-                self.ctx.refuse(from, request, refused);
-                return None;
-            }
-        }
+        settled_below: TakeNumber,
+    ) -> Result<AllowedTake, NoVote> {
+        let is_lacking = !self.ctx.is_votable(&take) && !self.ctx.state.is_removed(&take.id);
+        let content = content.filter(|_| is_lacking);
+        let content = content
+            .map(|it| self.store_content_of(from, &take, it))
+            .transpose()?;
         if self.ctx.state.is_removed(&take.id) {
             // Replicas forget the decisions of an ended session, so the client may have won. `Removed` would wrongly tell it that
             // another client took the entry.
             let is_forgotten = self.ctx.state.kept(&take.id).is_none();
-            match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {
-                true => self.ctx.refuse(from, request, Refused::SessionEnded),
-                false => reply_outcome(&mut self.ctx, from, request, &take.id, take.hash()),
-            }
-            return None;
+            return Err(
+                match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {
+                    true => Refused::SessionEnded.into(),
+                    false => NoVote::Removed(take),
+                },
+            );
         }
         if !self.ctx.is_votable(&take) {
-            if let Some(earlier) = self.ctx.state.undecided_before(&take.id) {
-                let checked = TakeRequest {
-                    take: take.signed().clone(),
-                    content: brought,
-                };
-                let again = Deferred::again(from, request, ClientBody::Take(checked));
-                self.ctx.deferred_for_entry.keep(&earlier, again);
-                self.ctx.mark_urgent(&earlier);
-                self.ctx
-                    .fetch_after(FetchKey::Decision(earlier), by, EXPECT_WITHIN);
-                return None;
-            }
-            let (id, hash) = (take.id.clone(), take.content);
-            self.ctx
-                .reply(from, request, ReplyBody::NotHeld { id, hash });
-            return None;
+            return Err(match self.ctx.state.undecided_before(&take.id) {
+                Some(earlier) => NoVote::After(earlier, take, content.map(Box::new)),
+                None => NoVote::NotHeld(take),
+            });
         }
-        let allowed = self.ctx.allow(&take);
-        if allowed.is_none() {
+        let Some(allowed) = self.ctx.allow(&take) else {
             let why = format!("no right to take {}, or to insert its replacement", take.id);
-            self.ctx.refuse(from, request, Refused::Forbidden(why));
+            return Err(Refused::Forbidden(why).into());
+        };
+        let own = take.client == from.key && take.session == from.session;
+        if !own {
+            let why = "a client can only send takes that it signed".to_owned();
+            return Err(Refused::IllFormed(why).into());
         }
-        allowed
+        match self.over_limit(&take, settled_below) {
+            Some(refused) => Err(refused.into()),
+            None => Ok(allowed),
+        }
+    }
+
+    /// Verifies and stores the content that came with a Take, and returns it in wire format.
+    fn store_content_of(
+        &mut self,
+        from: ClientRef,
+        take: &TakePayload,
+        content: Content,
+    ) -> Result<Content, NoVote> {
+        let content = self
+            .ctx
+            .verifier
+            .content(content, &take.id)
+            .map_err(NoVote::Invalid)?;
+        // A change of the policy has dropped the entry, so the Take cannot win any more.
+        if matches!(&content.proof, ContentProof::Entry(entry) if self.is_forbidden(entry)) {
+            let why = format!("the writer of {} has no right to insert it", take.id);
+            return Err(Refused::Forbidden(why).into());
+        }
+        let wire = content.to_wire();
+        self.store_attached_verified(Principal::Client(from), content)?;
+        Ok(wire)
+    }
+
+    fn answer_without_vote(&mut self, from: ClientRef, request: RequestId, why: NoVote) {
+        let ctx = &mut self.ctx;
+        match why {
+            NoVote::Invalid(invalid) => ctx.refuse_invalid(from, request, invalid),
+            NoVote::Refused(refused) => ctx.refuse(from, request, refused),
+            NoVote::Removed(take) => reply_outcome(ctx, from, request, &take.id, take.hash()),
+            NoVote::NotHeld(take) => {
+                let (id, hash) = (take.id.clone(), take.content);
+                ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
+            }
+            NoVote::After(earlier, take, content) => {
+                let (take, content) = (take.signed().clone(), content.map(|it| *it));
+                let body = ClientBody::Take(TakeRequest { take, content });
+                ctx.deferred_for_entry
+                    .keep(&earlier, Deferred::again(from, request, body));
+                ctx.mark_urgent(&earlier);
+                ctx.fetch_after(
+                    FetchKey::Decision(earlier),
+                    Principal::Client(from),
+                    EXPECT_WITHIN,
+                );
+            }
+        }
     }
 
     /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,

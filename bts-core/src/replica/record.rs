@@ -12,7 +12,6 @@ use crate::content::{
     ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
 };
 use crate::crypto::sign::SignedBytes;
-use crate::hash::Digest;
 use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
 use crate::invalid::InvalidMessage;
 use crate::verified::{Verified, Verifier};
@@ -36,8 +35,6 @@ pub enum Record {
     Forgot(WriterSession, Vec<(u64, u64)>),
     /// All Takes of the session below this number are settled.
     Settled(ClientRef, TakeNumber),
-    /// The replica stopped for the reconfiguration with this id. No record follows.
-    Stopped(Digest),
     /// A session ended.
     Ended(SignedBytes),
     /// The replica announced that this content has expired.
@@ -55,11 +52,7 @@ impl Record {
             Self::Entered(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
             Self::Forgot(_, ranges) => size_of_val(ranges.as_slice()),
-            Self::PrepareVote(..)
-            | Self::Settled(..)
-            | Self::Stopped(_)
-            | Self::Ended(_)
-            | Self::Expired(..) => 0,
+            Self::PrepareVote(..) | Self::Settled(..) | Self::Ended(_) | Self::Expired(..) => 0,
         }
     }
 }
@@ -76,7 +69,6 @@ pub(super) enum Change {
     Decided(Arc<DecidedTake>),
     Forgot(WriterSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
-    Stopped(Digest),
     Ended(Verified<EndPayload>),
     Expired(EntryId, ContentHash),
 }
@@ -123,7 +115,6 @@ impl Change {
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Forgot(session, ranges) => Self::Forgot(session, ranges),
             Record::Settled(client, number) => Self::Settled(client, number),
-            Record::Stopped(reconfiguration_id) => Self::Stopped(reconfiguration_id),
             Record::Ended(end) => Self::Ended(own.end(end)?),
             Record::Expired(id, hash) => Self::Expired(id, hash),
         })
@@ -149,7 +140,6 @@ impl Change {
             | Self::Decided(_)
             | Self::Forgot(..)
             | Self::Settled(..)
-            | Self::Stopped(_)
             | Self::Ended(_)
             | Self::Expired(..) => return None,
         };
@@ -178,7 +168,6 @@ impl Change {
             Self::Decided(decided) => Record::Decided(decided.to_wire()),
             Self::Forgot(session, ranges) => Record::Forgot(session.clone(), ranges.clone()),
             Self::Settled(client, number) => Record::Settled(*client, *number),
-            Self::Stopped(reconfiguration_id) => Record::Stopped(*reconfiguration_id),
             Self::Ended(end) => Record::Ended(end.signed().clone()),
             Self::Expired(id, hash) => Record::Expired(id.clone(), *hash),
         }

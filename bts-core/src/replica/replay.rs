@@ -66,7 +66,7 @@ impl LogReader {
     /// Creates a reader for logs of this configuration.
     pub fn new(configuration: Arc<Configuration>) -> Self {
         Self {
-            verifier: Verifier::of_own_log(configuration),
+            verifier: Verifier::without_signature_checks(configuration),
             session: None,
         }
     }
@@ -122,9 +122,6 @@ impl Replica {
                 .map_err(|why| Unreplayable { lsn, why })?;
         }
         replica.ctx.state.end_replay();
-        if replica.stopped().is_some() {
-            return Ok(replica);
-        }
         replica.ctx.state.drop_leftovers();
         replica.ctx.state.drop_unused_watermarks();
         replica.ctx.count("restart");

@@ -24,7 +24,6 @@ use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
 use crate::content::{Attributes, DecidedTake, HeldContent, TakePayload};
-use crate::hash::Digest;
 use crate::ids::{
     Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash,
     TakeNumber,
@@ -74,8 +73,6 @@ pub(super) struct DurableState {
     /// Undecided first votes per client key.
     open_votes: Usage<PublicKey>,
     obsolete: Vec<Lsn>,
-    /// The id of the reconfiguration for which the replica stopped, if it did.
-    stopped: Option<Digest>,
 }
 
 impl DurableState {
@@ -124,7 +121,6 @@ impl DurableState {
                     .insert(*hash, lsn);
             }
             Change::Ended(end) => self.end_session(lsn, end.session()),
-            Change::Stopped(reconfiguration_id) => self.stopped = Some(*reconfiguration_id),
         }
     }
 
@@ -148,10 +144,6 @@ impl DurableState {
     /// Returns the records that have become obsolete since the last call.
     pub(super) fn take_obsolete(&mut self) -> Vec<Lsn> {
         std::mem::take(&mut self.obsolete)
-    }
-
-    pub(super) fn stopped(&self) -> Option<Digest> {
-        self.stopped
     }
 
     /// Returns the entries in whose instances the replica has voted or promised something.

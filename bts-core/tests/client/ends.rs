@@ -1,4 +1,4 @@
-//! The end of sessions: which sessions of its key a client ends, and what it does when its own has ended.
+//! The end of sessions: which sessions of its key a client ends, and what it does when its own has ended.
 
 use bts_core::client::{Op, Outcome};
 use bts_core::codec;
@@ -78,7 +78,7 @@ fn ends_f2_no_session_that_one_replica_calls_gone() {
 
 /// When a client ends its own session, it does not wait for replicas that have just started and cannot list sessions yet.
 #[test]
-fn ends_r612_own_session_without_delay() {
+fn ends_r69_own_session_without_delay() {
     let mut harness = Harness::new(4, 1);
     assert!(!harness.client.has_sent_take());
     harness.invoke(Op::End { own: true });
@@ -100,7 +100,7 @@ fn ends_r612_own_session_without_delay() {
 /// Replicas refuse a Take because too many sessions of the key have not ended. The client ends the dead ones, and repeats the
 /// Take.
 #[test]
-fn ends_r612_refused_take_ends_dead_sessions_and_is_repeated() {
+fn ends_r69_refused_take_ends_dead_sessions_and_is_repeated() {
     let mut harness = Harness::new(4, 1);
     let request = sent_take(&mut harness);
     let refused = || ReplyBody::Refused(Refused::TooManySessions);

@@ -12,6 +12,7 @@ mod list;
 mod out;
 mod prefetch;
 mod read;
+mod reconfigure;
 mod reports;
 mod swap;
 mod take;

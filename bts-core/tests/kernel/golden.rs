@@ -9,9 +9,9 @@ use bts_core::consensus::certificate::Certificate;
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
 use bts_core::message::{
-    AdminReply, AdminRequest, ClientBody, ClientRequest, Hello, HelloReply, HelloRole, PeerMessage,
-    Reply, ReplyBody,
+    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, PeerMessage, Reply, ReplyBody,
 };
+use bts_core::reconfiguration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -92,10 +92,10 @@ fn wire_peer_messages_golden_vectors() {
 }
 
 #[test]
-fn wire_admin_golden_vectors() {
+fn wire_change_golden_vectors() {
     let samples = Samples::new();
-    round_trip::<AdminRequest>(&samples.admin_requests());
-    round_trip::<AdminReply>(&samples.admin_replies());
+    round_trip::<reconfiguration::Request>(&samples.change_requests());
+    round_trip::<reconfiguration::Reply>(&samples.change_replies());
     round_trip::<Certificate>(&[("certificate.carried", samples.carried())]);
 }
 
@@ -154,8 +154,13 @@ fn wire_golden_vectors_cover_every_tag() {
     );
     covered::<HelloRole>(samples.hellos().into_iter().map(|(_, hello)| hello.role));
     covered::<HelloReply>(samples.hello_replies().into_iter().map(|(_, reply)| reply));
-    covered::<AdminRequest>(samples.admin_requests().into_iter().map(|(_, asked)| asked));
-    covered::<AdminReply>(samples.admin_replies().into_iter().map(|(_, reply)| reply));
+    covered::<reconfiguration::Request>(
+        samples
+            .change_requests()
+            .into_iter()
+            .map(|(_, asked)| asked),
+    );
+    covered::<reconfiguration::Reply>(samples.change_replies().into_iter().map(|(_, reply)| reply));
 }
 
 fn covered<T: Serialize + DeserializeOwned>(samples: impl Iterator<Item = T>) {
@@ -178,8 +183,8 @@ fn wire_golden_vectors_are_all_used() {
     let mut names: Vec<&str> = samples.hellos().iter().map(|sample| sample.0).collect();
     names.extend(samples.hello_replies().iter().map(|sample| sample.0));
     names.extend(samples.requests().iter().map(|sample| sample.0));
-    names.extend(samples.admin_requests().iter().map(|sample| sample.0));
-    names.extend(samples.admin_replies().iter().map(|sample| sample.0));
+    names.extend(samples.change_requests().iter().map(|sample| sample.0));
+    names.extend(samples.change_replies().iter().map(|sample| sample.0));
     names.push("certificate.carried");
     names.extend(samples.replies().iter().map(|sample| sample.0));
     names.extend(samples.peer_messages().iter().map(|sample| sample.0));

@@ -1,62 +1,82 @@
-//! Samples of the messages between operators and replicas, and of a certificate that was carried over from an earlier
-//! configuration.
+//! Samples of the messages about changes, and of a certificate that was carried over from an earlier configuration.
 
+use bts_core::configuration::{Genesis, Member};
 use bts_core::consensus::certificate::{Certificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
-use bts_core::hash::Digest;
-use bts_core::message::{AdminReply, AdminRequest, ConfigurationStatus};
-use serde_bytes::ByteBuf;
+use bts_core::hash::{Digest, FileId};
+use bts_core::reconfiguration::{
+    Ballots, ConfigurationChange, Reply, Request, SignedChange, StoppedStatus, Successor,
+    Transition, sign_snapshot,
+};
 
 use crate::samples::{Named, Samples};
 
 impl Samples {
-    pub(crate) fn admin_requests(&self) -> Vec<Named<AdminRequest>> {
-        let configuration = Digest([3; 32]);
-        let reconfiguration_id = Digest([4; 32]);
-        let part = AdminRequest::Part {
-            skip: 300,
-            records: vec![ByteBuf::from([1, 2, 3]), ByteBuf::new()],
-        };
-        let stop = AdminRequest::Stop {
-            configuration,
-            reconfiguration_id,
-        };
-        let begin = AdminRequest::Begin {
-            cluster: "number = 1".into(),
-        };
+    pub(crate) fn change_requests(&self) -> Vec<Named<Request>> {
+        let (file, offset) = (Digest([4; 32]), 1 << 20);
         vec![
-            ("admin.status", AdminRequest::ConfigurationStatus),
-            ("admin.stop", stop),
-            ("admin.snapshot-header", AdminRequest::SnapshotHeader),
-            ("admin.records", AdminRequest::Records { skip: 70_000 }),
-            ("admin.begin", begin),
-            ("admin.part", part),
-            ("admin.finish", AdminRequest::Finish),
+            ("change.status", Request::Status(Digest([3; 32]))),
+            (
+                "change.approve",
+                Request::Approve(Box::new(self.approved())),
+            ),
+            ("change.fetch", Request::Fetch { file, offset }),
         ]
     }
 
-    pub(crate) fn admin_replies(&self) -> Vec<Named<AdminReply>> {
-        let status = ConfigurationStatus {
-            configuration: Digest([3; 32]),
-            number: 2,
-            stopped: Some(Digest([4; 32])),
+    pub(crate) fn change_replies(&self) -> Vec<Named<Reply>> {
+        let state = FileId::of(&[9]);
+        let snapshot = sign_snapshot(&self.cluster().replicas[0], state);
+        let status = StoppedStatus {
+            approved: self.approved(),
+            snapshot: snapshot.clone(),
+            ballots: Ballots {
+                prepare: Some(self.first_vote()),
+                ..Ballots::default()
+            },
         };
-        let header = AdminReply::SnapshotHeader {
-            header: self.entry().signed().clone(),
-            records: 7,
+        let successor = Successor {
+            approved: self.approved(),
+            snapshots: vec![snapshot],
+            genesis: Genesis {
+                decisions_root: Digest([5; 32]),
+                state,
+            },
         };
-        let records = AdminReply::Records(vec![ByteBuf::from([9])]);
+        let transition = Transition {
+            successor,
+            certificate: self.carried(),
+        };
+        let part = Reply::Part {
+            file: state.hash,
+            offset: 0,
+            bytes: vec![9],
+        };
         vec![
             (
-                "admin.reply-status",
-                AdminReply::ConfigurationStatus(status),
+                "change.serving",
+                Reply::Serving {
+                    approvals: 1,
+                    has_room: true,
+                },
             ),
-            ("admin.reply-snapshot-header", header),
-            ("admin.reply-records", records),
-            ("admin.reply-received", AdminReply::Received(301)),
-            ("admin.reply-started", AdminReply::Started),
-            ("admin.reply-refused", AdminReply::Refused("no".into())),
+            ("change.stopped", Reply::Stopped(Some(Box::new(status)))),
+            ("change.ended", Reply::Ended(Box::new(transition))),
+            ("change.waiting", Reply::Waiting),
+            ("change.part", part),
+            ("change.refused", Reply::Refused("no".into())),
         ]
+    }
+
+    fn approved(&self) -> SignedChange {
+        let ending = &self.cluster().configuration;
+        let replica = Member {
+            name: "paris".into(),
+            address: "paris.example:7400".into(),
+            key: self.cluster().key(0),
+        };
+        let change = ConfigurationChange::new(ending, vec![replica], 0, ending.policy().clone());
+        change.approve(&self.cluster().client(100))
     }
 
     pub(crate) fn carried(&self) -> Certificate {

@@ -185,7 +185,6 @@ impl Samples {
         let replica = HelloRole::Replica {
             replica: ReplicaId(2),
             incarnation: Incarnation(0xfeed),
-            policy: self.cluster.configuration.policy().hash(),
             stream_next: 70_000,
             position: Lsn(1 << 30),
             run: 5,
@@ -193,7 +192,7 @@ impl Samples {
         vec![
             ("hello.client", hello(HelloRole::Client { session })),
             ("hello.replica", hello(replica)),
-            ("hello.operator", hello(HelloRole::Operator)),
+            ("hello.reconfiguration", hello(HelloRole::Reconfiguration)),
         ]
     }
 
@@ -208,6 +207,8 @@ impl Samples {
         };
         vec![
             ("hello.ack", ack),
+            ("hello.changing", HelloReply::Changing),
+            ("hello.ended", HelloReply::Ended(vec![9])),
             (
                 "hello.log-rejected",
                 HelloReply::LogRejected("it was more before".to_owned()),
@@ -365,7 +366,7 @@ impl Samples {
             ("reply.refused", refused(limit)),
             ("reply.refused-starting", refused(Refused::Starting)),
             ("reply.refused-no-room", refused(no_room)),
-            ("reply.refused-ended", refused(Refused::Ended)),
+            ("reply.refused-excluded", refused(Refused::Excluded)),
             ("reply.report", ReplyBody::Report(Box::new(self.report()))),
         ]
     }

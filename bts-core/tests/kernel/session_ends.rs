@@ -1,4 +1,4 @@
-//! Samples of messages about the end of sessions.
+//! Samples of messages about the end of sessions.
 
 use bts_core::content::EndPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes};

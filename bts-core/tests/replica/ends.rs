@@ -1,4 +1,4 @@
-//! Tests of the end of sessions: what replicas forget and refuse afterwards, who may end a session, and how many
+//! Tests of the end of sessions: what replicas forget and refuse afterwards, who may end a session, and how many
 //! disconnected sessions a key may have.
 
 use bts_core::crypto::sign::SignedBytes;
@@ -90,7 +90,7 @@ pub(crate) fn take_of(
 /// A crashed process never settles its Takes (A5). Another process ends its session at one replica. Then all replicas forget the
 /// decisions that it had won.
 #[test]
-fn ends_r612_decisions_of_an_ended_session_are_forgotten() {
+fn ends_r69_decisions_of_an_ended_session_are_forgotten() {
     let mut world = World::of_four();
     let (crashed, successor) = (world.client(1), sibling(&mut world, 1, 9));
     let target = won(&mut world, &crashed, 1);
@@ -215,7 +215,7 @@ fn ends_f3_other_keys_cannot_end_a_session() {
     );
 }
 
-/// if too many sessions of a key are disconnected but have not ended, a new session must end some of them first.
+/// if too many sessions of a key are disconnected but have not ended, a new session must end some of them first.
 /// Connected sessions do not count, nor do those of other keys.
 #[test]
 fn ends_f4_new_sessions_must_end_old_ones() {
@@ -249,10 +249,10 @@ fn ends_f4_new_sessions_must_end_old_ones() {
     ));
 }
 
-/// a replica lists the sessions of a key only after it has watched for a while. It reports a session as present if it is
+/// a replica lists the sessions of a key only after it has watched for a while. It reports a session as present if it is
 /// connected or was a moment ago, and as gone if it won something but is not present.
 #[test]
-fn ends_r612_sessions_are_listed_after_a_delay() {
+fn ends_r69_sessions_are_listed_after_a_delay() {
     let mut world = limited(2);
     let ask = |world: &mut World, by: &Client, at| world.ask(by, at, ClientBody::Sessions);
     let [one, two] = [1, 2].map(|session| sibling(&mut world, 1, session));
@@ -278,10 +278,10 @@ fn ends_r612_sessions_are_listed_after_a_delay() {
     assert_eq!(ask(&mut world, &two, 1), told(&[2], &[]));
 }
 
-/// a replica that has just started asks the client to repeat the request later. It does not log or count this as a
+/// a replica that has just started asks the client to repeat the request later. It does not log or count this as a
 /// refusal.
 #[test]
-fn ends_r612_starting_replica_counts_no_refusals() {
+fn ends_r69_starting_replica_counts_no_refusals() {
     let mut world = limited(2);
     let client = world.client(1);
     let answer = world.ask(&client, 0, ClientBody::Sessions);

@@ -198,7 +198,7 @@ fn expiry_r85_deleted_key_still_counts_for_its_author() {
     assert_eq!(world.ask(&author, 0, more), Some(ReplyBody::Voted));
 }
 
-/// one key expires before the merge, and the other one after it.
+/// one key expires before the merge, and the other one after it.
 #[test]
 fn expiry_r84_continues_in_the_next_configuration() {
     let mut world = World::of_four();

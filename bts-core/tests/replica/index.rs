@@ -1,6 +1,5 @@
 //! Tests of building indexes. Only reads that need a new index wait for it.
 
-use bts_core::hash::Digest;
 use bts_core::ids::RequestId;
 use bts_core::limits::{READS_KEPT_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
@@ -279,15 +278,6 @@ fn index_r71_reads_that_wait_are_limited_per_client() {
             .iter()
             .all(|r| answered(&world, *r) > Some(0))
     );
-}
-
-#[test]
-fn index_r610_stopped_replica_builds_no_index() {
-    let (mut world, client) = stocked();
-    world.send(&client, 0, read(free(), ReadMode::Rdp));
-    assert!(world.replica(0).deadline().is_some());
-    world.step(0, Input::Stop(Digest([7; 32])));
-    assert_eq!(build_index(&mut world), 0);
 }
 
 /// A listing waits until a swap is decided. Meanwhile its index is dropped. The decision must not make the replica build the

@@ -1,4 +1,4 @@
-//! Tests of the initial state of a configuration. It contains the entries and decisions of the old one, and the proofs
+//! Tests of the initial state of a configuration. It contains the entries and decisions of the old one, and the proofs
 //! of these decisions.
 
 use std::collections::BTreeSet;
@@ -260,6 +260,6 @@ fn initial_state_depends_only_on_the_merged_state() {
     assert_eq!(of(&[3]), of(&[]), "s3 held nothing of its own");
     let nothing = InitialState::new(&MergedState::default(), context);
     assert_ne!(of(&[]).decisions_root, nothing.decisions_root);
-    assert_ne!(of(&[]).hash, nothing.hash);
+    assert_ne!(of(&[]).records, nothing.records);
     assert_ne!(nothing.decisions_root, Digest([0; 32]));
 }

@@ -154,7 +154,7 @@ fn key_r81_two_clients_cannot_store_more_than_their_quotas() {
     assert!(world.report(&writer, 0).entries <= 20);
 }
 
-/// a decided write survives, and so does one whose votes nobody has counted. A single vote does not.
+/// a decided write survives, and so does one whose votes nobody has counted. A single vote does not.
 #[test]
 fn key_r81_survives_a_merge_of_snapshots() {
     let mut world = World::of_four();

@@ -1,16 +1,14 @@
-//! Tests of merging the snapshots of a configuration that ends: the resulting state of an entry, and which snapshots are
+//! Tests of merging the snapshots of a configuration that ends: the resulting state of an entry, and which snapshots are
 //! invalid.
 
-use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::hash::Digest;
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::message::ClientBody;
 use bts_core::replica::Record;
 use bts_core::replica::reconfiguration::{
-    InvalidSnapshot, MergeError, MergedState, Snapshot, merge, sign_snapshot,
+    InvalidSnapshot, MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
 use bts_core::time::Span;
 use bts_test_signing::statement;
@@ -19,7 +17,6 @@ use crate::signed_messages::{Client, Target, bare, task};
 use crate::support::World;
 
 const ALL: [u16; 4] = [0, 1, 2, 3];
-const RECONFIGURATION_ID: Digest = Digest([3; 32]);
 
 /// Returns the snapshot of a replica with these records, which may be those of another one.
 pub(crate) fn snapshot(
@@ -27,23 +24,8 @@ pub(crate) fn snapshot(
     replica: u16,
     records: &[Record],
 ) -> Result<Snapshot, InvalidSnapshot> {
-    let (header, bytes) = signed(world, replica, records);
-    Snapshot::verify(
-        &world.keys.verifier,
-        ReplicaId(replica),
-        RECONFIGURATION_ID,
-        header,
-        bytes,
-    )
-}
-
-/// Returns the encoded records of a replica that stopped after them, and the signed header of its snapshot.
-fn signed(world: &World, replica: u16, records: &[Record]) -> (SignedBytes, Vec<Vec<u8>>) {
-    let end = Record::Stopped(RECONFIGURATION_ID);
-    let bytes: Vec<_> = records.iter().chain([&end]).map(codec::encode).collect();
-    let signer = &world.keys.replicas[usize::from(replica)];
-    let header = sign_snapshot(signer, RECONFIGURATION_ID, bytes.iter().map(Vec::as_slice));
-    (header, bytes)
+    let file = encode_records(records.iter().cloned());
+    SnapshotReader::new(&world.keys.configuration).read(ReplicaId(replica), &file, false)
 }
 
 pub(crate) fn log_of(world: &World, replica: u16) -> Vec<Record> {
@@ -61,8 +43,7 @@ pub(crate) fn merged(
     let snapshots: Vec<_> = all
         .map(|i| snapshot(world, i, &records(i)).expect("a legal log"))
         .collect();
-    let lost = lost.iter().copied().map(ReplicaId).collect();
-    merge(world.keys.configuration.size(), &snapshots, &lost)
+    merge(&world.keys.configuration, &Vec::from_iter(&snapshots))
 }
 
 /// Merges the true logs.
@@ -241,48 +222,37 @@ fn merge_c7_entry_is_either_taken_or_removed() {
     }
 }
 
-/// C7: a correct replica that sends no snapshot looks like one that has lost its log. If another replica lies at the same time, a
-/// forgotten entry is present again. So a replica without a snapshot must count as one of the `f` faulty ones.
+/// s0 says that an entry was removed, s3 has missed that, and s2 lies. Without s1, the three look as if s0 lied.
 #[test]
-fn merge_c7_missing_snapshot_restores_a_removed_entry() {
+fn merge_c7_single_claim_of_a_removal_needs_further_snapshots() {
     let (world, target, before) = forgotten();
     let records = |i| match i {
         2 => before.clone(),
         _ => log_of(&world, i),
     };
-    let snapshots: Vec<_> = [0, 2, 3]
-        .map(|i| snapshot(&world, i, &records(i)).expect("legal"))
-        .into();
-    let size = world.keys.configuration.size();
-    let refused = merge(size, &snapshots, &[].into()).err();
-    assert_eq!(refused, Some(MergeError::Missing(ReplicaId(1))));
-    let merged = merge(size, &snapshots, &[ReplicaId(1)].into()).expect("marked as lost");
-    assert!(
-        merged.is_present(&target.id),
-        "two were faulty, of which one may be"
-    );
-    assert!(
-        !truthful(&world, &[1]).is_present(&target.id),
-        "and so with one"
-    );
+    let unconfirmed = Some(MergeError::UnconfirmedRemoval(target.id.clone()));
+    assert_eq!(merged(&world, &[1], records).err(), unconfirmed);
+    // Even if nobody holds the entry, its writer could send it again.
+    let only_claim = |i| if i == 0 { records(0) } else { Vec::new() };
+    assert_eq!(merged(&world, &[1], only_claim).err(), unconfirmed);
+    for missing in [&[][..], &[2]] {
+        let merged = merged(&world, missing, records).expect("all correct replicas");
+        assert!(!merged.is_present(&target.id));
+    }
 }
 
 #[test]
-fn merge_needs_one_snapshot_of_each_replica() {
+fn merge_needs_snapshots_of_enough_different_replicas() {
     let (world, _, _) = scene();
-    let size = world.keys.configuration.size();
-    let one = |i| snapshot(&world, i, &log_of(&world, i)).expect("legal");
-    let all: Vec<_> = ALL.map(one).into();
-    let refused = |snapshots: &[Snapshot], lost: &[u16]| {
-        let lost = lost.iter().copied().map(ReplicaId).collect();
-        merge(size, snapshots, &lost).err()
+    let all = ALL.map(|i| snapshot(&world, i, &log_of(&world, i)).expect("legal"));
+    let refused = |of: &[usize]| {
+        let snapshots: Vec<_> = of.iter().map(|i| &all[*i]).collect();
+        merge(&world.keys.configuration, &snapshots).err()
     };
-    assert_eq!(refused(&all, &[]), None);
-    assert_eq!(refused(&all, &[2]), Some(MergeError::Twice(ReplicaId(2))));
-    let twice: Vec<_> = [0, 1, 2, 3, 1].map(one).into();
-    assert_eq!(refused(&twice, &[]), Some(MergeError::Twice(ReplicaId(1))));
-    let too_many = Some(MergeError::TooManyLost(2));
-    assert_eq!(refused(&all[..2], &[2, 3]), too_many);
+    assert_eq!(refused(&[3, 0, 1]), None);
+    for too_few in [&[0, 1][..], &[0, 1, 1], &[0, 1, 2, 2]] {
+        assert_eq!(refused(too_few), Some(MergeError::TooFew));
+    }
 }
 
 /// If more than `f` replicas are faulty, there is an error instead of a state.
@@ -305,62 +275,15 @@ fn merge_two_decisions_are_too_many_faults() {
     assert_eq!(result.err(), fault);
 }
 
-/// The signature of a snapshot covers the cluster, the configuration, the purpose and every byte.
 #[test]
-fn merge_c7_snapshots_are_valid_for_one_reconfiguration() {
-    let (world, client, _) = scene();
-    let records = log_of(&world, 1);
-    let (header, bytes) = signed(&world, 1, &records);
-    let verify = |header: &SignedBytes, reconfiguration_id, bytes: &[Vec<u8>]| {
-        let (replica, header) = (ReplicaId(1), header.clone());
-        Snapshot::verify(
-            &world.keys.verifier,
-            replica,
-            reconfiguration_id,
-            header,
-            bytes.to_vec(),
-        )
-        .err()
-    };
-    assert_eq!(verify(&header, RECONFIGURATION_ID, &bytes), None);
-    let (of_another, same) = signed(&world, 2, &records);
-    assert_eq!(
-        verify(&of_another, RECONFIGURATION_ID, &same),
-        Some(InvalidSnapshot::OtherSigner(ReplicaId(2)))
-    );
-    let elsewhere = verify(&header, Digest([4; 32]), &bytes);
-    assert_eq!(elsewhere, Some(InvalidSnapshot::OtherReconfiguration));
-    let going_on = &bytes[..bytes.len() - 1];
-    let header_of_it = sign_snapshot(
-        &world.keys.replicas[1],
-        RECONFIGURATION_ID,
-        going_on.iter().map(Vec::as_slice),
-    );
-    let going_on = verify(&header_of_it, RECONFIGURATION_ID, going_on);
-    assert_eq!(going_on, Some(InvalidSnapshot::NotStopped));
-    let cut = verify(&header, RECONFIGURATION_ID, &[]);
-    assert_eq!(cut, Some(InvalidSnapshot::OtherRecords));
-    let mut changed = bytes.clone();
-    changed[0][3] ^= 1;
-    let changed = verify(&header, RECONFIGURATION_ID, &changed);
-    assert_eq!(changed, Some(InvalidSnapshot::OtherRecords));
-    let by_client = sign_snapshot(
-        client.key.signer(),
-        RECONFIGURATION_ID,
-        bytes.iter().map(Vec::as_slice),
-    );
-    let stranger = InvalidMessage::NotAReplica(client.at.key);
-    assert_eq!(
-        verify(&by_client, RECONFIGURATION_ID, &bytes),
-        Some(InvalidSnapshot::BadSignature(stranger))
-    );
-    let mut claimed = header;
-    claimed.signer = world.keys.replicas[2].public();
-    let forged = InvalidMessage::BadSignature(claimed.signer);
-    assert_eq!(
-        verify(&claimed, RECONFIGURATION_ID, &bytes),
-        Some(InvalidSnapshot::BadSignature(forged))
-    );
+fn merge_snapshot_that_is_cut_off_is_invalid() {
+    let (world, _, _) = scene();
+    let file = encode_records(log_of(&world, 0));
+    for length in 1..file.len() {
+        let mut reader = SnapshotReader::new(&world.keys.configuration);
+        let read = reader.read(ReplicaId(0), &file[..length], false);
+        assert!(matches!(read, Err(InvalidSnapshot::Undecodable(..))));
+    }
 }
 
 /// A faulty replica can leave out records, or claim that it has forgotten entries. All other false records are detected.
@@ -404,4 +327,34 @@ fn merge_a12_forged_records_are_detected() {
         result,
         Err(InvalidSnapshot::Contradicts(Lsn(2), _))
     ));
+}
+
+/// s0 has forgotten that Alice won, and with it its vote. s3 has voted for Bob, and s2 claims so too. Without s1, these
+/// votes would give the entry to Bob as well.
+#[test]
+fn merge_c7_votes_for_the_loser_do_not_refute_a_removal() {
+    let (mut world, alice, target) = scene();
+    let bob = world.client(7);
+    let (won, lost) = (alice.take(&target, 1), bob.take(&target, 1));
+    let mut lie = log_of(&world, 2);
+    lie.push(Record::FirstVote(lost.clone()));
+    world.isolate(3);
+    vote(&mut world, &bob, &lost, &[3]);
+    decide(&mut world, &won, &[0, 1, 2]);
+    world.settled.insert(alice.at, 2);
+    for i in [0, 1, 2] {
+        world.ask(&alice, i, ClientBody::Inspect);
+    }
+    world.pass(Span::from_millis(1_000));
+    let records = |i| {
+        if i == 2 {
+            lie.clone()
+        } else {
+            log_of(&world, i)
+        }
+    };
+    let unconfirmed = Some(MergeError::UnconfirmedRemoval(target.id.clone()));
+    assert_eq!(merged(&world, &[1], records).err(), unconfirmed);
+    let all = merged(&world, &[], records).expect("all correct replicas");
+    assert!(all.recovered.is_empty() && !all.is_present(&target.id));
 }

@@ -1,4 +1,4 @@
-//! Merges the snapshots of random histories. No entry may be lost or present twice, even if one replica lies.
+//! Merges the snapshots of random histories. No entry may be lost or present twice, even if one replica lies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -181,7 +181,7 @@ impl Seen {
     }
 }
 
-/// C7, A8: one replica lies, or its log is lost.
+/// C7, A8: one replica lies, or its log is lost.
 #[test]
 fn merge_c7_nothing_is_lost_or_doubled_in_random_histories() {
     let mut seen = Seen::default();

@@ -255,7 +255,7 @@ where
     fn end_service(&mut self) {
         tracing::error!(
             "THIS REPLICA HAS LOST RECORDS: {} peers say that its write-ahead log is missing or an older copy. It may have \
-             lost votes, so it no longer votes or serves clients. Replace it: see `When a replica has lost \
+             lost votes, so it no longer votes or serves clients. See `When a replica has lost \
              records` in docs/operations.md",
             self.shared.configuration().size().weak_quorum()
         );

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bts_certs::{Authority, Subject, Validity};
 use bts_core::configuration::Policy;
 use bts_core::crypto::sign::{Seal, SignedBytes};
-use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
 use bts_core::peer_logs::{Known, Peers};
 use bts_core::replica::{Options, Record, Room};
@@ -279,10 +278,6 @@ impl StateMachine for Logger {
     fn stream_next(&self, _peer: ReplicaId) -> u64 {
         0
     }
-
-    fn stopped(&self) -> Option<Digest> {
-        None
-    }
 }
 
 struct TracedStore {
@@ -397,7 +392,7 @@ fn driver_knowing(
     let shared = Shared::new(settings_among(replicas), Incarnation(1), peers, is_accepted);
     let shared = Arc::new(shared);
     let options = Options {
-        id: shared.settings.id,
+        id: shared.id,
         configuration: shared.settings.cluster.configuration().clone(),
         key: shared.settings.identity.signing_key().clone(),
         incarnation: Incarnation(1),

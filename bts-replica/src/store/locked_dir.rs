@@ -14,7 +14,7 @@ use super::frame::digest;
 
 /// A directory that this process has locked.
 #[derive(Debug)]
-pub(super) struct LockedDir {
+pub(crate) struct LockedDir {
     path: PathBuf,
     /// The system releases the lock when the process ends.
     _lock: File,
@@ -49,9 +49,19 @@ impl LockedDir {
         Self::hold(path)
     }
 
+    /// Creates a data directory if necessary, and keeps other replicas out of it. This lock is separate from that of a store,
+    /// because a replica has no open store during a change.
+    pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
+        create(path).map_err(io_error(path, "make the directory"))?;
+        Self::hold_by(path, path.join("process.lock"))
+    }
+
     /// Locks an existing directory.
     pub(super) fn hold(path: &Path) -> Result<Self, StoreError> {
-        let name = path.join("lock");
+        Self::hold_by(path, path.join("lock"))
+    }
+
+    fn hold_by(path: &Path, name: PathBuf) -> Result<Self, StoreError> {
         let mut options = File::options();
         let options = options.read(true).write(true).create(true).truncate(false);
         let mut lock = options
@@ -138,7 +148,7 @@ impl LockedDir {
 }
 
 /// Returns a function that converts an I/O error of a file.
-pub(super) fn io_error(
+pub(crate) fn io_error(
     path: &Path,
     doing: &'static str,
 ) -> impl FnOnce(io::Error) -> StoreError + use<> {

@@ -19,16 +19,44 @@ mod space;
 #[cfg(test)]
 mod tests;
 
+use std::path::Path;
+use std::{fs, io};
+
 use bts_core::ids::Lsn;
 use bts_core::peer_logs::Peers;
 use bts_core::replica::{Record, Room, Unreplayable};
 
 pub(crate) use directory::sync_dir;
+use directory::{Directory, OsDirectory};
 pub(crate) use disk::{DiskStore, StateAtOpen};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
+pub(crate) use locked_dir::{LockedDir, io_error};
 pub(crate) use log_files::Totals;
 pub(crate) use memory::MemoryStore;
+
+/// Returns the length of the files that contain a store's records, and the free space beside them.
+pub(crate) fn sizes(dir: &Path) -> io::Result<(u64, u64)> {
+    let directory = OsDirectory(dir.to_owned());
+    let mut names = directory.names()?;
+    names.retain(|name| format::FileId::of_name(name).is_some());
+    let files = names.iter().flat_map(|name| fs::metadata(dir.join(name)));
+    Ok((files.map(|file| file.len()).sum(), directory.free()?))
+}
+
+/// Deletes the files of a store, and leaves everything else in its directory.
+pub(crate) fn delete_files(dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let name = entry?.file_name();
+        let name = name.to_string_lossy();
+        let is_log = format::FileId::of_name(&name).is_some();
+        let is_recycled = name.starts_with(segments::RECYCLED_PREFIX);
+        if is_log || is_recycled || ["ballast", "closed", "lock"].contains(&&*name) {
+            fs::remove_file(dir.join(&*name))?;
+        }
+    }
+    Ok(())
+}
 
 /// The content of one commit.
 #[derive(Debug, Default)]

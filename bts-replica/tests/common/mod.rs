@@ -10,7 +10,6 @@ use bts_certs::deployment::settings_path;
 use bts_certs::directory::load_member;
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::hash::Digest;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::PEER_FRAME_BYTES_MAX;
@@ -66,7 +65,7 @@ impl StateMachine for Echo {
             Input::PeerConnected(peer, stream_next) => format!("+peer {peer} {stream_next}"),
             Input::PeerGone(peer) => format!("-peer {peer}"),
             Input::Peer(peer, _) => format!("peer {peer}"),
-            Input::Synced(_) | Input::Tick | Input::Room(_) | Input::Stop(_) => return,
+            Input::Synced(_) | Input::Tick | Input::Room(_) => return,
         });
         if let Input::Client(client, ClientRequest { request, body, .. }) = input {
             let (times, body) = match body {
@@ -94,10 +93,6 @@ impl StateMachine for Echo {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         100 + u64::from(peer.0)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        None
     }
 }
 
@@ -173,7 +168,6 @@ impl Fixture {
         self.hello(HelloRole::Replica {
             replica: ReplicaId(replica),
             incarnation: Incarnation(incarnation),
-            policy: self.cluster.configuration().policy().hash(),
             stream_next: 0,
             position: Lsn(0),
             run: 5,

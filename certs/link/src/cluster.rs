@@ -1,25 +1,25 @@
 //! The cluster file: the replicas, their addresses and keys, how many of them may be faulty, and the rights of clients.
 //!
-//! All hosts use the same file. When members connect, they compare the cluster id, `faults` and the keys, and replicas also
-//! compare the policy. Errors in the file are reported with line and reason. [`Cluster::new`] also parses the file that it
-//! writes, so that all checks are in one place.
+//! When members connect, they compare the hash of everything except the names and addresses of replicas. Errors in the file are reported with
+//! line and reason. [`Cluster::new`] also parses the file that it writes, so that all checks are in one place.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
-use bts_core::configuration::{Configuration, Policy};
-use bts_core::hash::{Digest, Domain, Hasher};
+pub use bts_core::configuration::Member;
+use bts_core::configuration::{Configuration, ConfigurationError, Genesis, Policy};
+use bts_core::hash::{Digest, Domain, FileId, Hasher};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::quorum::ClusterSize;
+use bts_core::reconfiguration::{ConfigurationChange, InvalidChange, Transition};
 use rustls::pki_types::{DnsName, ServerName};
 use serde::Deserialize;
 use toml::Spanned;
 
-pub use crate::genesis::Genesis;
-use crate::genesis::GenesisTable;
 use crate::identity::hex;
 use crate::policy_file::{PolicyFile, render_policy};
 use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
@@ -29,19 +29,7 @@ use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 pub struct Cluster {
     id: ClusterId,
     members: Vec<Member>,
-    genesis: Option<Genesis>,
     configuration: Arc<Configuration>,
-}
-
-/// A replica: its name, address and key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// The name in its certificate ([`crate::replica_name`]). Peers check it when they connect.
-    pub name: String,
-    /// Its address, `host:port`. The host is an IP address or a DNS name.
-    pub address: String,
-    /// The key of its certificate, which is its identity.
-    pub key: PublicKey,
 }
 
 impl Cluster {
@@ -70,13 +58,26 @@ impl Cluster {
         self.id == derive_id(&keys, configuration.size().faults(), configuration.policy())
     }
 
-    /// Returns the next configuration of this cluster (R-6.11), with these members and this initial state.
-    pub fn next(&self, members: &[Member], genesis: Genesis) -> Result<Self, FileError> {
-        let faults = self.configuration.size().faults();
-        let policy = self.configuration.policy();
-        let genesis = Some((self.configuration.number() + 1, &genesis));
-        let text = render(Some(&self.id), genesis, faults, members, policy);
-        Self::parse(&TomlFile::given("cluster.toml", text))
+    /// Returns a change that keeps everything as it is. Operators edit it.
+    pub fn unchanged(&self) -> ConfigurationChange {
+        let current = &self.configuration;
+        let (faults, policy) = (current.size().faults(), current.policy().clone());
+        ConfigurationChange::new(current, self.members.clone(), faults, policy)
+    }
+
+    /// Verifies that a transition ends this configuration, and returns the next one.
+    pub fn after(&self, transition: &Transition) -> Result<Self, InvalidChange> {
+        transition.verify(&self.configuration)?;
+        Ok(Self::of_verified(transition)?)
+    }
+
+    /// Returns the configuration after a transition that the caller has verified.
+    pub fn of_verified(transition: &Transition) -> Result<Self, ConfigurationError> {
+        Ok(Self {
+            id: transition.change().cluster,
+            members: transition.change().replicas.clone(),
+            configuration: Arc::new(transition.configuration()?),
+        })
     }
 
     pub fn load(path: &Path) -> Result<Self, FileError> {
@@ -96,22 +97,13 @@ impl Cluster {
             Some(id) => ClusterId(bytes_of_hex(file, id)?),
             None => derive_id(&keys, faults, &policy),
         };
-        let number = content
-            .genesis
-            .as_ref()
-            .map_or(0, |table| table.number.get());
-        let genesis = content
-            .genesis
-            .map(|table| table.check(file, members.len(), faults))
-            .transpose()?;
-        let root = genesis.as_ref().map(|genesis| genesis.decisions_root);
-        let configuration =
-            Configuration::with_decisions_root(id, number, keys, faults, policy, root)
-                .map_err(|error| wrong_size(error.to_string()))?;
+        let number = content.genesis.as_ref().map_or(0, |it| it.number.get());
+        let genesis = content.genesis.map(|table| table.parse(file)).transpose()?;
+        let configuration = Configuration::with_genesis(id, number, keys, faults, policy, genesis)
+            .map_err(|error| wrong_size(error.to_string()))?;
         Ok(Self {
             id,
             members,
-            genesis,
             configuration: Arc::new(configuration),
         })
     }
@@ -120,14 +112,12 @@ impl Cluster {
     pub fn to_toml(&self) -> String {
         let faults = self.configuration.size().faults();
         let number = self.configuration.number();
-        let genesis = self.genesis.as_ref().map(|genesis| (number, genesis));
+        let genesis = self
+            .configuration
+            .genesis()
+            .map(|genesis| (number, genesis));
         let policy = self.configuration.policy();
         render(Some(&self.id), genesis, faults, &self.members, policy)
-    }
-
-    /// Returns the initial state. The first configuration of a cluster has none.
-    pub fn genesis(&self) -> Option<&Genesis> {
-        self.genesis.as_ref()
     }
 
     pub fn id(&self) -> ClusterId {
@@ -149,27 +139,6 @@ impl Cluster {
     }
 }
 
-/// Returns the id of the reconfiguration from `ending` to a configuration with `members`. Each replica stops for one
-/// reconfiguration only, so two different changes cannot both succeed. The id does not cover which replicas begin empty, because
-/// this may change during the reconfiguration.
-pub fn reconfiguration_id<'a>(
-    ending: &Cluster,
-    members: impl IntoIterator<Item = &'a Member>,
-) -> Digest {
-    let context = ending.configuration().signing_context();
-    let hasher = Hasher::new(Domain::Genesis)
-        .part(b"purpose")
-        .part(&context.cluster.0)
-        .part(&context.configuration.0);
-    let members = members.into_iter().fold(hasher, |hasher, member| {
-        hasher
-            .part(member.name.as_bytes())
-            .part(member.address.as_bytes())
-            .part(&member.key.0)
-    });
-    members.finish()
-}
-
 fn derive_id(replicas: &[PublicKey], faults: usize, policy: &Policy) -> ClusterId {
     let hasher = Hasher::new(Domain::Configuration)
         .part(b"cluster id")
@@ -188,6 +157,28 @@ struct ClusterFile {
     #[serde(rename = "replica")]
     replicas: Vec<ReplicaEntry>,
     policy: Option<PolicyFile>,
+}
+
+/// The table `[genesis]`. The first configuration of a cluster has none.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GenesisTable {
+    number: NonZeroU64,
+    decisions_root: Spanned<String>,
+    state_hash: Spanned<String>,
+    state_bytes: u64,
+}
+
+impl GenesisTable {
+    fn parse(self, file: &TomlFile) -> Result<Genesis, FileError> {
+        Ok(Genesis {
+            decisions_root: Digest(bytes_of_hex(file, &self.decisions_root)?),
+            state: FileId {
+                hash: Digest(bytes_of_hex(file, &self.state_hash)?),
+                length: self.state_bytes,
+            },
+        })
+    }
 }
 
 #[derive(Deserialize)]
@@ -273,7 +264,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
 
 fn render(
     id: Option<&ClusterId>,
-    genesis: Option<(u64, &Genesis)>,
+    genesis: Option<(u64, Genesis)>,
     faults: usize,
     members: &[Member],
     policy: &Policy,
@@ -285,10 +276,16 @@ fn render(
          faults = {faults}\n",
         id.unwrap_or_default(),
         members.len(),
-        members.len().saturating_sub(1) / 3,
+        ClusterSize::faults_max(members.len()),
     );
     if let Some((number, genesis)) = genesis {
-        text.push_str(&genesis.render(number));
+        text.push_str(&format!(
+            "\n# The number of this configuration, and the state with which it began. Do not edit this table.\n\
+             [genesis]\nnumber = {number}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
+            hex(&genesis.decisions_root.0),
+            hex(&genesis.state.hash.0),
+            genesis.state.length,
+        ));
     }
     for member in members {
         write!(

@@ -105,13 +105,19 @@ impl LocalIdentity {
         Self::assemble(&Source::read(certificate)?, &Source::read(key)?, trust)
     }
 
-    /// Returns this identity for the next configuration of its cluster, whose file may list other keys.
+    /// Returns this identity for the next configuration of its cluster. Without an authority, it trusts the keys of the next
+    /// configuration. It also trusts those of the one before, so that removed members can learn of their removal.
     #[must_use]
-    pub fn in_configuration(mut self, cluster: &Cluster) -> Self {
-        if let (Trust::Pinned(keys), Some(next)) = (&mut self.trust, PinnedKeys::of(cluster)) {
-            *keys = Arc::new(next);
+    pub fn also_trusting(mut self, next: &Cluster) -> Self {
+        if let Trust::Pinned(keys) = &mut self.trust {
+            *keys = Arc::new(keys.and(next));
         }
         self
+    }
+
+    /// Returns whether the process trusts an authority, instead of the keys in the cluster file.
+    pub fn has_authority(&self) -> bool {
+        matches!(self.trust, Trust::Authorities(_))
     }
 
     /// Loads an identity from PEM texts. Checks that the key belongs to the certificate, but neither the issuer nor the validity,

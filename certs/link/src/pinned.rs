@@ -1,4 +1,4 @@
-//! Authentication without an authority: a process trusts exactly the public keys in its cluster file.
+//! Authentication without an authority: a process trusts the public keys of the current and the previous configuration.
 //!
 //! A certificate then only carries the key, the role and the name. Its signature and its validity do not matter.
 
@@ -19,29 +19,53 @@ use crate::identity::{Identity, Role};
 
 /// The public keys of all members, with their roles.
 #[derive(Debug)]
-pub(crate) struct PinnedKeys(BTreeMap<[u8; 32], Role>);
+pub(crate) struct PinnedKeys {
+    current: Roles,
+    /// The members of the previous configuration.
+    previous: Roles,
+}
+
+type Roles = BTreeMap<[u8; 32], Role>;
 
 impl PinnedKeys {
     /// Returns the keys in a cluster file, or `None` if the file does not list its clients.
     pub(crate) fn of(cluster: &Cluster) -> Option<Self> {
-        let policy = cluster.configuration().policy();
-        let Allow::Keys(clients) = &policy.clients else {
-            return None;
-        };
-        let clients = clients.iter().chain(&policy.operators);
-        let clients = clients.map(|key| (key.0, Role::Client));
-        let replicas = cluster.members().map(|(_, it)| (it.key.0, Role::Replica));
-        Some(Self(clients.chain(replicas).collect()))
+        let is_listed = cluster.configuration().policy().clients != Allow::All;
+        is_listed.then(|| Self {
+            current: roles(cluster),
+            previous: Roles::new(),
+        })
+    }
+
+    /// Returns the keys of the current configuration and of the next one.
+    pub(crate) fn and(&self, next: &Cluster) -> Self {
+        Self {
+            current: roles(next),
+            previous: self.current.clone(),
+        }
     }
 
     /// Checks the role too, because each member writes its own certificate.
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let identity = holder(certificate)?;
-        match self.0.get(&identity.key) == Some(&identity.role) {
+        let has_role = |roles: &Roles| roles.get(&identity.key) == Some(&identity.role);
+        match has_role(&self.current) || has_role(&self.previous) {
             true => Ok(()),
             false => Err(CertificateError::ApplicationVerificationFailure.into()),
         }
     }
+}
+
+fn roles(cluster: &Cluster) -> Roles {
+    let policy = cluster.configuration().policy();
+    let clients = match &policy.clients {
+        Allow::Keys(clients) => Some(clients),
+        Allow::All => None,
+    };
+    let clients = clients.into_iter().flatten().chain(&policy.operators);
+    let clients = clients.map(|key| (key.0, Role::Client));
+    let replicas = cluster.members().map(|(_, it)| (it.key.0, Role::Replica));
+    clients.chain(replicas).collect()
 }
 
 fn holder(certificate: &CertificateDer<'_>) -> Result<Identity, Error> {
@@ -212,7 +236,9 @@ mod tests {
         assert_eq!(handshake(MALLORY, PARIS, |_| {}), refused);
         assert_eq!(handshake(ALICE, MALLORY, |_| {}), refused);
         let list_as_clients = |keys: &mut PinnedKeys| {
-            keys.0.values_mut().for_each(|role| *role = Role::Client);
+            keys.current
+                .values_mut()
+                .for_each(|role| *role = Role::Client);
         };
         assert_eq!(handshake(ALICE, PARIS, list_as_clients), refused);
     }

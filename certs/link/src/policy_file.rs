@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::num::NonZeroU16;
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::{PublicKey, SpaceName};
@@ -12,7 +13,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
 
-use crate::identity::hex;
+use crate::identity::{hex, is_usable_name};
 use crate::toml_file::{FileError, TomlFile, key_of, quoted};
 
 /// The table `policy`.
@@ -21,6 +22,8 @@ use crate::toml_file::{FileError, TomlFile, key_of, quoted};
 pub(crate) struct PolicyFile {
     clients: AllowFile,
     operators: Vec<Spanned<String>>,
+    approvals: Option<Spanned<NonZeroU16>>,
+    names: BTreeMap<Spanned<String>, Spanned<String>>,
     others: SpaceFile,
     spaces: BTreeMap<Spanned<String>, SpaceFile>,
 }
@@ -46,6 +49,7 @@ enum AllowFile {
 struct Rights<'a> {
     file: &'a TomlFile,
     replicas: &'a [PublicKey],
+    names: &'a BTreeMap<String, PublicKey>,
     clients: Allow,
 }
 
@@ -56,12 +60,20 @@ impl PolicyFile {
         file: &TomlFile,
         replicas: &[PublicKey],
     ) -> Result<Policy, FileError> {
+        let names = names_of(file, &self.names)?;
         let mut rights = Rights {
+            names: &names,
             file,
             replicas,
             clients: Allow::All,
         };
         let operators = rights.operators(&self.operators)?;
+        if let Some(approvals) = &self.approvals
+            && usize::from(approvals.get_ref().get()) > operators.len()
+        {
+            let reason = format!("there are only {} operators", operators.len());
+            return Err(file.wrong(approvals.span(), reason));
+        }
         rights.clients = rights.allow(&self.clients)?;
         let others = rights.space(&self.others)?;
         let mut spaces = BTreeMap::new();
@@ -75,8 +87,31 @@ impl PolicyFile {
             others,
             clients: rights.clients,
             operators,
+            names,
+            approvals: self.approvals.map(Spanned::into_inner),
         })
     }
+}
+
+fn names_of(
+    file: &TomlFile,
+    table: &BTreeMap<Spanned<String>, Spanned<String>>,
+) -> Result<BTreeMap<String, PublicKey>, FileError> {
+    let mut names = BTreeMap::new();
+    for (name, key) in table {
+        let key = key_of(file, key)?;
+        // A name that looks like a key could make a list mean something else than it shows.
+        let is_like_key =
+            name.get_ref().len() == 64 && name.get_ref().chars().all(|c| c.is_ascii_hexdigit());
+        if !is_usable_name(name.get_ref()) || is_like_key {
+            return Err(file.wrong(name.span(), "this cannot be the name of a client"));
+        }
+        if names.values().any(|named| *named == key) {
+            return Err(file.wrong(name.span(), format!("the key {key} has two names")));
+        }
+        names.insert(name.get_ref().clone(), key);
+    }
+    Ok(names)
 }
 
 impl Rights<'_> {
@@ -103,7 +138,10 @@ impl Rights<'_> {
     fn keys(&self, entries: &[Spanned<String>]) -> Result<BTreeSet<PublicKey>, FileError> {
         let mut keys = BTreeSet::new();
         for entry in entries {
-            let key = key_of(self.file, entry)?;
+            let key = match self.names.get(entry.get_ref()) {
+                Some(key) => *key,
+                None => key_of(self.file, entry)?,
+            };
             self.check(&key, &keys)
                 .map_err(|reason| self.file.wrong(entry.span(), reason))?;
             keys.insert(key);
@@ -163,15 +201,24 @@ impl<'de> Visitor<'de> for AllowVisitor {
 /// Formats a policy for the cluster file.
 pub(crate) fn render_policy(policy: &Policy) -> String {
     let mut text = format!(
-        "\n# Who may connect, and rights per space: \"all\", or a list of public keys.\n\
+        "\n# Who may connect, and rights per space: \"all\", or a list of public keys or names.\n\
          [policy]\nclients = {}\n",
         render_allow(&policy.clients)
     );
     if !policy.operators.is_empty() {
         text.push_str(&format!(
-            "# Who may change the members of this cluster: bts admin.\noperators = {}\n",
+            "# Who approves changes (bts admin change). A majority must, unless `approvals` gives another number.\noperators = {}\n",
             render_keys(&policy.operators)
         ));
+    }
+    if let Some(approvals) = policy.approvals {
+        text.push_str(&format!("approvals = {approvals}\n"));
+    }
+    if !policy.names.is_empty() {
+        text.push_str("\n[policy.names]\n");
+    }
+    for (name, key) in &policy.names {
+        text.push_str(&format!("{} = \"{}\"\n", quoted(name), hex(&key.0)));
     }
     if policy.others != SpacePolicy::default() {
         text.push_str(&format!(

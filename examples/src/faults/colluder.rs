@@ -7,7 +7,6 @@ use bts_client::{Config, Tuple};
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, ReplicaId, Seq, Session};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, ReadRequest, Reply,
@@ -174,9 +173,5 @@ impl StateMachine for Colluder {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        self.replica.stopped()
     }
 }

@@ -2,7 +2,6 @@
 
 use bts_core::codec;
 use bts_core::content::TakePayload;
-use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, Reply, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Replica};
@@ -61,10 +60,6 @@ impl StateMachine for Liar {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        self.replica.stopped()
     }
 }
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Outgoing, Outputs};
 use bts_core::time::{Span, Time};
@@ -176,9 +175,5 @@ impl<M: StateMachine> StateMachine for Unreliable<M> {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        self.machine.stopped()
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_client::Space;
-use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, ReplicaId, SpaceName};
 use bts_core::key;
 use bts_core::replica::{Input, Outputs, Replica};
@@ -73,9 +72,5 @@ impl StateMachine for Observed {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        self.replica.stopped()
     }
 }

@@ -1,4 +1,4 @@
-//! Fuzzes `bts_tests::fuzz::operators::snapshot`.
+//! Fuzzes `bts_tests::fuzz::snapshot::snapshot`.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| bts_tests::fuzz::operators::snapshot(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| bts_tests::fuzz::snapshot::snapshot(bytes));

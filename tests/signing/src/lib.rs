@@ -5,11 +5,11 @@ pub mod forge;
 use std::ops::Range;
 use std::sync::Arc;
 
-use bts_core::configuration::{Configuration, Policy};
+use bts_core::configuration::{Configuration, Genesis, Policy};
 use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::hash::Digest;
+use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{
     Ballot, ClusterId, EntryId, Incarnation, PublicKey, ReplicaId, Session, TakeHash,
 };
@@ -43,7 +43,7 @@ impl Keys {
         Self::of(seeds, faults, CLUSTER, 1, Policy::default(), None)
     }
 
-    /// Creates any configuration. The arguments are those of [`Configuration::with_decisions_root`].
+    /// Creates any configuration. With the `root` of earlier decisions, it has a [`Genesis`].
     pub fn of(
         seeds: Range<u8>,
         faults: usize,
@@ -53,8 +53,12 @@ impl Keys {
         root: Option<Digest>,
     ) -> Self {
         let members = seeds.clone().map(|seed| public(&key(seed))).collect();
+        let genesis = root.map(|decisions_root| Genesis {
+            decisions_root,
+            state: FileId::of(&[]),
+        });
         let configuration =
-            Configuration::with_decisions_root(cluster, number, members, faults, policy, root);
+            Configuration::with_genesis(cluster, number, members, faults, policy, genesis);
         let configuration = Arc::new(configuration.expect("a legal cluster"));
         Self {
             first_seed: seeds.start,

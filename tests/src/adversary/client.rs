@@ -395,6 +395,7 @@ impl ClientMachine for MaliciousClient {
             }
             Input::Reply(_, reply) => self.adversaries.learn(&Message::Reply(reply)),
             Input::Tick | Input::Invoke(..) | Input::Cancel(_) | Input::Consumed(..) => {}
+            Input::Reconfigured(_) => self.connected.clear(),
         }
         if self.budget == 0 || now < self.next {
             return;

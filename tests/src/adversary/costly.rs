@@ -124,6 +124,7 @@ impl ClientMachine for Costly {
             | Input::Invoke(..)
             | Input::Cancel(_)
             | Input::Consumed(..) => {}
+            Input::Reconfigured(_) => self.connected.clear(),
         }
         if self.left == 0 || now < self.next || self.connected.is_empty() {
             return;

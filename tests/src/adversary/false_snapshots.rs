@@ -1,28 +1,26 @@
-//! False snapshots. When a configuration ends, a faulty replica sends a changed copy of the log of a correct one.
+//! False snapshots. When a configuration ends, a faulty replica sends a changed copy of the log of a correct one.
 
 use bts_core::codec;
+use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::Statement;
 use bts_core::content::{EntryPayload, TakePayload};
-use bts_core::crypto::sign::{SignedBytes, Signer};
-use bts_core::hash::Digest;
-use bts_core::ids::{EntryId, TakeNumber};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{EntryId, Session, TakeNumber};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
-use bts_core::replica::reconfiguration::sign_snapshot;
+use bts_core::replica::reconfiguration::encode_records;
+use ed25519_dalek::SigningKey;
 
+use super::forge::ClientForge;
+use crate::kit::constants::trusted;
 use crate::kit::rng::Rng;
+use crate::kit::tuples::tuple;
 
 /// The logs of the correct replicas, which faulty replicas know when a configuration ends.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct StoppedLogs {
-    /// The header and the log of each correct replica.
-    pub correct: Vec<(SignedBytes, Vec<Record>)>,
-    /// The id of the reconfiguration for which all replicas stop.
-    pub reconfiguration_id: Digest,
+    pub correct: Vec<Vec<Record>>,
 }
-
-/// The header of a snapshot, and its encoded records.
-pub type SignedLog = (SignedBytes, Vec<Vec<u8>>);
 
 #[derive(Clone, Copy, Debug)]
 enum Lie {
@@ -32,7 +30,7 @@ enum Lie {
     Cut,
     /// Leaves out all votes, promises and prepared certificates.
     Unbound,
-    /// Leaves out all decisions.
+    /// Leaves out all decisions, and all claims that entries were removed.
     Undecided,
     /// Claims a first vote for each known Take.
     Voted,
@@ -70,41 +68,23 @@ impl Lie {
 }
 
 impl StoppedLogs {
-    /// Returns the false snapshot of a replica with this key.
-    pub fn lie(&self, signer: &Signer, rng: &mut Rng) -> SignedLog {
-        let Some((header, log)) = rng.pick(&self.correct) else {
-            return self.sign(signer, Vec::new());
-        };
-        // The unchanged snapshot of another replica.
-        if rng.chance(30) {
-            let bytes = log.iter().map(codec::encode);
-            return (header.clone(), bytes.collect());
-        }
-        let mut records = log.clone();
-        records.retain(|record| !matches!(record, Record::Stopped(_)));
-        for _ in 0..=rng.below(3) {
+    /// Returns the file of a false snapshot. The replica with this key may add an entry of its own, without the right to do so.
+    pub fn lie(&self, ending: &Configuration, key: &SigningKey, rng: &mut Rng) -> Vec<u8> {
+        let mut records = rng.pick(&self.correct).cloned().unwrap_or_default();
+        for _ in 0..rng.below(4) {
             let lie = Lie::draw(rng);
             self.tell(lie, &mut records, rng);
         }
-        if !rng.chance(30) {
-            records.push(Record::Stopped(self.reconfiguration_id));
+        if rng.chance(300) {
+            let forge = ClientForge::new(ending, key.clone(), Session(1));
+            let entry = forge.entry(forge.id(&trusted(), 1), tuple("forbidden".into(), 1, 2));
+            records.push(Record::Entry(entry, None));
         }
-        let (header, mut bytes) = self.sign(signer, records);
-        // Changed after it was signed.
+        let mut file = encode_records(records);
         if rng.chance(30) {
-            bytes.pop();
+            file.pop();
         }
-        (header, bytes)
-    }
-
-    fn sign(&self, signer: &Signer, records: Vec<Record>) -> SignedLog {
-        let bytes: Vec<_> = records.iter().map(codec::encode).collect();
-        let header = sign_snapshot(
-            signer,
-            self.reconfiguration_id,
-            bytes.iter().map(Vec::as_slice),
-        );
-        (header, bytes)
+        file
     }
 
     fn tell(&self, lie: Lie, records: &mut Vec<Record>, rng: &mut Rng) {
@@ -112,7 +92,9 @@ impl StoppedLogs {
             Lie::Omit(often) => records.retain(|_| !rng.chance(often)),
             Lie::Cut => records.truncate(rng.index(records.len() + 1)),
             Lie::Unbound => records.retain(|record| !binds(record)),
-            Lie::Undecided => records.retain(|record| !matches!(record, Record::Decided(_))),
+            Lie::Undecided => {
+                records.retain(|it| !matches!(it, Record::Decided(_) | Record::Forgot(..)))
+            }
             Lie::Voted => {
                 let mut takes: Vec<_> = self.all().flat_map(takes_of).collect();
                 rng.shuffle(&mut takes);
@@ -139,12 +121,11 @@ impl StoppedLogs {
                 records.extend(clients.map(settled));
             }
             Lie::Mixed => {
-                let other = rng.pick(&self.correct).map(|(_, log)| log);
+                let other = rng.pick(&self.correct);
                 let added: Vec<_> = other
                     .into_iter()
                     .flatten()
                     .filter(|record| !records.contains(record))
-                    .filter(|record| !matches!(record, Record::Stopped(_)))
                     .cloned()
                     .collect();
                 records.extend(added);
@@ -160,7 +141,7 @@ impl StoppedLogs {
     }
 
     fn all(&self) -> impl Iterator<Item = &Record> {
-        self.correct.iter().flat_map(|(_, log)| log)
+        self.correct.iter().flatten()
     }
 }
 
@@ -185,8 +166,7 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
-        | Record::Expired(..)
-        | Record::Stopped(_) => Vec::new(),
+        | Record::Expired(..) => Vec::new(),
     }
 }
 
@@ -208,8 +188,7 @@ fn entry_of(record: &Record) -> Option<EntryId> {
         | Record::Forgot(..)
         | Record::Settled(..)
         | Record::Ended(_)
-        | Record::Expired(..)
-        | Record::Stopped(_) => None,
+        | Record::Expired(..) => None,
     }
 }
 
@@ -235,7 +214,6 @@ fn forge(record: &mut Record, rng: &mut Rng) {
         Record::PrepareVote(..)
         | Record::Forgot(..)
         | Record::Settled(..)
-        | Record::Stopped(_)
         | Record::Expired(..) => {
             return;
         }

@@ -1,7 +1,6 @@
 //! A faulty replica with a correct core. Its [misbehaviors](super::misbehavior) change and drop what the core receives and
 //! sends, and add other messages.
 
-use bts_core::hash::Digest;
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};
 use bts_core::time::{Span, Time};
@@ -144,10 +143,6 @@ impl StateMachine for Liar {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.core.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        None
     }
 }
 

@@ -3,12 +3,14 @@
 //!
 //! * [`fault_kind`] draws the kind of a faulty replica: mute, [two-faced](two_faced), or a [`liar`] that
 //!   [misbehaves](misbehavior) in some ways.
+//! * A [`change_liar`] attacks changes of the configuration, for example with [`false_snapshots`].
 //! * A [`scripted_replica`] is a replica that a test controls.
 //! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A [`stale_client`] uses the logs
 //!   of an earlier configuration.
 //! * `random_messages` creates random messages, and `keys` attacks keys, expiry and watches.
 //! * [`forge`] signs with the keys of faulty nodes, and [`knowledge`] stores what they know.
 
+pub mod change_liar;
 pub mod client;
 pub mod costly;
 mod counterfeit;

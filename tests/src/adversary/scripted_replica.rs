@@ -4,7 +4,6 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use bts_core::hash::Digest;
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::replica::{Input, Outputs};
@@ -77,9 +76,5 @@ impl StateMachine for ScriptedReplica {
 
     fn stream_next(&self, _peer: ReplicaId) -> u64 {
         0
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        None
     }
 }

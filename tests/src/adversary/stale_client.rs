@@ -1,4 +1,4 @@
-//! A malicious client that knows the logs of the previous configuration. It writes back entries that are gone, repeats
+//! A malicious client that knows the logs of the previous configuration. It writes back entries that are gone, repeats
 //! the Takes of others, and writes back replacements with decisions that are no longer valid.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -110,8 +110,9 @@ impl ClientMachine for StaleClient {
             | Input::Invoke(..)
             | Input::Cancel(_)
             | Input::Consumed(..) => {}
+            Input::Reconfigured(_) => self.connected.clear(),
         }
-        if now < self.next {
+        if now < self.next || self.connected.is_empty() {
             return;
         }
         let Some(body) = self.requests.pop_front() else {
@@ -133,7 +134,8 @@ impl ClientMachine for StaleClient {
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {
-        (!self.requests.is_empty()).then_some((self.next, "what is over"))
+        let is_due = !self.requests.is_empty() && !self.connected.is_empty();
+        is_due.then_some((self.next, "a stale request"))
     }
 
     fn is_idle(&self) -> bool {

@@ -1,7 +1,6 @@
 //! Two correct replicas with one key. Each of them communicates with its own part of the nodes. This is the strongest general
 //! attack, because all messages of both are plausible.
 
-use bts_core::hash::Digest;
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
 use bts_core::time::Time;
@@ -94,9 +93,5 @@ impl StateMachine for TwoFaced {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.faces[self.face_for_replica(peer)].stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        None
     }
 }

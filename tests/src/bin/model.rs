@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
 use bts_tests::model::instance::{self, Bounds};
+use bts_tests::model::merge::{self, MergeBounds};
 use bts_tests::model::search::Verdict;
 use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
@@ -40,6 +41,9 @@ struct Arguments {
     /// Check how replicas decide without a client instead.
     #[arg(long)]
     votes: bool,
+    /// Check the merge of snapshots instead.
+    #[arg(long, conflicts_with_all = ["votes", "breakable"])]
+    merge: bool,
     /// Check reads during a swap instead.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     swap: bool,
@@ -59,11 +63,13 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    let (replicas, faults) = (arguments.replicas, arguments.faults);
     let is_as_wanted = match arguments.broken {
         true if arguments.swap => broken_swaps(&arguments),
         false if arguments.swap => swaps(arguments.states),
         _ if arguments.forgetting => forgetting(&arguments),
         _ if arguments.keys => keys(&arguments),
+        _ if arguments.merge => !finds(&MergeBounds { replicas, faults }, merge::run),
         _ if arguments.votes => voting(arguments.states),
         _ => !finds(&bounds(&arguments), instance::run),
     };

@@ -1,4 +1,4 @@
-//! Ends of sessions. An ended session takes nothing more. Only a client with the same key can end a session, and only if
+//! Ends of sessions. An ended session takes nothing more. Only a client with the same key can end a session, and only if
 //! its process is gone.
 
 use bts_core::client::{Op, Outcome};

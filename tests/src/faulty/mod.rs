@@ -18,7 +18,7 @@ pub fn serve(settings: Settings, behavior: Behavior) -> Result<(), RunError> {
     match Noise::of(behavior) {
         Some(noise) => noise::serve(settings, noise),
         None => bts_replica::serve(settings, |start: Start<'_>| {
-            Ok(FaultyReplica::new(start.options, behavior))
+            Ok(FaultyReplica::new(start, behavior))
         }),
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn serve(settings: Settings, noise: Noise) -> Result<(), RunErr
     let endpoint = source.endpoint().map_err(RunError::Process)?;
     let mut tasks = tokio::task::JoinSet::new();
     for (replica, member) in source.settings.cluster.members() {
-        if replica != source.settings.id
+        if Some(replica) != source.settings.id()
             && let Ok(address) = member.address.parse()
         {
             let (source, endpoint) = (source.clone(), endpoint.clone());
@@ -127,7 +127,7 @@ impl Source {
         receive.read_exact(&mut hello).await.ok()?;
         let welcome = HelloReply::Ack {
             version: PROTOCOL_VERSION,
-            replica: self.settings.id,
+            replica: self.settings.id()?,
             incarnation: self.incarnation,
             stream_next: 0,
             position: Lsn(u64::MAX),
@@ -167,9 +167,8 @@ impl Source {
             cluster: context.cluster,
             configuration: context.configuration,
             role: HelloRole::Replica {
-                replica: self.settings.id,
+                replica: self.settings.id()?,
                 incarnation: self.incarnation,
-                policy: configuration.policy().hash(),
                 stream_next: 0,
                 position: Lsn(u64::MAX),
                 run: 5,

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use bts_core::hash::Digest;
-use bts_core::ids::{PublicKey, ReplicaId};
-use bts_core::replica::{Input, Options, Outgoing, Outputs};
+use bts_core::ids::{Lsn, PublicKey, ReplicaId};
+use bts_core::replica::{Input, Outgoing, Outputs};
 use bts_core::time::{Span, Time};
-use bts_replica::StateMachine;
+use bts_replica::{Start, StateMachine};
 
 use super::behavior::Behavior;
 use crate::adversary::Adversaries;
@@ -27,6 +26,8 @@ pub(super) struct FaultyReplica {
     ignored: BTreeMap<PublicKey, bool>,
     late: BTreeMap<(Time, u64), Outgoing>,
     counted: u64,
+    /// The last record that the store had at the start. The machine ignores these records, and numbers its own from 1.
+    ignored_records: u64,
 }
 
 /// The treatment of the messages.
@@ -40,7 +41,8 @@ enum Delivery {
 
 impl FaultyReplica {
     /// Creates a replica with this behavior. Its number is the seed of its random choices.
-    pub(super) fn new(options: Options, behavior: Behavior) -> Self {
+    pub(super) fn new(start: Start<'_>, behavior: Behavior) -> Self {
+        let options = start.options;
         let mut rng = Rng::new(u64::from(options.id.0));
         let adversaries = Adversaries::new(options.configuration.clone());
         let kind = behavior.kind();
@@ -55,6 +57,7 @@ impl FaultyReplica {
             ignored: BTreeMap::new(),
             late: BTreeMap::new(),
             counted: 0,
+            ignored_records: start.log.last().map_or(0, |(lsn, _)| lsn.0),
         }
     }
 
@@ -84,6 +87,10 @@ impl StateMachine for FaultyReplica {
             let second = self.ignored.len() % 2 == 1;
             self.ignored.entry(client.key).or_insert(second);
         }
+        let input = match input {
+            Input::Synced(lsn) => Input::Synced(Lsn(lsn.0.saturating_sub(self.ignored_records))),
+            other => other,
+        };
         let mut said = Outputs::default();
         self.machine.handle(now, input, &mut said);
         for outgoing in said.send {
@@ -94,7 +101,8 @@ impl StateMachine for FaultyReplica {
             }
         }
         self.send_due(now, out);
-        out.records.append(&mut said.records);
+        let moved = |(lsn, record): (Lsn, _)| (Lsn(lsn.0 + self.ignored_records), record);
+        out.records.extend(said.records.into_iter().map(moved));
         out.events.append(&mut said.events);
     }
 
@@ -111,10 +119,5 @@ impl StateMachine for FaultyReplica {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
-    }
-
-    /// Returns `None`: the replica never sends a snapshot, so the operator must mark it as lost.
-    fn stopped(&self) -> Option<Digest> {
-        None
     }
 }

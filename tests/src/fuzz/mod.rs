@@ -6,9 +6,9 @@
 //! * [`verify`]: signatures and certificates, which the fuzzer may have signed
 //! * [`files`]: tuples as text, configurations, certificates and keys
 //! * [`machines`]: a replica or a client among malicious processes
-//! * [`operators`]: administration, and the snapshots at the end of a configuration
+//! * [`reconfigurer`], [`snapshot`]: the messages and the snapshots of a change of the configuration
 //! * [`cluster`]: a whole cluster with malicious members
-//! * [`faulty`]: the malicious processes of the last three, and their messages
+//! * [`faulty`]: the malicious processes of these targets, and their messages
 //! * [`seeds`]: the initial corpus
 
 pub mod cluster;
@@ -16,8 +16,9 @@ pub mod decode;
 pub mod faulty;
 pub mod files;
 pub mod machines;
-pub mod operators;
+pub mod reconfigurer;
 pub mod seeds;
+pub mod snapshot;
 pub mod verify;
 
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +35,7 @@ pub const TARGETS: &[Target] = &[
     target("peer", decode::peer),
     target("hello", decode::hello),
     target("payload", decode::payload),
-    target("admin", operators::admin),
+    target("reconfigurer", reconfigurer::reconfigurer),
     target("verify", verify::verify),
     target("text", files::text),
     target("cluster_file", files::cluster_file),
@@ -43,7 +44,7 @@ pub const TARGETS: &[Target] = &[
     target("identity", files::identity),
     target("replica", machines::replica),
     target("client", machines::client),
-    target("snapshot", operators::snapshot),
+    target("snapshot", snapshot::snapshot),
     target("cluster", cluster::cluster),
 ];
 

@@ -5,16 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bts_core::codec;
-use bts_core::crypto::sign::{Seal, SignedBytes};
 use bts_core::hash::Digest;
-use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId, Session};
-use bts_core::message::{
-    AdminReply, AdminRequest, ConfigurationStatus, Hello, HelloReply, HelloRole, Reply, ReplyBody,
-};
+use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
+use bts_core::message::{Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::replica::Record;
 
 use super::faulty::message_from;
-use super::files;
+use super::{files, reconfigurer};
 use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 use crate::kit::rng::Rng;
@@ -42,7 +39,8 @@ pub fn all() -> Seeds {
         seeds.push((target, name.clone(), bytes));
     }
     seeds.extend(hellos());
-    seeds.extend(admin());
+    let of_change = reconfigurer::messages().into_iter();
+    seeds.extend(of_change.map(|(kind, bytes)| ("reconfigurer", kind.to_owned(), bytes)));
     seeds.extend(frames());
     seeds.extend(signed());
     seeds.extend(texts());
@@ -201,7 +199,6 @@ fn hellos() -> Seeds {
     let replica = HelloRole::Replica {
         replica: ReplicaId(3),
         incarnation: Incarnation(u64::MAX),
-        policy: Digest([7; 32]),
         stream_next: 300,
         position: Lsn(u64::MAX),
         run: 5,
@@ -228,55 +225,6 @@ fn hellos() -> Seeds {
         ("refused", codec::encode(&refused)),
     ]
     .map(|(name, bytes)| ("hello", name.to_owned(), bytes))
-    .to_vec()
-}
-
-/// Returns messages between operators and replicas.
-fn admin() -> Seeds {
-    let (configuration, reconfiguration_id) = (Digest([3; 32]), Digest([7; 32]));
-    let records = || vec![vec![1, 2, 3].into(), Vec::new().into()];
-    let status = ConfigurationStatus {
-        configuration,
-        number: 2,
-        stopped: Some(reconfiguration_id),
-    };
-    let header = SignedBytes {
-        signer: PublicKey([1; 32]),
-        payload: codec::encode(&(reconfiguration_id, configuration)),
-        seal: Seal {
-            signature: [2; 64],
-            path: Vec::new(),
-        },
-    };
-    let stop = AdminRequest::Stop {
-        configuration,
-        reconfiguration_id,
-    };
-    let part = AdminRequest::Part {
-        skip: 300,
-        records: records(),
-    };
-    let cluster = "number = 1".into();
-    let ask = |request: AdminRequest| codec::encode(&request);
-    let told = |reply: AdminReply| codec::encode(&reply);
-    [
-        ("stop", ask(stop)),
-        ("snapshot-header", ask(AdminRequest::SnapshotHeader)),
-        ("records", ask(AdminRequest::Records { skip: 70_000 })),
-        ("begin", ask(AdminRequest::Begin { cluster })),
-        ("part", ask(part)),
-        (
-            "reply-status",
-            told(AdminReply::ConfigurationStatus(status)),
-        ),
-        (
-            "reply-snapshot-header",
-            told(AdminReply::SnapshotHeader { header, records: 7 }),
-        ),
-        ("reply-records", told(AdminReply::Records(records()))),
-        ("reply-refused", told(AdminReply::Refused("no".into()))),
-    ]
-    .map(|(name, bytes)| ("admin", name.to_owned(), bytes))
     .to_vec()
 }
 

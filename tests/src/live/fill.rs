@@ -7,7 +7,6 @@ use std::rc::Rc;
 use bts_core::codec;
 use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::hash::Digest;
 use bts_core::ids::{
     ClientRef, EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, SpaceName, TakeNumber,
 };
@@ -182,9 +181,5 @@ impl StateMachine for Filler {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.core.stream_next(peer)
-    }
-
-    fn stopped(&self) -> Option<Digest> {
-        self.core.stopped()
     }
 }

@@ -4,8 +4,9 @@
 //! * [`votes`]: replicas decide without a client; also the first write of a key, and reads of it
 //! * [`swap`]: reads during a swap; [`swap::rules`] checks a transcription of its rules
 //! * [`forget`]: garbage collection
+//! * [`merge`]: the merge of snapshots when the configuration changes
 //!
-//! Each module has bounds and a function `run`. It implements the trait `search::Model`: the first states, the steps between
+//! Each module has bounds and a function `run`. Most implement the trait `search::Model`: the first states, the steps between
 //! states, and what must hold in each state. If a model runs whole replicas or clients, a state contains only their numbers in
 //! `automaton`.
 
@@ -13,6 +14,7 @@ mod automaton;
 mod cluster;
 pub mod forget;
 pub mod instance;
+pub mod merge;
 pub mod search;
 pub mod swap;
 pub mod votes;

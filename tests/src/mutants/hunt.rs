@@ -6,6 +6,7 @@ use super::{Findings, Mutant};
 use crate::directed;
 use crate::model::forget::{self, ForgetBounds, Replacement};
 use crate::model::instance::{self, Bounds};
+use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
 use crate::sim::batch::quietly;
 use crate::sim::run::Run;
@@ -44,7 +45,7 @@ fn schedules() -> Vec<(String, String)> {
 }
 
 /// Runs the model check with the usual bounds, then with restarts and one ballot less, and then that of garbage collection,
-/// without a replacement and with one.
+/// without a replacement and with one. The last model is that of the merge.
 fn states(most: usize) -> Option<(u64, String)> {
     let usual = Bounds {
         states_max: most,
@@ -69,6 +70,14 @@ fn states(most: usize) -> Option<(u64, String)> {
         .or_else(|| objection(|| instance::run(&restarts)))
         .or_else(|| objection(|| forget::run(&without_replacement)))
         .or_else(|| objection(|| forget::run(&with_replacement)))
+        .or_else(|| {
+            objection(|| {
+                merge::run(&MergeBounds {
+                    replicas: 4,
+                    faults: 1,
+                })
+            })
+        })
 }
 
 fn objection(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
@@ -81,16 +90,12 @@ fn objection(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
     }
 }
 
-/// Returns whether the rule is about reconfiguration. Few runs meet such a rule, because most have one configuration.
-fn is_about_reconfiguration(mutant: &Mutant) -> bool {
-    ["R-6.9", "R-6.10", "R-6.11"].contains(&mutant.rule.as_str())
-}
-
 /// Returns the run of a seed, changed so that it meets the broken rule.
 fn draw(seed: u64, mutant: Option<&Mutant>) -> Swarm {
+    let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
     let mut swarm = Swarm::draw(seed);
-    swarm.reconfigures |= mutant.is_some_and(is_about_reconfiguration);
-    if mutant.is_some_and(|mutant| mutant.rule.starts_with("R-8.")) {
+    swarm.reconfigures |= is_about("R-9.");
+    if is_about("R-8.") || (is_about("R-9.7") && seed.is_multiple_of(2)) {
         swarm.add_keys();
     }
     swarm

@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
+use bts_core::configuration::Member;
 use bts_core::ids::ReplicaId;
 
 use super::deployment::Deployment;
@@ -109,6 +110,13 @@ impl Cluster {
             None => Command::new(&self.program),
         };
         self.nodes.insert(id, Node::start(command, role, &settings));
+    }
+
+    /// Starts a further replica, which is on standby until operators add it.
+    pub fn add_replica(&mut self, index: u16) -> Member {
+        let member = self.deployment.add_replica(index);
+        self.restart(index);
+        member
     }
 
     /// Kills these replicas at the same moment, like a power failure.

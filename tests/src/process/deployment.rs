@@ -5,12 +5,12 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
+use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
 use bts_certs::directory::{Existing, add_member, load_member, open_authority};
-use bts_certs::{Subject, Validity};
-use bts_core::ids::ReplicaId;
+use bts_certs::{JoinCode, JoinRole, Subject, Validity};
+use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::cluster::{Cluster, Member};
-use bts_link::{Identity, LocalIdentity};
+use bts_link::{Identity, LocalIdentity, replica_name};
 use tempfile::TempDir;
 
 /// The deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. Replicas store nothing, unless it is
@@ -25,6 +25,14 @@ impl Deployment {
     /// Creates a deployment with this many replicas and clients. Up to `faults` replicas may be faulty.
     pub fn new(replicas: u32, faults: usize, clients: usize) -> Self {
         Self::create(&plan(replicas, faults, clients))
+    }
+
+    /// Creates a deployment whose first clients are this many operators.
+    pub fn with_operators(replicas: u32, faults: usize, clients: usize, operators: usize) -> Self {
+        Self::create(&DeploymentPlan {
+            operators: (0..operators).map(client_name).collect(),
+            ..plan(replicas, faults, clients)
+        })
     }
 
     /// Creates a deployment whose replicas listen at these addresses.
@@ -77,7 +85,7 @@ impl Deployment {
     }
 
     pub fn settings_of(&self, replica: ReplicaId) -> PathBuf {
-        settings_path(self.path(), &self.member(replica).name)
+        settings_path(self.path(), &replica_name(replica.0.into()))
     }
 
     /// Turns off reservations, so that clients compete for an entry.
@@ -112,18 +120,36 @@ impl Deployment {
         load(self.path(), number).1
     }
 
-    /// Creates a new host for a replica, with another key and an empty data directory. Its files replace those of the old host.
-    /// It expects the cluster file `next.toml`.
-    pub fn new_host_for(&self, replica: ReplicaId) -> Identity {
+    /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.
+    pub fn add_replica(&self, index: u16) -> Member {
+        let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
+        let address = free.addresses.concat();
+        let subject = Subject::replica(index.into(), &[] as &[&str]).expect("a replica");
+        let Identity { name, key, .. } = self.issue(&subject);
+        let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
+        let code = JoinCode { role, name, key };
+        add_settings(self.path(), &code).expect("the folder is ours");
+        Member {
+            name: code.name,
+            address,
+            key,
+        }
+    }
+
+    /// Makes the key and the certificate of a further client. The cluster does not admit it yet.
+    pub fn add_client(&self, number: usize) {
+        self.issue(&Subject::client(&client_name(number)).expect("a name"));
+    }
+
+    fn issue(&self, subject: &Subject) -> Identity {
         let authority = open_authority(self.path()).expect("the authority is there");
-        let subject = Subject::replica(u32::from(replica.0), &[] as &[&str]).expect("a replica");
-        let days = Validity::days(1);
-        let made = add_member(self.path(), &authority, &subject, days, Existing::Replace);
-        let _ = fs::remove_dir_all(self.data_of(replica));
-        let file = self.settings_of(replica);
-        let text = fs::read_to_string(&file).expect("every replica has settings");
-        let changed = text.replace("\"cluster.toml\"", "\"next.toml\"");
-        fs::write(&file, changed).expect("the folder is ours");
+        let made = add_member(
+            self.path(),
+            &authority,
+            subject,
+            Validity::days(1),
+            Existing::Keep,
+        );
         made.expect("a certificate")
     }
 

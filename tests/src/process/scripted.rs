@@ -102,6 +102,9 @@ impl ScriptedClient {
             Ok(HelloReply::Refused(reason) | HelloReply::LogRejected(reason)) => {
                 return Err(reason);
             }
+            Ok(HelloReply::Ended(_) | HelloReply::Changing) => {
+                return Err("the configuration has ended".into());
+            }
             Err(error) => return Err(error.to_string()),
         }
         tokio::spawn(listen(replica, reader, self.hearing.clone()));

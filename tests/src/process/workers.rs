@@ -2,7 +2,7 @@
 //! checked in the end.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bts_client::{Client, Config, Space};
@@ -40,6 +40,7 @@ pub struct Workers {
     clients: Vec<Client>,
     work: JoinSet<()>,
     at_work: Arc<AtomicUsize>,
+    is_stopped: Arc<AtomicBool>,
 }
 
 impl Workers {
@@ -73,6 +74,7 @@ impl Workers {
             clients: Vec::new(),
             work: JoinSet::new(),
             at_work: Arc::default(),
+            is_stopped: Arc::default(),
         }
     }
 
@@ -102,12 +104,19 @@ impl Workers {
                 rng: Rng::new(index as u64),
             };
             let (at_work, rest) = (self.at_work.clone(), self.rest);
+            let is_stopped = self.is_stopped.clone();
+            let rounds = (0..rounds).take_while(move |_| !is_stopped.load(Ordering::Relaxed));
             at_work.fetch_add(1, Ordering::Relaxed);
             self.work.spawn(async move {
                 worker.work(rounds, rest).await;
                 at_work.fetch_sub(1, Ordering::Relaxed);
             });
         }
+    }
+
+    /// Lets the clients begin no further round.
+    pub fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Relaxed);
     }
 
     pub fn recorder(&self) -> &Arc<HistoryRecorder> {
@@ -199,11 +208,11 @@ struct Worker {
 }
 
 impl Worker {
-    async fn work(mut self, rounds: usize, rest: Duration) {
+    async fn work(mut self, rounds: impl Iterator, rest: Duration) {
         if self.who == name(0) {
             self.out(TOKEN).await;
         }
-        for _ in 0..rounds {
+        for _ in rounds {
             let key = self.key();
             self.out(key).await;
             sleep(rest).await;

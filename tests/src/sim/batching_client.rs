@@ -28,6 +28,7 @@ impl ClientMachine for BatchingClient {
     fn handle(&mut self, now: Time, input: client::Input, out: &mut client::Outputs) {
         self.client.accept(now, input, out);
         if !self.client.has_unsigned() {
+            self.signs_at = None;
             return;
         }
         let signs_at = *self.signs_at.get_or_insert(now + self.within);

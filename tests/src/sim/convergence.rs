@@ -62,11 +62,12 @@ impl Run {
         Some(self.world.lose(is_unheard))
     }
 
-    /// Returns the correct replicas that are connected after the faults have ended.
+    /// Returns the correct replicas of the newest configuration that are connected after the faults have ended.
     pub(super) fn core(&self) -> Vec<ReplicaId> {
         let away = self.away();
         let mut ids = self.swarm.lasting();
-        ids.retain(|id| !away.contains(&Node::Replica(*id)));
+        let members = self.world.members(&self.world.configuration);
+        ids.retain(|id| members.contains(id) && !away.contains(&Node::Replica(*id)));
         ids
     }
 }

@@ -175,6 +175,11 @@ impl Disk {
         &self.appended[..self.durable]
     }
 
+    /// Returns the durable records without their numbers.
+    pub fn records(&self) -> impl Iterator<Item = Record> {
+        self.durable().iter().map(|(_, record)| record.clone())
+    }
+
     fn start_sync(&mut self) -> bool {
         let starts = self.syncing.is_none() && self.durable < self.appended.len();
         if starts {

@@ -22,8 +22,15 @@ impl World {
     }
 
     /// Passes an input to the state machine of a replica, and carries out the outputs.
-    pub(super) fn drive_machine(&mut self, id: ReplicaId, input: replica::Input) {
+    pub(super) fn drive_machine(&mut self, id: ReplicaId, mut input: replica::Input) {
+        use replica::Input::{Peer, PeerConnected, PeerGone};
         let now_us = self.now_us();
+        let Some(own) = self.configuration_of(Node::Replica(id)) else {
+            return;
+        };
+        if let Peer(peer, _) | PeerConnected(peer, _) | PeerGone(peer) = &mut input {
+            *peer = self.place_of(&own, *peer).unwrap_or(*peer);
+        }
         let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {
             return;
         };
@@ -43,11 +50,15 @@ impl World {
             self.note_contents(id, &out.records);
         }
         let now_us = self.now_us();
+        let Some(own) = self.configuration_of(Node::Replica(id)) else {
+            return;
+        };
+        let members = self.members(&own);
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
         };
         if node.correct {
-            self.observer.on_replica_events(id, &out.events);
+            self.observer.on_replica_events(id, &out.events, &members);
             self.observer.on_records(self.moment, id, &out.records);
         }
         let writes = !out.records.is_empty();
@@ -66,7 +77,10 @@ impl World {
         for outgoing in out.send.into_iter().filter(|_| may_send) {
             let (to, message) = match outgoing {
                 Outgoing::Client(to, reply) => (self.client_at(to), Message::Reply(reply)),
-                Outgoing::Peer(to, message) => (Some(Node::Replica(to)), Message::Peer(message)),
+                Outgoing::Peer(to, message) => {
+                    let to = members.get(usize::from(to.0));
+                    (to.copied().map(Node::Replica), Message::Peer(message))
+                }
             };
             if let Some(to) = to {
                 self.send(Flight {
@@ -89,21 +103,35 @@ impl World {
     }
 
     /// Passes an input to a client, and carries out the outputs.
-    pub(super) fn drive_client(&mut self, number: usize, input: client::Input) {
+    pub(super) fn drive_client(&mut self, number: usize, mut input: client::Input) {
+        use client::Input::{Connected, Disconnected, Reply};
         let now_us = self.now_us();
+        let Some(own) = self.configuration_of(Node::Client(number)) else {
+            return;
+        };
+        if let Connected(from) | Disconnected(from) | Reply(from, _) = &mut input {
+            *from = self.place_of(&own, *from).unwrap_or(*from);
+        }
+        let members = self.members(&own);
         let Some(node) = self.clients.get_mut(number).filter(|node| node.alive) else {
             return;
         };
+        if let Connected(by) = input {
+            node.accepted_by.insert(by);
+        }
         let mut out = client::Outputs::default();
         node.machine
             .handle(node.timing.local(now_us), input, &mut out);
         if node.correct {
-            self.observer.on_client_events(number, &out.events);
+            self.observer
+                .on_client_events(number, &out.events, &members);
         }
         for (to, request) in out.send {
             let message = Message::Request(Arc::unwrap_or_clone(request));
-            let (from, to) = (Node::Client(number), Node::Replica(to));
-            self.send(Flight { from, to, message });
+            if let Some(to) = members.get(usize::from(to.0)) {
+                let (from, to) = (Node::Client(number), Node::Replica(*to));
+                self.send(Flight { from, to, message });
+            }
         }
         for (_, event) in &out.watched {
             self.on_watched(number, event);

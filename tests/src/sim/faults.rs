@@ -14,12 +14,13 @@ use crate::kit::rng::Rng;
 /// Plans when replicas lose their disks, or restart with older copies.
 pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {
     for (number, fault) in &swarm.replica_faults {
-        let (id, number_before) = (ReplicaId(*number), world.configuration.number());
+        let id = ReplicaId(*number);
         let ReplicaFault::Forgets(loss) = *fault else {
             continue;
         };
         let lose = move |world: &mut World, copy: Option<Disk>| {
-            if world.configuration.number() == number_before {
+            // The files of a change are never lost.
+            if world.node(id).host.files.is_empty() {
                 world.lose_memory(id, copy, RESTART_US + loss.away_us);
             }
         };

@@ -96,7 +96,11 @@ impl World {
 
     /// Handles the answer of a peer about the log of this replica. When enough peers accept the log, the replica begins to take
     /// part.
-    fn update_acceptance(&mut self, id: ReplicaId, update: impl FnOnce(&mut LogAcceptance)) {
+    pub(super) fn update_acceptance(
+        &mut self,
+        id: ReplicaId,
+        update: impl FnOnce(&mut LogAcceptance),
+    ) {
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
         };
@@ -118,14 +122,19 @@ impl World {
     /// Checks that enough peers durably remember the log of a replica that takes part. If the replica loses this log, they reject
     /// the next one (A8). Faulty peers count as if they remembered it.
     fn check_remembered(&mut self, id: ReplicaId) {
+        let Some(configuration) = self.configuration_of(Node::Replica(id)) else {
+            return;
+        };
+        let members = self.members(&configuration);
         let own = self.replicas.get(&id).map(|node| node.disk.incarnation());
         let remembers = |(other, node): &(&ReplicaId, &ReplicaNode)| {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
             let is_faulty = !node.correct || node.lost || node.log_check.is_none();
-            **other != id && (is_faulty || known == own)
+            let has_moved_on = node.host.newest_log > configuration.number();
+            **other != id && members.contains(other) && (is_faulty || has_moved_on || known == own)
         };
         let count = self.replicas.iter().filter(remembers).count();
-        let needed = self.configuration.size().promise_quorum();
+        let needed = configuration.size().promise_quorum();
         if count + 1 < needed {
             let what = format!("{id} takes part, and {count} peers remember it");
             self.violation(what);

@@ -37,7 +37,7 @@ impl Run {
         };
         let (think_us, consumes_us) = (workload.think_us.max(5_000), rng.below(200_000));
         self.world.after(rng.below(3 * think_us), move |world| {
-            if may_begin(world, client) {
+            if may_begin(world, client) && !world.watches.contains_key(&client) {
                 world.invoke(client, watch);
                 world.watch(client).consumes_us = consumes_us;
             }

@@ -176,7 +176,7 @@ impl World {
             self.undialled.insert(link);
             return;
         }
-        if !self.is_welcome(link) {
+        if !self.share_configuration(link) || !self.is_welcome(link) {
             return;
         }
         self.network.open(link);
@@ -193,7 +193,11 @@ impl World {
                 self.plan(welcome_us, Event::Notice(dialer, welcome));
             }
             Node::Replica(from) => {
-                let next = self.replicas[&to].machine.stream_next(from);
+                let own = self.configuration_of(dialer);
+                let place = own.and_then(|own| self.place_of(&own, from));
+                let next = self.replicas[&to]
+                    .machine
+                    .stream_next(place.unwrap_or(from));
                 let welcome = Notice::Replica(replica::Input::PeerConnected(to, next));
                 self.plan(welcome_us, Event::Notice(dialer, welcome));
             }

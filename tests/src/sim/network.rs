@@ -184,6 +184,15 @@ impl Network {
         std::iter::repeat_n(flight, copies).map(arrive).collect()
     }
 
+    /// Returns the delays of the copies of a message that needs no lasting connection. A cut loses the message.
+    pub fn delays(&mut self, from: Node, to: Node) -> Vec<u64> {
+        if self.is_blocked(from, to) || self.rng.chance(self.conditions.lose_per_mille) {
+            return Vec::new();
+        }
+        let copies = 1 + usize::from(self.rng.chance(self.conditions.double_per_mille));
+        (0..copies).map(|_| self.delay()).collect()
+    }
+
     /// Returns whether the connection of a message still exists.
     pub fn arrives(&self, delivery: &Delivery) -> bool {
         let link = link_of(delivery.flight.from, delivery.flight.to);
@@ -191,7 +200,7 @@ impl Network {
         state.up && state.generation == delivery.generation
     }
 
-    fn arrival(&mut self, now_us: u64, from: Node, to: Node) -> u64 {
+    fn delay(&mut self) -> u64 {
         let (least, most) = self.conditions.delay_us;
         let slow = self.rng.chance(self.conditions.slow_per_mille);
         let extra = if slow {
@@ -199,7 +208,11 @@ impl Network {
         } else {
             0
         };
-        let arrival = now_us + self.rng.between(least, most) + extra;
+        self.rng.between(least, most) + extra
+    }
+
+    fn arrival(&mut self, now_us: u64, from: Node, to: Node) -> u64 {
+        let arrival = now_us + self.delay();
         if self.conditions.reorder && matches!(from, Node::Replica(_)) {
             return arrival;
         }

@@ -95,20 +95,9 @@ impl Observer {
         self.replicas.remove(&id);
     }
 
-    /// Begins the next configuration. Earlier votes do not bind in it.
-    pub fn begin_next(&mut self, configuration: &Configuration) {
-        self.context = *configuration.signing_context();
-        self.votes.clear();
-    }
-
-    /// Notes a Take that won according to the snapshots at the end of a configuration.
-    pub fn conclude(&mut self, id: &EntryId, hash: TakeHash) {
-        let earlier = *self.decided.entry(id.clone()).or_insert(hash);
-        if earlier != hash {
-            self.objections.push(format!(
-                "{hash} is concluded for {id}, but {earlier} took it"
-            ));
-        }
+    /// Forgets the votes of a replica, because they do not bind in its next configuration.
+    pub fn forget_votes(&mut self, id: ReplicaId) {
+        self.votes.retain(|(voter, ..), _| *voter != id);
     }
 
     /// Notes that a client is correct, like all others with its key.
@@ -206,8 +195,7 @@ impl Observer {
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
                 Record::Ended(_) => self.coverage.mark("session ended"),
                 Record::Expired(..) => {}
-                Record::Stopped(_)
-                | Record::Entry(..)
+                Record::Entry(..)
                 | Record::Entered(..)
                 | Record::PrepareVote(..)
                 | Record::CommitVote(..)
@@ -237,8 +225,7 @@ impl Observer {
                 | Record::Forgot(..)
                 | Record::Settled(..)
                 | Record::Ended(_)
-                | Record::Expired(..)
-                | Record::Stopped(_) => false,
+                | Record::Expired(..) => false,
             };
             if has_left {
                 self.objections.push(format!(
@@ -248,13 +235,18 @@ impl Observer {
         }
     }
 
-    /// Checks that a correct replica accuses no correct node.
-    pub fn on_replica_events(&mut self, replica: ReplicaId, events: &[Event]) {
+    /// Checks that a correct replica accuses no correct node. `members` are the replicas of its configuration.
+    pub fn on_replica_events(
+        &mut self,
+        replica: ReplicaId,
+        events: &[Event],
+        members: &[ReplicaId],
+    ) {
         for event in events {
             self.coverage.note_event(event);
             let accused = match event {
-                Event::Forged { by, .. } => self.is_trusted(by),
-                Event::Equivocation(evidence) => self.is_wrong(evidence),
+                Event::Forged { by, .. } => self.is_trusted(by, members),
+                Event::Equivocation(evidence) => self.is_wrong(evidence, members),
                 Event::Refused { .. } => false,
             };
             if accused {
@@ -265,10 +257,15 @@ impl Observer {
     }
 
     /// Checks that a correct client accuses no correct replica.
-    pub fn on_client_events(&mut self, client: usize, events: &[(ReplicaId, String)]) {
+    pub fn on_client_events(
+        &mut self,
+        client: usize,
+        events: &[(ReplicaId, String)],
+        members: &[ReplicaId],
+    ) {
         for (accused, what) in events {
             self.coverage.mark("client reports a fault");
-            if self.replicas.contains(accused) {
+            if self.trusts_place(*accused, members) {
                 self.objections.push(format!(
                     "c{client} accuses {accused}, which is correct: {what}"
                 ));
@@ -276,17 +273,22 @@ impl Observer {
         }
     }
 
-    fn is_trusted(&self, principal: &Principal) -> bool {
+    fn trusts_place(&self, place: ReplicaId, members: &[ReplicaId]) -> bool {
+        let member = members.get(usize::from(place.0));
+        member.is_some_and(|id| self.replicas.contains(id))
+    }
+
+    fn is_trusted(&self, principal: &Principal, members: &[ReplicaId]) -> bool {
         match principal {
             Principal::Client(client) => self.trusts(&client.key),
-            Principal::Replica(id) => self.replicas.contains(id),
+            Principal::Replica(place) => self.trusts_place(*place, members),
         }
     }
 
-    fn is_wrong(&self, evidence: &Evidence) -> bool {
+    fn is_wrong(&self, evidence: &Evidence, members: &[ReplicaId]) -> bool {
         match evidence {
             Evidence::ContradictingPromises { replica, .. }
-            | Evidence::ContradictingVotes { replica, .. } => self.replicas.contains(replica),
+            | Evidence::ContradictingVotes { replica, .. } => self.trusts_place(*replica, members),
             Evidence::TwoContents { writer, .. } => self.trusts(writer),
         }
     }

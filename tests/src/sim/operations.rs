@@ -99,6 +99,7 @@ impl World {
         self.trace.line(self.now_us(), || {
             format!("c{client} ends {} {outcome:?}", handle.0)
         });
+        self.check_outcome(client, &outcome);
         let invocation = self.invocations.get_mut(handle.0 as usize);
         let invocation = invocation.filter(|invocation| invocation.client == client);
         match invocation {

@@ -7,6 +7,7 @@ use bts_core::peer_logs::Known;
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
+use super::host::Host;
 use super::log_check::LogCheck;
 use super::network::Link;
 use super::schedule::Event;
@@ -38,18 +39,25 @@ impl World {
         self.trace.line(self.now_us(), || format!("{id} crashes"));
         if let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) {
             node.alive = false;
-            let unsynced = node.disk.unsynced();
-            let kept = self.rng.between(0, unsynced as u64) as usize;
-            let lost = &node.disk.unsynced_records()[kept..];
-            if node.correct {
-                self.observer.on_lost(id, lost);
-            }
-            if !lost.is_empty() {
-                self.observer.coverage.mark("crash before a sync");
-            }
-            node.disk.lose_unsynced(kept);
+            self.lose_some_unsynced(id);
         }
         self.end_links_of(Node::Replica(id));
+    }
+
+    /// Keeps a random prefix of a replica's unsynced records.
+    pub(super) fn lose_some_unsynced(&mut self, id: ReplicaId) {
+        let Some(node) = self.replicas.get_mut(&id) else {
+            return;
+        };
+        let kept = self.rng.between(0, node.disk.unsynced() as u64) as usize;
+        let lost = &node.disk.unsynced_records()[kept..];
+        if node.correct {
+            self.observer.on_lost(id, lost);
+        }
+        if !lost.is_empty() {
+            self.observer.coverage.mark("crash before a sync");
+        }
+        node.disk.lose_unsynced(kept);
     }
 
     /// Restarts a crashed replica with what is left of its log.
@@ -60,9 +68,12 @@ impl World {
             return;
         };
         let deleted = node.disk.clean(&mut self.rng);
-        if !self.recover(id, run) {
-            return;
-        }
+        let (key, files) = (self.setup.replica_key(id.0), node.host.files.clone());
+        node.host = Host::start(key, &self.first, files, node.host.newest_log);
+        node.alive = true;
+        self.check_restart(id);
+        self.recover(id, run);
+        self.arm_host(id);
         let coverage = &mut self.observer.coverage;
         coverage.mark("restart");
         if deleted > 0 {
@@ -80,14 +91,15 @@ impl World {
         }
     }
 
-    /// Recovers a replica from its log. Returns whether that succeeded.
-    fn recover(&mut self, id: ReplicaId, run: u64) -> bool {
+    /// Recovers a replica from its log, unless the reconfigurer keeps it stopped.
+    pub(super) fn recover(&mut self, id: ReplicaId, run: u64) {
         let now_us = self.now_us();
-        let Some(node) = self.replicas.get_mut(&id) else {
-            return false;
+        let own = self.configuration_of(Node::Replica(id));
+        let (Some(own), Some(node)) = (own, self.replicas.get_mut(&id)) else {
+            return;
         };
         let records = node.disk.durable().to_vec();
-        let mut options = self.setup.replica_options(&self.configuration, id.0);
+        let mut options = self.setup.replica_options(&own, id.0);
         (options.run, options.incarnation) = (run, node.disk.incarnation());
         let now = node.timing.restart(now_us);
         self.trace.line(now_us, || {
@@ -96,19 +108,14 @@ impl World {
         let mut out = replica::Outputs::default();
         match Replica::restore(options, now, records, &mut out) {
             Ok(machine) => node.machine = Box::new(machine),
-            Err(why) => {
-                self.violation(format!("{id} cannot restart: {why}"));
-                return false;
-            }
+            Err(why) => return self.violation(format!("{id} cannot restart: {why}")),
         }
-        node.alive = true;
-        let log_check = LogCheck::started(self.configuration.size(), &node.disk, run);
+        let log_check = LogCheck::started(own.size(), &node.disk, run);
         node.log_check = Some(log_check);
         // Nobody is connected yet.
         out.send.clear();
-        self.drop_notices(id);
+        self.drop_notices(Node::Replica(id));
         self.carry_out(id, out);
-        true
     }
 
     /// Returns a copy of a replica's disk.
@@ -161,7 +168,8 @@ impl World {
         let mut lost = self
             .replicas
             .iter()
-            .filter(|(_, node)| node.lost && node.correct);
+            .filter(|(_, node)| node.lost && node.correct)
+            .filter(|(_, node)| node.host.is_serving(&self.configuration));
         lost.all(|(id, node)| {
             let position = node.disk.position();
             let more = self.who_know_more(*id, position);

@@ -1,7 +1,7 @@
 //! A random run, in three stages:
 //!
 //! 1. *Trouble*: clients work, while connections break, machines stop or crash, and faulty replicas and clients attack. The
-//!    invariants must hold all the time.
+//!    invariants must hold all the time. In some runs, operators then change the configuration while the trouble goes on.
 //! 2. *Healing*: `n-f` correct replicas are connected to each other and to the clients. Faulty replicas and malicious clients go
 //!    on. All operations must end within a time limit. Those that wait for a tuple get one, or are cancelled.
 //! 3. *Final check*: all correct replicas must come to hold the same entries. A client takes the remaining tuples, and the
@@ -99,6 +99,7 @@ impl Run {
             self.world.discard(holes);
         }
         self.heal();
+        self.end_changes();
         self.end_operations();
         self.converge();
         let reached = self.core();
@@ -167,22 +168,25 @@ impl Run {
             self.world.plan_first_starts(first_start);
         }
         self.world.connect_all(5_000);
-        for client in 0..self.swarm.clients {
-            let rng = self.rng.fork();
-            let first = self.numbers;
-            self.numbers += self.swarm.workload.operations;
-            let plan = ClientPlan {
-                client,
-                workload: self.swarm.workload.clone(),
-                left: self.swarm.workload.operations,
-                number: first,
-                rng,
-            };
-            plan.continue_in(&mut self.world);
-        }
+        self.plan_work(&self.swarm.workload.clone());
         plan_faults(&self.swarm, &mut self.rng, &mut self.world);
         self.plan_successors();
         self.run(self.swarm.trouble_us, |_| false);
+    }
+
+    /// Plans the operations of all clients on tuples.
+    pub(super) fn plan_work(&mut self, workload: &Workload) {
+        for client in 0..self.swarm.clients {
+            let plan = ClientPlan {
+                client,
+                workload: workload.clone(),
+                left: workload.operations,
+                number: self.numbers,
+                rng: self.rng.fork(),
+            };
+            self.numbers += workload.operations;
+            plan.continue_in(&mut self.world);
+        }
     }
 
     fn heal(&mut self) {
@@ -215,7 +219,7 @@ impl Run {
         away.map(|(number, _)| replica(*number)).collect()
     }
 
-    fn cut_off(&mut self, away: Node, other: Node) {
+    pub(super) fn cut_off(&mut self, away: Node, other: Node) {
         self.world.cut_one_way(away, other);
         self.world.cut_one_way(other, away);
     }
@@ -402,7 +406,11 @@ impl ClientPlan {
 }
 
 fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
-    let mut world = World::new(swarm.setup.clone());
+    let mut setup = swarm.setup.clone();
+    if swarm.reconfigures {
+        setup.add_operators();
+    }
+    let mut world = World::new(setup);
     let configuration = Arc::clone(&world.configuration);
     let adversaries = Adversaries::new(configuration).of_fields(swarm.workload.fields);
     for number in 0..swarm.setup.replicas {
@@ -415,11 +423,13 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
                 let options = world.setup.replica_options(&world.configuration, number);
                 let machine = kind.machine(options, adversaries.clone(), rng.fork());
                 world.add_replica_machine(number, machine, false);
+                world.add_change_liar(number, kind);
             }
             _ if swarm.first_start.is_some() => world.add_unstarted(number),
             _ => world.add_replica(number),
         }
     }
+    (swarm.setup.replicas..swarm.hosts()).for_each(|number| world.add_spare(number));
     for _ in 0..swarm.clients {
         world.add_client();
     }

@@ -77,10 +77,13 @@ impl<W> Schedule<W> {
         self.planned.push(planned);
     }
 
-    /// Drops all notices for this machine.
+    /// Drops all notices about connections for this machine.
     pub(super) fn drop_notices(&mut self, to: Node) {
-        let is_for_it =
-            |planned: &Planned<W>| matches!(planned.event, Event::Notice(node, _) if node == to);
+        let is_for_it = |planned: &Planned<W>| match planned.event {
+            Event::Notice(_, Notice::Client(client::Input::Consumed(..))) => false,
+            Event::Notice(node, _) => node == to,
+            _ => false,
+        };
         self.planned.retain(|planned| !is_for_it(planned));
     }
 

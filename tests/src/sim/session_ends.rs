@@ -1,4 +1,4 @@
-//! Ends of sessions. Some clients end their session, and some crash. Other processes with the same key succeed them, and
+//! Ends of sessions. Some clients end their session, and some crash. Other processes with the same key succeed them, and
 //! end the sessions of crashed ones. After all sessions have ended, no replica may keep a decision that one of them won.
 
 use std::collections::BTreeSet;
@@ -32,7 +32,7 @@ struct Line {
     successor: u64,
     workload: Workload,
     rng: Rng,
-    /// After this time no successor starts, because the configuration may end.
+    /// After this time no successor starts.
     until_us: u64,
 }
 
@@ -89,11 +89,17 @@ impl Run {
 
     fn end(&mut self, client: usize, own: bool) {
         let handle = self.world.invoke(client, Op::End { own });
-        self.demand("sessions end", move |world| world.outcome(handle).is_some());
+        self.demand("sessions end", move |world| {
+            world.outcome(handle).is_some() || !world.is_alive(Node::Client(client))
+        });
     }
 
     /// Returns a running client with this key. Starts one if there is none.
     fn executor(&mut self, key: PublicKey) -> Option<usize> {
+        // The Takes of an excluded client count as settled, although nobody ends its sessions.
+        if !self.world.configuration.policy().admits(&key) {
+            return None;
+        }
         let living = self.world.holder_of(&key);
         living.or_else(|| {
             let dead = self

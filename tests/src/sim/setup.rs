@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::hash::Digest;
 use bts_core::ids::{ClientRef, ClusterId, Incarnation, ReplicaId, Session};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
@@ -80,25 +79,6 @@ impl Setup {
         Arc::new(configuration.expect("a legal size and distinct keys"))
     }
 
-    /// Returns the next configuration, with the same members. `decisions_root` is the root of the tree over the
-    /// earlier decisions.
-    pub fn configuration_after(
-        &self,
-        ending: &Configuration,
-        decisions_root: Digest,
-    ) -> Result<Arc<Configuration>, String> {
-        let keys = ending.replicas().map(|id| public(&self.replica_key(id.0)));
-        let next = Configuration::with_decisions_root(
-            ending.signing_context().cluster,
-            ending.number() + 1,
-            keys.collect(),
-            ending.size().faults(),
-            ending.policy().clone(),
-            Some(decisions_root),
-        );
-        next.map(Arc::new).map_err(|error| error.to_string())
-    }
-
     pub fn replica_key(&self, number: u16) -> SigningKey {
         key(self.seed, 1 << 32 | u64::from(number))
     }
@@ -107,15 +87,22 @@ impl Setup {
         key(self.seed, 2 << 32 | number as u64)
     }
 
+    pub fn operator_key(&self, number: u16) -> SigningKey {
+        key(self.seed, 3 << 32 | u64::from(number))
+    }
+
+    /// Returns the options of the replica with this key number.
     pub fn replica_options(
         &self,
         configuration: &Arc<Configuration>,
         number: u16,
     ) -> replica::Options {
+        let key = self.replica_key(number);
+        let place = configuration.replica_of(&public(&key));
         replica::Options {
-            id: ReplicaId(number),
+            id: place.expect("a replica of this configuration"),
             configuration: Arc::clone(configuration),
-            key: self.replica_key(number),
+            key,
             incarnation: incarnation(ReplicaId(number)),
             run: 0,
             ballot_timeout: self.ballot_timeout,

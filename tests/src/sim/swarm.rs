@@ -18,8 +18,10 @@ use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::constants::{FINAL_CLIENTS, restricted, trusted};
 use crate::kit::rng::Rng;
 
+/// Number of processes that begin on standby, in runs that change the configuration.
+const SPARES: u16 = 3;
 /// Cluster sizes: `n` and `f`. The most important ones occur several times.
-const SIZES: &[(u16, usize)] = &[
+pub(super) const SIZES: &[(u16, usize)] = &[
     (4, 1),
     (4, 1),
     (4, 1),
@@ -51,8 +53,6 @@ pub struct Swarm {
     pub trouble_us: u64,
     /// Whether the configuration changes after the first stage.
     pub reconfigures: bool,
-    /// Whether the operator loses its working directory during that change.
-    pub loses_work: bool,
     /// How often a [costly client](crate::adversary::costly) acts.
     pub costly: u64,
     /// How the replicas start, if the cluster is new.
@@ -102,10 +102,6 @@ const LIMITS: u64 = 0x11a7;
 /// Runs in 1000 in which replies contain only a few entries.
 const SMALL_REPLIES_PER_MILLE: u64 = 300;
 
-const WORK: u64 = 0x3019;
-/// How many of 1000 operators lose their working directory.
-const LOST_WORK_PER_MILLE: u64 = 300;
-
 /// Runs in 1000 in which faulty replicas lose their disks.
 const LOSSES_PER_MILLE: u64 = 120;
 
@@ -136,7 +132,6 @@ impl Swarm {
             malicious_clients,
             trouble_us,
             reconfigures: false,
-            loses_work: false,
             costly: 0,
             first_start: None,
             successors: 0,
@@ -188,7 +183,6 @@ impl Swarm {
         }
         self.draw_sizes(&mut Rng::new(seed ^ LONG));
         self.draw_limits(&mut Rng::new(seed ^ LIMITS));
-        self.loses_work = Rng::new(seed ^ WORK).chance(LOST_WORK_PER_MILLE);
         if Rng::new(seed ^ KEYS).chance(KEYS_PER_MILLE) {
             self.add_keys();
         }
@@ -269,7 +263,12 @@ impl Swarm {
 
     /// Returns the replicas that are correct until the end of the run.
     pub fn lasting(&self) -> Vec<ReplicaId> {
-        fault_parameters::lasting(self.setup.replicas, &self.replica_faults)
+        fault_parameters::lasting(self.hosts(), &self.replica_faults)
+    }
+
+    /// Returns the number of replicas, including those that begin on standby.
+    pub fn hosts(&self) -> u16 {
+        self.setup.replicas + if self.reconfigures { SPARES } else { 0 }
     }
 
     /// Makes most faulty replicas lose their disks instead. In some runs the configuration then changes, and they are replaced.
@@ -354,10 +353,7 @@ impl fmt::Display for Swarm {
             writeln!(f, "  keys and watches; journals keep {removals} removals")?;
         }
         if self.reconfigures {
-            writeln!(f, "  its configuration ends after that")?;
-        }
-        if self.reconfigures && self.loses_work {
-            writeln!(f, "  and its operator loses what it had done")?;
+            writeln!(f, "  its configuration changes after the first stage")?;
         }
         if let Some(first_start) = &self.first_start {
             writeln!(f, "  all disks are empty: {first_start:?}")?;

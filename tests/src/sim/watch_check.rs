@@ -35,6 +35,10 @@ pub struct WatchCheck {
     gaps: BTreeSet<ReplicaId>,
     /// The changes that correct replicas have reported.
     reported: Vec<TupleChange>,
+    /// Whether the watch owes the warning about a change of the configuration.
+    is_interrupted: bool,
+    /// When the watch last resumed after a change, and how many changes it had delivered by then.
+    resumed: (u64, usize),
 }
 
 impl WatchCheck {
@@ -69,12 +73,22 @@ impl WatchCheck {
             answered: BTreeSet::new(),
             gaps: BTreeSet::new(),
             reported: Vec::new(),
+            is_interrupted: false,
+            resumed: (0, 0),
         })
+    }
+
+    /// Notes that the client moves to the next configuration.
+    pub(super) fn on_reconfigured(&mut self, next: &Arc<Configuration>) {
+        (self.answered, self.gaps, self.reported) = Default::default();
+        self.configuration = Arc::clone(next);
+        self.is_interrupted = self.started_us.is_some();
     }
 
     /// Notes a page that the client receives from a correct replica.
     pub(super) fn on_page(&mut self, from: ReplicaId, page: &JournalPage) {
-        let is_late = self.answered.insert(from) && self.started_us.is_some();
+        let is_late =
+            self.answered.insert(from) && self.started_us.is_some() && !self.is_interrupted;
         if is_late || page.has_gap {
             self.gaps.insert(from);
         }
@@ -95,9 +109,15 @@ impl WatchCheck {
                 Ok("watch started")
             }
             (WatchEvent::Started, _) | (_, None) => Err("does not begin with exactly one Started"),
+            (WatchEvent::Missed, _) if self.is_interrupted => {
+                (self.is_interrupted, self.missed_us) = (false, Some(now_us));
+                self.resumed = (now_us, self.delivered.len());
+                Ok("watch resumed")
+            }
+            _ if self.is_interrupted => Err("does not warn of a change"),
             (WatchEvent::Changed(change), Some(started_us)) => {
                 let stored_us = self.check_change(change, contents)?;
-                let is_new = stored_us > started_us;
+                let is_new = stored_us > started_us.max(self.resumed.0);
                 let is_ordered =
                     is_new && self.gaps.is_empty() && now_us < stored_us + REPORTS_WITHIN_US;
                 let is_first = self.delivered.iter().all(|it| it.id != change.id);
@@ -171,7 +191,10 @@ impl WatchCheck {
         if change.is_taken && !(self.with_taken && contents.removed.contains_key(&change.id)) {
             return Err("delivers a removal that is invented or unwanted");
         }
-        match self.delivered.iter().filter(|it| *it == change).count() < equal.count() {
+        // A change of the configuration may drop a tuple that few replicas have stored. Its writer then sends it again.
+        let is_rewritable = !change.is_taken && change.id.version() == 0;
+        let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
+        match delivered.iter().filter(|it| *it == change).count() < equal.count() {
             true => Ok(stored_us),
             false => Err("delivers a change twice"),
         }

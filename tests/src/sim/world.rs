@@ -2,7 +2,8 @@
 //! produces the same run.
 //!
 //! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `links` changes connections,
-//! `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, and `operations` records what clients do.
+//! `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the reconfigurers, and
+//! `operations` records what clients do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,9 +17,11 @@ use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
 use super::batching_client::BatchingClient;
+use super::change_state::Changes;
 use super::clock::Clock;
 use super::contents::Contents;
 use super::disk::Disk;
+use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::log_check::LogCheck;
@@ -41,6 +44,7 @@ pub struct ReplicaNode {
     pub(super) correct: bool,
     pub(super) alive: bool,
     pub(super) disk: Disk,
+    pub(super) host: Host,
     pub(super) timing: Timing,
     pub(super) work_limits: WorkLimits,
     /// The server around the replica. `None` if the replica is faulty.
@@ -55,6 +59,11 @@ pub struct ReplicaNode {
 pub struct ClientNode {
     pub(super) machine: Box<dyn ClientMachine>,
     pub(super) identity: ClientRef,
+    pub(super) configuration: Arc<Configuration>,
+    /// The replicas that have accepted the client in its configuration.
+    pub(super) accepted_by: BTreeSet<ReplicaId>,
+    /// Whether `f+1` replicas of an earlier configuration have accepted the client.
+    pub(super) was_admitted: bool,
     pub(super) correct: bool,
     pub(super) alive: bool,
     pub(super) timing: Timing,
@@ -63,8 +72,11 @@ pub struct ClientNode {
 /// A simulated cluster.
 pub struct World {
     pub setup: Setup,
-    /// The current configuration.
+    /// The newest configuration that any process knows.
     pub configuration: Arc<Configuration>,
+    /// The configuration with which all processes start.
+    pub(super) first: Arc<Configuration>,
+    pub(super) changes: Changes,
     pub network: Network,
     pub observer: Observer,
     pub trace: Trace,
@@ -114,6 +126,8 @@ impl World {
             schedule: Schedule::default(),
             violations: Vec::new(),
             healing: false,
+            first: Arc::clone(&configuration),
+            changes: Changes::default(),
             configuration,
             rng,
             setup,
@@ -134,7 +148,9 @@ impl World {
         correct: bool,
     ) {
         let disk = self.settled_disk(ReplicaId(number));
+        let key = self.setup.replica_key(number);
         let node = ReplicaNode {
+            host: Host::start(key, &self.first, BTreeMap::new(), self.first.number()),
             machine,
             correct,
             alive: true,
@@ -161,7 +177,7 @@ impl World {
     /// Adds a correct client with this key and session.
     pub fn add_client_of(&mut self, key: SigningKey, session: Session) -> usize {
         let identity = client_ref(&key, session);
-        let options = self.setup.client_options(&self.configuration, key, session);
+        let options = self.setup.client_options(&self.first, key, session);
         let client = client::Client::new(options);
         let machine = Box::new(BatchingClient::new(client, self.setup.gathers));
         self.observer.trust_client(identity);
@@ -178,6 +194,9 @@ impl World {
         let node = ClientNode {
             machine,
             identity,
+            configuration: Arc::clone(&self.first),
+            accepted_by: BTreeSet::new(),
+            was_admitted: false,
             correct,
             alive: true,
             timing: self.timing(),
@@ -301,10 +320,10 @@ impl World {
         self.schedule.plan(at_us, event);
     }
 
-    /// Drops what the last process of a replica would have been told of its connections. Notices that a pause had delayed would
-    /// otherwise reach the next process.
-    pub(super) fn drop_notices(&mut self, to: ReplicaId) {
-        self.schedule.drop_notices(Node::Replica(to));
+    /// Drops the notices about the old connections of a machine. They would otherwise reach its next process, or arrive in its
+    /// next configuration.
+    pub(super) fn drop_notices(&mut self, to: Node) {
+        self.schedule.drop_notices(to);
     }
 
     fn on_arrival(&mut self, delivery: Delivery) {

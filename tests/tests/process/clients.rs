@@ -161,9 +161,9 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
     workers.finish().await;
 }
 
-/// a client that has taken something ends its session when it closes.
+/// a client that has taken something ends its session when it closes.
 #[tokio::test]
-async fn clients_r612_end_their_session_when_they_close() {
+async fn clients_r69_end_their_session_when_they_close() {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
     let connect = |number| {
         let deployment = cluster.deployment();

@@ -8,12 +8,11 @@ use std::time::Duration;
 use bts_certs::JoinRole;
 use bts_certs::deployment::{DeploymentPlan, settings_path};
 use bts_certs::join::{check, combine, join};
-use bts_client::admin::{Reconfiguration, replace};
-use bts_client::{Client, Config, ConnectError, ReplicaId};
+use bts_client::admin::{ApprovalOutcome, Operator};
+use bts_client::{Client, Config, ConnectError, template};
 use bts_tests::process::{Node, Role};
 
 use crate::NODE;
-use crate::replace::numbers;
 
 const REPLICAS: [&str; 4] = ["paris", "lima", "oslo", "kyoto"];
 
@@ -61,24 +60,20 @@ async fn join_cluster_serves_members_refuses_others_and_replaces_a_replica() {
 
     nodes[2].kill();
     let role = JoinRole::Replica(addresses[4].clone());
-    let change = Reconfiguration {
-        replica: ReplicaId(2),
-        key: Some(join(&dir("new"), "oslo", role).expect("a new folder").key),
-        address: Some(addresses[4].clone()),
-        lost: [ReplicaId(2)].into(),
-        timeout: Duration::from_secs(60),
-    };
-    let operator = config(&dir("alice"), "alice");
-    let replaced = replace(&operator, &change, &dir("work"), &mut |_| {}).await;
-    replaced.expect("three replicas have their data");
-    for party in ["new", "alice"] {
-        hand_out(&dir("work/cluster.toml"), party).expect("a copy");
-    }
+    let new = join(&dir("new"), "oslo", role).expect("a new folder");
+    hand_out(&file, "new").expect("a copy");
     nodes[2] = start(&dir("new"), "oslo");
+    let operator = Operator::connect(&config(&dir("alice"), "alice")).await;
+    let mut operator = operator.expect("three replicas answer");
+    let mut change = operator.cluster().unchanged();
+    (change.replicas[2].key, change.replicas[2].address) = (new.key, addresses[4].clone());
+    assert_eq!(
+        operator.approve(change).await.expect("an operator"),
+        ApprovalOutcome::Done
+    );
     // The new replica must now be part of every quorum.
     nodes[0].kill();
-    let client = Client::connect(config(&dir("alice"), "alice")).await;
-    let space = client.expect("a quorum").space("jobs").expect("a name");
     space.out(("n", 2u64)).await.expect("a quorum");
-    assert_eq!(numbers(&space).await, [1, 2]);
+    let tuples = space.rd_all(template!["n", ?u64]).await.expect("a quorum");
+    assert_eq!(tuples.len(), 2);
 }

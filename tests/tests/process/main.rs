@@ -2,6 +2,7 @@
 //! faults, and their history is checked.
 
 mod away;
+mod changes;
 mod clients;
 mod crash;
 mod durable;
@@ -11,11 +12,9 @@ mod join;
 mod keys;
 mod killed;
 mod logged;
-mod lost_work;
 mod malicious_clients;
 mod namespaces;
 mod network;
-mod replace;
 mod room;
 
 const NODE: &str = env!("CARGO_BIN_EXE_bts-node");

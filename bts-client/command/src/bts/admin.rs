@@ -1,79 +1,284 @@
 //! `bts admin`: changes of a cluster by its operators.
 
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::num::NonZeroU16;
+use std::path::PathBuf;
 
-use bts_client::admin::{Reconfiguration, ReplaceError, replace};
-use bts_client::{Config, PublicKey, ReplicaId};
-use bts_link::{Identity, Role};
+use bts_certs::{JoinCode, JoinRole};
+use bts_client::admin::{ApprovalOutcome, ConfigurationChange, Operator};
+use bts_client::{Config, PublicKey};
+use bts_core::configuration::{Allow, Policy, SpacePolicy};
+use bts_core::quorum::ClusterSize;
+use bts_link::cluster::{Cluster, Member};
+use bts_link::hex;
+use clap::Subcommand;
 
-use crate::args::{Admin, Replace};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+
+/// Minimum number of hexadecimal digits by which a key can be named.
+const KEY_DIGITS_MIN: usize = 8;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Admin {
+    /// Print the current cluster file.
+    Show,
+    /// Approve a change of the replicas, clients, operators or rights.
+    ///
+    /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
+    ///
+    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait meanwhile, and
+    /// then continue. Without options, the cluster gets a new configuration with the same members: this gives a replica that has
+    /// lost its data a new copy.
+    Change(ChangeArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ChangeArgs {
+    /// Add the replica, client or operator with this join code. A new replica must be running already
+    #[arg(long, value_name = "CODE")]
+    add: Vec<JoinCode>,
+    /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex digits of its public key
+    #[arg(long, value_name = "NAME|KEY")]
+    remove: Vec<String>,
+    /// Number of replicas that may be faulty [default: the maximum if --add or --remove changes the number of replicas]
+    #[arg(long, value_name = "F")]
+    faults: Option<usize>,
+    /// Number of operators that must approve later changes
+    #[arg(long, value_name = "N")]
+    approvals: Option<NonZeroU16>,
+    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`
+    #[arg(long, value_name = "FILE")]
+    to: Option<PathBuf>,
+    /// Print the change, but do not approve it
+    #[arg(long)]
+    dry_run: bool,
+    /// Approve even if the replicas expect to lack the memory or the disk space for a change
+    #[arg(long)]
+    force: bool,
+}
 
 pub(crate) async fn run(
     config: &Config,
     command: &Admin,
-    timeout: Duration,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    match command {
-        Admin::Replace(args) => replace_member(config, args, timeout, output).await,
-    }
-}
-
-async fn replace_member(
-    config: &Config,
-    args: &Replace,
-    timeout: Duration,
-    output: &Output,
-) -> Result<Exit, Failure> {
-    let replica = ReplicaId(args.replica);
-    let key = args
-        .certificate
-        .as_deref()
-        .map(|path| key_in(path, config, replica));
-    let change = Reconfiguration {
-        replica,
-        key: key.transpose()?,
-        address: args.address.clone(),
-        lost: args.lost.iter().copied().map(ReplicaId).collect(),
-        timeout,
+    let mut operator = Operator::connect(config).await?;
+    let Admin::Change(options) = command else {
+        output.line(operator.cluster().to_toml().trim_end())?;
+        return Ok(Exit::Done);
     };
-    let work = args.work.clone();
-    let work = work.unwrap_or_else(|| PathBuf::from(format!("replace-{}", args.replica)));
-    let mut progress = |line: String| output.message(&line);
-    let next = replace(config, &change, &work, &mut progress).await?;
-    let file = work.join("cluster.toml");
-    output.line(&file.display().to_string())?;
-    let empty = next.genesis().map(|genesis| genesis.empty.clone());
-    let empty: Vec<_> = empty.iter().flatten().map(|id| id.to_string()).collect();
-    progress(format!(
-        "done: this is configuration {} of the cluster. Start replica {} with this cluster file and an \
-         empty data directory; clients and operators need the file too",
-        next.configuration().number(),
-        empty.join(", "),
-    ));
+    let change = options.of(operator.cluster());
+    let change = change.map_err(|why| Failure::new(Exit::Usage, why))?;
+    let number = change.number;
+    output.line(&format!(
+        "change {} (creates configuration {number}):",
+        change.hash()
+    ))?;
+    for line in differences(&operator.cluster().unchanged(), &change) {
+        output.line(&format!("  {line}"))?;
+    }
+    if options.dry_run {
+        return Ok(Exit::Done);
+    }
+    if options.force {
+        operator.ignore_lack_of_room();
+    }
+    output.line(&match operator.approve(change).await? {
+        ApprovalOutcome::Pending { given, needed } => {
+            format!("{given} of {needed} approvals: ask another operator to run the same command")
+        }
+        ApprovalOutcome::Done => format!("done: the cluster serves in configuration {number}"),
+    })?;
     Ok(Exit::Done)
 }
 
-/// Returns the key in the certificate of a new replica. The certificate must contain the name of the old replica, because peers
-/// expect this name.
-fn key_in(path: &Path, config: &Config, replica: ReplicaId) -> Result<PublicKey, Failure> {
-    let wrong = |why: String| Failure::new(Exit::Usage, format!("{}: {why}", path.display()));
-    let identity = Identity::load(path).map_err(|error| Failure::new(Exit::Usage, error))?;
-    let name = config
-        .cluster()
-        .member(replica)
-        .map(|member| member.name.clone());
-    match name {
-        Some(name) if identity.role == Role::Replica && identity.name == name => {
-            Ok(PublicKey(identity.key))
+impl ChangeArgs {
+    /// Returns the change that the options ask for.
+    fn of(&self, current: &Cluster) -> Result<ConfigurationChange, String> {
+        let mut change = current.unchanged();
+        if let Some(path) = &self.to {
+            let edited = Cluster::load(path).map_err(|error| error.to_string())?;
+            // An old file would undo the changes since then, for example the exclusion of a stolen key.
+            if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
+                let why = "it is not that of the current configuration: edit the output of `bts admin show`";
+                return Err(format!("{}: {why}", path.display()));
+            }
+            change = ConfigurationChange {
+                after: change.after,
+                ..edited.unchanged()
+            };
         }
-        Some(name) => Err(wrong(format!(
-            "this is the certificate of {identity}, but one for replica {name} is needed: create it with \
-             `bts-certs replica` or `bts-certs join`"
-        ))),
-        None => Err(wrong(ReplaceError::NoSuchReplica(replica).to_string())),
+        let before = change.replicas.len();
+        let mut vacant = Vec::new();
+        for name in &self.remove {
+            vacant.extend(remove(&mut change, name)?);
+        }
+        for code in &self.add {
+            add(&mut change, code, &mut vacant)?;
+        }
+        let replicas = change.replicas.len();
+        let faults_max = (replicas != before).then(|| ClusterSize::faults_max(replicas));
+        change.faults = self.faults.or(faults_max).unwrap_or(change.faults);
+        let faults = current.configuration().size().faults();
+        if change.faults < faults && self.faults.is_none() {
+            let new = change.faults;
+            return Err(format!(
+                "the cluster would tolerate {new} faulty replicas instead of {faults}: confirm with --faults {new}"
+            ));
+        }
+        change.policy.approvals = self.approvals.or(change.policy.approvals);
+        Ok(change)
     }
+}
+
+/// Removes a member. Returns its index if it is a replica.
+fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
+    let policy = &change.policy;
+    let listed = match &policy.clients {
+        Allow::Keys(clients) => Vec::from_iter(clients.union(&policy.operators).copied()),
+        Allow::All => Vec::new(),
+    };
+    let is_named = |key: &PublicKey| {
+        let is_prefix = name.len() >= KEY_DIGITS_MIN && hex(&key.0).starts_with(name);
+        is_prefix || policy.names.get(name) == Some(key)
+    };
+    let clients: Vec<_> = listed.into_iter().filter(is_named).collect();
+    let replica = change.replicas.iter().position(|it| it.name == name);
+    // Clients choose their own names, so a name may imitate another name or a key.
+    match (replica, &clients[..]) {
+        (Some(index), []) => drop(change.replicas.remove(index)),
+        (None, [key]) => change.policy.remove(key),
+        (None, []) if policy.clients == Allow::All => {
+            return Err(format!(
+                "no replica is named {name}. To remove a client, list the others in policy.clients, and use --to"
+            ));
+        }
+        (None, []) => {
+            return Err(format!(
+                "{name} is neither the name of a replica or client, nor the first {KEY_DIGITS_MIN} digits of a client's key: \
+                 `bts admin show` lists them"
+            ));
+        }
+        _ => {
+            return Err(format!(
+                "{name} is ambiguous: give the whole key of a client, or use --to"
+            ));
+        }
+    }
+    Ok(replica)
+}
+
+/// Adds a member. A replica gets the index of a removed one, so that the others keep theirs.
+fn add(
+    change: &mut ConfigurationChange,
+    code: &JoinCode,
+    vacant: &mut Vec<usize>,
+) -> Result<(), String> {
+    let (name, key, policy) = (code.name.clone(), code.key, &mut change.policy);
+    if !matches!(code.role, JoinRole::Replica(_))
+        && *policy.names.entry(name.clone()).or_insert(key) != key
+    {
+        return Err(format!(
+            "another client is named {name}: remove it with --remove {name}"
+        ));
+    }
+    let mut add_client = || match &mut policy.clients {
+        Allow::Keys(clients) => clients.insert(key),
+        Allow::All => false,
+    };
+    let is_new = match code.role.clone() {
+        JoinRole::Client => add_client(),
+        JoinRole::Operator => add_client() | policy.operators.insert(key),
+        JoinRole::Replica(address) => {
+            let is_new = change
+                .replicas
+                .iter()
+                .all(|it| it.key != key && it.name != name);
+            let index = vacant.pop().unwrap_or(change.replicas.len());
+            change.replicas.insert(index, Member { name, address, key });
+            is_new
+        }
+    };
+    match is_new {
+        true => Ok(()),
+        false => Err(format!("{} belongs to the cluster already", code.name)),
+    }
+}
+
+/// Describes a change, one line for each statement that it removes or adds.
+fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<String> {
+    let (old, new) = (statements(old), statements(new));
+    let removed = old.difference(&new).map(|it| format!("- {it}"));
+    let added = new.difference(&old).map(|it| format!("+ {it}"));
+    let lines: Vec<_> = removed.chain(added).collect();
+    match lines.is_empty() {
+        true => vec!["the members and their rights stay the same".into()],
+        false => lines,
+    }
+}
+
+/// Returns everything that a configuration says, as single statements.
+fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
+    let Policy {
+        spaces,
+        others,
+        clients,
+        operators,
+        approvals: _,
+        names,
+    } = &change.policy;
+    let client = |key: &PublicKey| match names.iter().find(|(_, named)| *named == key) {
+        Some((name, _)) => format!("{name}, key {}", hex(&key.0)),
+        None => hex(&key.0),
+    };
+    let mut all = BTreeSet::from([
+        format!(
+            "faults {} of {} replicas",
+            change.faults,
+            change.replicas.len()
+        ),
+        format!(
+            "approvals {} of {} operators",
+            change.policy.approvals_needed(),
+            operators.len()
+        ),
+    ]);
+    let replica = |it: &Member| {
+        format!(
+            "replica {} at {}, key {}",
+            it.name,
+            it.address,
+            hex(&it.key.0)
+        )
+    };
+    all.extend(change.replicas.iter().map(replica));
+    all.extend(
+        operators
+            .iter()
+            .map(|key| format!("operator {}", client(key))),
+    );
+    all.extend(
+        names
+            .values()
+            .filter(|key| !change.policy.admits(key))
+            .map(|key| format!("name {}", client(key))),
+    );
+    let mut list = |what: String, allow: &Allow| match allow {
+        Allow::All => all.extend([format!("{what} all")]),
+        Allow::Keys(keys) if keys.is_empty() => all.extend([format!("{what} nobody")]),
+        Allow::Keys(keys) => all.extend(keys.iter().map(|key| format!("{what} {}", client(key)))),
+    };
+    list("client".into(), clients);
+    let named = spaces
+        .iter()
+        .map(|(name, rights)| (format!("space {:?}", name.as_str()), rights));
+    for (space, SpacePolicy { insert, read, take }) in
+        named.chain([("other spaces".into(), others)])
+    {
+        for (right, allow) in [("insert", insert), ("read", read), ("take", take)] {
+            list(format!("{space}: {right}"), allow);
+        }
+    }
+    all
 }

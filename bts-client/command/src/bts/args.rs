@@ -10,6 +10,7 @@ use bts_client::text::{
 use bts_client::{Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
+use crate::admin::Admin;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
@@ -18,8 +19,6 @@ use crate::value::Ttl;
 
 /// How long `status` waits for replicas that do not answer. Attempts to connect fail after 5 seconds, with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
-/// How long `admin` waits for each replica.
-const ADMIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
   ("task", 17, 0.5, true, x"00ff")   string, integer, float, bool, bytes
@@ -164,7 +163,7 @@ pub(crate) enum Command {
     /// Compute until stdin ends; `bench --busy` starts it
     #[command(name = bts_bench::busy::COMMAND, hide = true)]
     Busy,
-    /// Reconfigure the cluster (operators only)
+    /// Show or change the replicas, clients and rights of the cluster
     #[command(subcommand)]
     Admin(Admin),
     /// Print a script that completes commands in your shell
@@ -217,35 +216,6 @@ pub(crate) struct HeldValue {
     pub(crate) new: NamedValue,
     #[command(flatten)]
     pub(crate) program: Program,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum Admin {
-    /// Replace a replica: move it to another host with a new private key, or restart it without its lost data.
-    ///
-    /// All replicas stop, and start the next configuration of the cluster with their merged data. Clients must wait, and then
-    /// need the new cluster file. If the command fails or is interrupted, run it again.
-    Replace(Replace),
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Replace {
-    /// Index of the replica to replace, such as 2 for s2
-    #[arg(long, value_name = "INDEX")]
-    pub(crate) replica: u16,
-    /// Certificate of the new replica. Omit it if the replica keeps its private key, and has only lost its data
-    #[arg(long, value_name = "FILE")]
-    pub(crate) certificate: Option<PathBuf>,
-    /// Address of the new replica, host:port [default: the old address]
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) address: Option<String>,
-    /// Replicas whose data is lost or wrong; at most as many as may be faulty
-    #[arg(long, value_name = "INDEX", value_delimiter = ',')]
-    pub(crate) lost: Vec<u16>,
-    /// Directory for the data of the replicas and the new cluster file. Keep it until the command is done [default:
-    /// replace-INDEX]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) work: Option<PathBuf>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -308,10 +278,6 @@ impl Args {
 
     pub(crate) fn status_timeout(&self) -> Duration {
         self.timeout_or(STATUS_TIMEOUT)
-    }
-
-    pub(crate) fn admin_timeout(&self) -> Duration {
-        self.timeout_or(ADMIN_TIMEOUT)
     }
 
     fn timeout_or(&self, default: Duration) -> Duration {

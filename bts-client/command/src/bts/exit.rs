@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::process::ExitCode;
 
 use bts_bench::BenchError;
-use bts_client::admin::ReplaceError;
+use bts_client::admin::AdminError;
 use bts_client::{ConfigError, ConnectError, Error};
+use bts_core::reconfiguration::InvalidChange;
 
 /// An exit code. `bts --help` explains them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,19 +96,17 @@ impl From<ConnectError> for Failure {
     }
 }
 
-impl From<ReplaceError> for Failure {
-    fn from(error: ReplaceError) -> Self {
+impl From<AdminError> for Failure {
+    fn from(error: AdminError) -> Self {
         let exit = match error {
-            ReplaceError::NoSuchReplica(_)
-            | ReplaceError::NothingChanges(_)
-            | ReplaceError::TooManyLost(..)
-            | ReplaceError::Cluster(_)
-            | ReplaceError::Done(_)
-            | ReplaceError::OtherCluster(_) => Exit::Usage,
-            ReplaceError::Unreachable(..) => Exit::Timeout,
-            ReplaceError::Refused(..)
-            | ReplaceError::OtherReconfiguration(..)
-            | ReplaceError::OtherConfiguration(..) => Exit::Refused,
+            AdminError::Invalid(InvalidChange::NotAnOperator(_)) | AdminError::Overtaken(_) => {
+                Exit::Refused
+            }
+            AdminError::Invalid(_) | AdminError::File(_) | AdminError::ClientsNotListed => {
+                Exit::Usage
+            }
+            AdminError::NoQuorum(_) | AdminError::NotStarted(_) => Exit::NoQuorum,
+            AdminError::Incomplete(_) => Exit::Timeout,
             _ => Exit::Failed,
         };
         Self::new(exit, error)
@@ -121,9 +120,10 @@ impl From<Error> for Failure {
             Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
                 Exit::Timeout
             }
-            Error::Refused { .. } | Error::Permanent { .. } | Error::WriteProtected { .. } => {
-                Exit::Refused
-            }
+            Error::Refused { .. }
+            | Error::Excluded
+            | Error::Permanent { .. }
+            | Error::WriteProtected { .. } => Exit::Refused,
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Exit::Usage,
             _ => Exit::Failed,
         };

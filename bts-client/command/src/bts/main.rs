@@ -89,7 +89,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     runtime.block_on(async {
         if let Command::Admin(command) = &args.command {
             return tokio::select! {
-                done = admin::run(&config, command, args.admin_timeout(), output) => done,
+                done = admin::run(&config, command, output) => done,
                 () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
             };
         }

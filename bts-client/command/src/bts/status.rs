@@ -18,13 +18,16 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let replicas = client.inspect(timeout).await?;
-    let size = client.config().cluster().configuration().size();
+    let size = client.cluster().configuration().size();
     let accusations = accusations(&replicas);
     let health = health(&replicas, &accusations, size.quorum(), size.weak_quorum());
     if output.json {
         output.line(&as_json(&replicas, health, size.quorum()).to_string())?;
     } else {
         output.line(&as_text(&replicas, &accusations, size.quorum()))?;
+        if let number @ 1.. = client.cluster().configuration().number() {
+            output.line(&format!("this is configuration {number} of the cluster"))?;
+        }
     }
     Ok(health)
 }
@@ -91,7 +94,7 @@ fn health(
 }
 
 const TITLES: [&str; 12] = [
-    "REPLICA", "ADDRESS", "KEY", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
+    "REPLICA", "NAME", "ADDRESS", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
     "SESSIONS", "PEERS", "REFUSED",
 ];
 
@@ -155,8 +158,8 @@ fn row(replica: &ReplicaStatus, progress: Option<Progress>) -> [String; 12] {
         |value: fn(&Report) -> String| replica.report.as_ref().map_or_else(|| "-".into(), value);
     [
         replica.replica.to_string(),
+        replica.name.clone(),
         replica.address.clone(),
-        replica.key.to_string(),
         state.into(),
         progress.map_or_else(|| "-".into(), Progress::shown),
         of(|report| {
@@ -349,9 +352,9 @@ mod tests {
         let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
         let text = as_text(&replicas, &accusations(&replicas), 3);
         let expected = "\
-REPLICA  ADDRESS        KEY       STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
-s0       10.0.0.0:7400  00000000  ok           cut off  0.1.0    1m1s  12       0        0         0      0
-s1       10.0.0.1:7400  01010101  unreachable  -        -        -     -        -        -         -      -
+REPLICA  NAME       ADDRESS        STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
+s0       replica-0  10.0.0.0:7400  ok           cut off  0.1.0    1m1s  12       0        0         0      0
+s1       replica-1  10.0.0.1:7400  unreachable  -        -        -     -        -        -         -      -
 s1: unreachable: the peer does not answer
 s1 relayed forged messages: seen by s0 (7)";
         assert_eq!(text, expected);

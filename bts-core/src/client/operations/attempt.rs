@@ -95,6 +95,17 @@ impl Attempt {
         }
     }
 
+    /// Begins again in the next configuration. The old proof of a replacement is invalid there, but all replicas begin with the
+    /// replacement.
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        let content = self.content.take().filter(|_| self.take.id.version() == 0);
+        let holders: Vec<_> = step.everyone().collect();
+        *self = Self {
+            began: self.began,
+            ..Self::begin(step, content, self.take.clone(), &holders)
+        };
+    }
+
     pub(super) fn owns(&self, request: RequestId) -> bool {
         request == self.request
     }

@@ -44,6 +44,12 @@ impl CompareAndSwap {
         }
     }
 
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        if let Self::Taking(take) = self {
+            take.restart(step);
+        }
+    }
+
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,

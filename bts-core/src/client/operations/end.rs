@@ -1,4 +1,4 @@
-//! Ends sessions: the client's own when it closes, and those of crashed clients with the same client key. A working client
+//! Ends sessions: the client's own when it closes, and those of crashed clients with the same client key. A working client
 //! is connected to `n-f` replicas, so any `q` replicas include a correct one that sees it. So if `q` replicas have not seen a
 //! session for a minute, its client has crashed or is disconnected.
 
@@ -51,6 +51,10 @@ impl EndSessions {
         self.unsigned -= 1;
         let request = step.ask_all(ClientBody::EndSession(end));
         self.sent.insert(request, ReplicaSet::default());
+    }
+
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.own);
     }
 
     pub(super) fn on_reply(

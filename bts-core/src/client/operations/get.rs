@@ -31,6 +31,10 @@ impl Get {
         }
     }
 
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.id.clone());
+    }
+
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,

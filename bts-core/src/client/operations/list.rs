@@ -60,6 +60,10 @@ impl List {
         list
     }
 
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.space.clone(), self.template.clone());
+    }
+
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,

@@ -158,6 +158,21 @@ impl Operation {
         }
     }
 
+    /// Continues with the replicas of the next configuration. No answer of the old ones counts any more.
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        match self {
+            Self::Out(out) => out.restart(step),
+            Self::Read(read) => read.restart(step),
+            Self::Take(take) => take.restart(step),
+            Self::List(list) => list.restart(step),
+            Self::Inspect(inspect) => *inspect = Inspect::begin(step),
+            Self::End(end) => end.restart(step),
+            Self::Get(get) => get.restart(step),
+            Self::CompareAndSwap(swap) => swap.restart(step),
+            Self::Watch(watch) => watch.restart(step),
+        }
+    }
+
     pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         match self {
             Self::Out(_) => Cancelled::Ended(Outcome::Unknown),

@@ -13,8 +13,8 @@ use crate::message::{ClientBody, ReplyBody};
 #[derive(Debug)]
 pub(in crate::client) struct Out {
     id: EntryId,
-    /// The hash of the entry, once it is signed.
-    hash: Option<ContentHash>,
+    /// The entry and its hash, once it is signed.
+    signed: Option<(SignedBytes, ContentHash)>,
     acknowledged: ReplicaSet,
     refusals: Refusals,
 }
@@ -28,7 +28,7 @@ impl Out {
     ) -> Result<Self, IllFormed> {
         Ok(Self {
             id: step.sign_entry(space, new)?,
-            hash: None,
+            signed: None,
             acknowledged: ReplicaSet::default(),
             refusals: Refusals::default(),
         })
@@ -36,12 +36,16 @@ impl Out {
 
     pub(super) fn on_signed(&mut self, step: &mut Step<'_>, entry: SignedBytes) {
         let context = step.shared.options.configuration.signing_context();
-        self.hash = Some(ContentHash(context.leaf(
-            Kind::Entry,
-            &entry.signer,
-            &entry.payload,
-        )));
+        let hash = ContentHash(context.leaf(Kind::Entry, &entry.signer, &entry.payload));
+        self.signed = Some((entry.clone(), hash));
         step.ask_all(ClientBody::Out { entry });
+    }
+
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        (self.acknowledged, self.refusals) = Default::default();
+        if let Some((entry, _)) = self.signed.take() {
+            self.on_signed(step, entry);
+        }
     }
 
     pub(super) fn on_reply(
@@ -55,9 +59,8 @@ impl Out {
             ReplyBody::Ack => {
                 self.acknowledged.insert(from);
                 let is_done = self.acknowledged.len() >= size.quorum();
-                self.hash
-                    .filter(|_| is_done)
-                    .map(|hash| Outcome::Written(self.id.clone(), hash))
+                let (_, hash) = self.signed.as_ref().filter(|_| is_done)?;
+                Some(Outcome::Written(self.id.clone(), *hash))
             }
             ReplyBody::Refused(refused) => {
                 let fact = self.refusals.count(from, refused, size);

@@ -38,6 +38,13 @@ impl PendingTake {
         }
     }
 
+    /// Sends the same Take to the replicas of the next configuration. It may have won in the old one.
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        if let Self::Sent(attempt) = self {
+            attempt.restart(step);
+        }
+    }
+
     /// Returns the attempt, once the Take was sent.
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match self {

@@ -105,6 +105,12 @@ impl Reading {
         }
     }
 
+    /// Begins the same read again, without any candidates.
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        *self = Self::begin(step, space.clone(), template.clone(), self.mode);
+    }
+
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         self.began = step.now;
@@ -389,6 +395,10 @@ impl Read {
         let mode = if wait { ReadMode::Rd } else { ReadMode::Rdp };
         let reading = Reading::begin(step, space, template, mode);
         Self { reading }
+    }
+
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        self.reading.restart(step);
     }
 
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {

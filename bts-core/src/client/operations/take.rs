@@ -68,6 +68,19 @@ impl Take {
         }
     }
 
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        self.prefetch.restart();
+        self.refused.clear();
+        self.reading.restart(step);
+        if self.is_cancelled {
+            self.reading.close(step);
+        }
+        match &mut self.stage {
+            Stage::Taking(take, _) => take.restart(step),
+            Stage::Choosing | Stage::Declining(_) => self.stage = Stage::Choosing,
+        }
+    }
+
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,

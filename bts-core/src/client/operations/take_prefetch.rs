@@ -66,6 +66,10 @@ impl TakePrefetch {
         }
     }
 
+    pub(super) fn restart(&mut self) {
+        (self.began_with, self.next) = (None, None);
+    }
+
     /// Returns whether a reply to this request contains candidates for the next takes.
     pub(super) fn owns(&self, request: RequestId) -> bool {
         self.next.as_ref().is_some_and(|next| next.owns(request))

@@ -10,6 +10,7 @@ use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::ids::{ReplicaId, RequestId};
 use crate::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use crate::quorum::reached_by;
 use crate::time::{Span, Time};
 
 /// How long the start of a watch waits for the other replicas after `q` have answered. A later answer counts as a gap.
@@ -34,6 +35,8 @@ pub(in crate::client) struct Watch {
     /// When the watch starts at the latest. `None` until `q` replicas have answered.
     starts_at: Option<Time>,
     has_started: bool,
+    /// Whether the watch had started in an earlier configuration.
+    is_resumed: bool,
     tally: WatchTally,
     unconsumed: usize,
     refusals: Refusals,
@@ -62,10 +65,21 @@ impl Watch {
             journals: BTreeMap::new(),
             starts_at: None,
             has_started: false,
+            is_resumed: false,
             tally: WatchTally::new(step.size()),
             unconsumed: 0,
             refusals: Refusals::default(),
         }
+    }
+
+    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed changes.
+    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+        let is_resumed = self.has_started || self.is_resumed;
+        *self = Self {
+            is_resumed,
+            unconsumed: self.unconsumed,
+            ..Self::begin(step, self.first.clone(), self.with_existing && !is_resumed)
+        };
     }
 
     pub(super) fn on_reply(
@@ -97,7 +111,10 @@ impl Watch {
                 return wake.at(starts_at);
             }
             self.has_started = true;
-            self.tally.events.push(WatchEvent::Started);
+            self.tally.events.push(match self.is_resumed {
+                true => WatchEvent::Missed,
+                false => WatchEvent::Started,
+            });
         }
         let lagging = Time::ZERO + step.now.since(Time::ZERO + LAG_MAX);
         self.tally.advance(self.read_by_quorum(step).max(lagging));
@@ -200,11 +217,7 @@ impl Watch {
 
     /// Returns the time up to which the client has read the journals of `q` replicas.
     fn read_by_quorum(&self, step: &Step<'_>) -> Time {
-        let mut times: Vec<_> = self.journals.values().map(|it| it.read_until).collect();
-        times.sort_unstable();
-        times
-            .into_iter()
-            .nth_back(step.size().quorum() - 1)
-            .unwrap_or_default()
+        let times = self.journals.values().map(|it| it.read_until);
+        reached_by(step.size().quorum(), times).unwrap_or_default()
     }
 }

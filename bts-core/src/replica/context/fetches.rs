@@ -26,7 +26,7 @@ struct Fetch {
     by: Principal,
     tries: u32,
     again_at: Time,
-    /// The `Forgotten` answers to this fetch. `on_forgotten.rs` counts them.
+    /// The `Forgotten` answers to this fetch. `apply.rs` counts them.
     forgotten: ForgottenClaims,
 }
 

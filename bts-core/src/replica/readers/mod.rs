@@ -99,7 +99,7 @@ impl Readers {
         }
     }
 
-    /// Disconnects a session. It still counts as present for the time `lingers`.
+    /// Disconnects a session. It still counts as present for the time `lingers`.
     pub(super) fn leave(&mut self, client: ClientRef, now: Time, lingers: Span) {
         self.disconnect(client, now);
         let left = self.left.entry(client.key).or_default();

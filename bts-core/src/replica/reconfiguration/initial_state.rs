@@ -1,4 +1,4 @@
-//! The initial state of the next configuration, as the records of a log. Votes of the old configuration are not valid in
+//! The initial state of the next configuration, as the records of a log. Votes of the old configuration are not valid in
 //! the next one. Instead, each decision contains a path in a Merkle tree whose root is part of the new configuration. So replicas
 //! can verify old decisions without knowing earlier configurations.
 
@@ -20,17 +20,10 @@ use crate::verified::Verified;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialState {
     /// Root of the Merkle tree over the decisions of earlier configurations. It becomes part of the next
-    /// [`Configuration`](crate::configuration::Configuration::decisions_root).
+    /// configuration's [`Genesis`](crate::configuration::Genesis).
     pub decisions_root: Digest,
-    /// Hash of the encoded records, in order.
-    pub hash: Digest,
     /// The log that each replica begins with, numbered from 1.
     pub records: Vec<Record>,
-}
-
-/// Starts the hash of an initial state. Its parts are the encoded records.
-pub fn state_hasher() -> Hasher {
-    Hasher::new(Domain::Genesis).part(b"state")
 }
 
 impl InitialState {
@@ -45,7 +38,7 @@ impl InitialState {
             .map(|one| context.carried_leaf(one))
             .collect();
         let (decisions_root, paths) = match leaves.is_empty() {
-            true => (Hasher::new(Domain::Genesis).finish(), Vec::new()),
+            true => (Hasher::new(Domain::Reconfiguration).finish(), Vec::new()),
             false => batch::build(&leaves),
         };
         let proven = takes.values().zip(statements).zip(paths);
@@ -69,13 +62,11 @@ impl InitialState {
                 records.push(Record::Entry(entry.signed().clone(), None));
             }
         }
+        records.extend(merged.ended.values().cloned().map(Record::Ended));
         let settled = merged.settled.iter();
         records.extend(settled.map(|(session, below)| Record::Settled(*session, *below)));
-        let encoded = records.iter().map(codec::encode);
-        let hasher = encoded.fold(state_hasher(), |hasher, record| hasher.part(&record));
         Self {
             decisions_root,
-            hash: hasher.finish(),
             records,
         }
     }

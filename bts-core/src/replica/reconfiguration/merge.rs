@@ -1,4 +1,4 @@
-//! Merges snapshots into one state, which depends only on the snapshots. docs/protocol-extensions.md has the rules.
+//! Merges snapshots into one state, which depends only on the snapshots. docs/protocol-extensions.md has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,25 +6,24 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::snapshot::Snapshot;
+use crate::configuration::{Configuration, Policy};
 use crate::consensus::choose::{ReportedVotes, forced};
-use crate::content::{DecidedTake, HeldContent, TakePayload};
-use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, TakeNumber};
-use crate::quorum::ClusterSize;
+use crate::content::{ContentProof, DecidedTake, HeldContent, TakePayload};
+use crate::crypto::sign::SignedBytes;
+use crate::ids::{ClientRef, ContentHash, EntryId, TakeNumber};
+use crate::quorum::{ClusterSize, reached_by};
 use crate::replica::ranges::{RemovedRanges, WriterSession};
 use crate::verified::Verified;
 
 /// Why snapshots cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MergeError {
-    /// There is no snapshot of a replica that is not marked as lost.
-    #[error("the data of replica {} is missing: fetch it, or add --lost {}", .0.0, .0.0)]
-    Missing(ReplicaId),
-    /// There are two snapshots of a replica, or one of a replica that is marked as lost.
-    #[error("the data of replica {} occurs twice", .0.0)]
-    Twice(ReplicaId),
-    /// More than `f` replicas are marked as lost.
-    #[error("{0} replicas are marked as lost, which is more than may be faulty")]
-    TooManyLost(usize),
+    /// There are snapshots of fewer than `P` replicas, or two of one replica.
+    #[error("a merge needs one snapshot each of at least n-f replicas")]
+    TooFew,
+    /// The snapshots do not show whether this entry was removed. Further snapshots will.
+    #[error("too few snapshots show whether entry {0} was removed")]
+    UnconfirmedRemoval(EntryId),
     /// There are two decisions about one version of an entry, or a prepared certificate without its Take. So more than `f`
     /// replicas are faulty.
     #[error(
@@ -48,6 +47,8 @@ pub struct MergedState {
     pub swapped: BTreeSet<EntryId>,
     /// For sessions that won one of these Takes, the number below which all their Takes are settled.
     pub settled: BTreeMap<ClientRef, TakeNumber>,
+    /// The signed ends of sessions.
+    pub ended: BTreeMap<ClientRef, SignedBytes>,
 }
 
 impl MergedState {
@@ -86,49 +87,25 @@ impl MergedState {
     }
 }
 
-/// Merges the snapshots of all replicas except those in `lost`, which count among the `f` faulty replicas.
-pub fn merge(
-    size: ClusterSize,
-    snapshots: &[Snapshot],
-    lost: &BTreeSet<ReplicaId>,
-) -> Result<MergedState, MergeError> {
-    let snapshots = in_order(size, snapshots, lost)?;
+/// Merges the snapshots of at least `P` replicas of the configuration that ends.
+pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedState, MergeError> {
+    let by_replica: BTreeMap<_, _> = snapshots.iter().map(|it| (it.replica(), *it)).collect();
+    if by_replica.len() != snapshots.len() || snapshots.len() < ending.size().promise_quorum() {
+        return Err(MergeError::TooFew);
+    }
     let mut merge = Merge {
-        size,
-        snapshots,
+        size: ending.size(),
+        snapshots: by_replica.into_values().collect(),
         merged: MergedState::default(),
     };
     merge.collect_decisions()?;
     merge.recover_instances()?;
-    merge.collect_written();
+    merge.find_removed()?;
+    merge.collect_written(ending.policy());
     merge.find_swapped();
-    merge.find_removed();
     merge.find_settled();
+    merge.collect_ends(ending.policy());
     Ok(merge.merged)
-}
-
-fn in_order<'a>(
-    size: ClusterSize,
-    snapshots: &'a [Snapshot],
-    lost: &BTreeSet<ReplicaId>,
-) -> Result<Vec<&'a Snapshot>, MergeError> {
-    if lost.len() > size.faults() {
-        return Err(MergeError::TooManyLost(lost.len()));
-    }
-    let mut by_replica = BTreeMap::new();
-    for snapshot in snapshots {
-        let replica = snapshot.replica();
-        if lost.contains(&replica) || by_replica.insert(replica, snapshot).is_some() {
-            return Err(MergeError::Twice(replica));
-        }
-    }
-    let mut replicas = (0..).map(ReplicaId).take(size.replicas());
-    let missing =
-        |replica: &ReplicaId| !by_replica.contains_key(replica) && !lost.contains(replica);
-    match replicas.find(missing) {
-        Some(replica) => Err(MergeError::Missing(replica)),
-        None => Ok(by_replica.into_values().collect()),
-    }
 }
 
 struct Merge<'a> {
@@ -140,8 +117,6 @@ struct Merge<'a> {
 
 impl Merge<'_> {
     /// Returns whether `f+1` replicas claim that the entry was removed, without the decision. Up to `f` claims may all be lies.
-    /// If the entry was removed, `n-f` replicas had logged the decision before any replica deleted it. At least `n-2f >= f+1` of
-    /// these are correct and have sent a snapshot, which contains the decision or the claim.
     fn is_removed(&self, id: &EntryId) -> bool {
         let claims = self
             .snapshots
@@ -205,16 +180,21 @@ impl Merge<'_> {
         Ok(())
     }
 
-    fn collect_written(&mut self) {
-        for content in self
-            .snapshots
-            .iter()
-            .flat_map(|snapshot| snapshot.written())
-        {
+    /// Keeps a content of version 0 if the policy allows it, or if `f+1` snapshots hold it. The second case preserves the entries
+    /// of excluded clients.
+    fn collect_written(&mut self, policy: &Policy) {
+        let snapshots = self.snapshots.iter();
+        for content in snapshots.clone().flat_map(|snapshot| snapshot.written()) {
             let key = (content.id.clone(), content.hash);
             let is_known = self.merged.written.contains_key(&key);
             let is_taken = self.merged.last_take(&content.id).is_some();
-            if !is_known && !is_taken && !self.is_removed(&content.id) {
+            if is_known || is_taken || self.is_removed(&content.id) {
+                continue;
+            }
+            let is_allowed =
+                matches!(&content.proof, ContentProof::Entry(entry) if policy.allows_entry(entry));
+            let holders = snapshots.clone().filter(|it| it.holds(&key.0, &key.1));
+            if is_allowed || holders.count() >= self.size.weak_quorum() {
                 self.merged.written.insert(key, content);
             }
         }
@@ -243,22 +223,46 @@ impl Merge<'_> {
                 .snapshots
                 .iter()
                 .map(|snapshot| snapshot.settled(&winner));
-            let mut numbers: Vec<_> = numbers.collect();
-            numbers.sort_by(|one, other| other.cmp(one));
-            let known = numbers.get(self.size.faults()).copied();
+            let known = reached_by(self.size.weak_quorum(), numbers);
             if let Some(below) = known.filter(|below| *below > TakeNumber(0)) {
                 self.merged.settled.insert(winner, below);
             }
         }
     }
 
-    fn find_removed(&mut self) {
-        let claims: Vec<_> = self
-            .snapshots
-            .iter()
-            .map(|snapshot| snapshot.removed())
-            .collect();
+    /// Keeps the ends of sessions. One snapshot suffices, because the client key has signed each end. A session that continued
+    /// would not learn of its wins, because replicas forget the decisions of an ended session at once.
+    fn collect_ends(&mut self, policy: &Policy) {
+        let ends = self.snapshots.iter().flat_map(|snapshot| &snapshot.ends);
+        for (session, end) in ends.filter(|(session, _)| policy.admits(&session.key)) {
+            self.merged
+                .ended
+                .entry(*session)
+                .or_insert_with(|| end.clone());
+        }
+    }
+
+    /// Finds the entries that `f+1` snapshots report as removed. Fails if a claim is neither confirmed nor refuted.
+    fn find_removed(&mut self) -> Result<(), MergeError> {
+        let claims: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &claims);
+        let mut ended = removed.clone();
+        // A recovered Take confirms no claim: a replica that has forgotten the decision has dropped its votes too, so the
+        // remaining votes may favor the loser.
+        let decided = self.merged.decided.iter();
+        for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
+            let (session, seq) = WriterSession::of(id);
+            ended.insert_range(&session, seq.0, seq.0);
+        }
+        let unrefuted =
+            RemovedRanges::in_at_least(self.size.removal_claims_min(claims.len()), &claims);
+        for (session, ranges) in unrefuted.into_ranges() {
+            let gaps = |(first, last)| ended.gaps(&session, first, last);
+            if let Some((seq, _)) = ranges.into_iter().flat_map(gaps).next() {
+                return Err(MergeError::UnconfirmedRemoval(session.id(seq)));
+            }
+        }
         self.merged.removed = removed.into_ranges().collect();
+        Ok(())
     }
 }

@@ -1,12 +1,31 @@
-//! Reconfiguration: merges *snapshots*, the signed logs of all replicas, into the initial state of the next
-//! configuration. This module only computes states. `bts-client` stops the replicas and transfers the data.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy.
+//!
+//! | step | file |
+//! |---|---|
+//! | Operators approve a change. | `change.rs` |
+//! | The replicas stop, and exchange snapshots of their write-ahead logs. | `snapshot.rs`, `snapshots.rs` |
+//! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `initial_state.rs` |
+//! | The replicas agree on one change and one initial state. | `agreement.rs` |
+//! | The new replicas fetch this state, and start. | `files.rs` |
+//!
+//! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](super::Replica), which knows
+//! nothing about changes: the driver stops it, and starts another one.
 
+mod agreement;
+mod change;
+mod effects;
+mod files;
 mod initial_state;
 mod merge;
+mod reconfigurer;
 mod snapshot;
-mod status;
+mod snapshots;
 
-pub use initial_state::{InitialState, state_hasher};
+pub use agreement::{Ballots, Proposal};
+pub use change::{ConfigurationChange, InvalidChange, SignedChange, Successor, Transition};
+pub use effects::{Action, Condition, Input, Outputs, Reply, Request, StoppedStatus};
+pub use files::{FileName, FileOp, PART_BYTES, decode_records, encode_records};
+pub use initial_state::InitialState;
 pub use merge::{MergeError, MergedState, merge};
-pub use snapshot::{InvalidSnapshot, Snapshot, SnapshotPayload, sign_snapshot};
-pub use status::{WrongStatus, check_status};
+pub use reconfigurer::{Reconfigurer, Stored};
+pub use snapshot::{InvalidSnapshot, Snapshot, SnapshotReader, sign_snapshot};

@@ -24,7 +24,6 @@ impl DurableState {
     /// Returns how a replay treats a change, or an error if the change contradicts the records before it. Obsolete records are
     /// deleted one by one, so any of them may be missing.
     pub(in crate::replica) fn admits(&self, change: &Change) -> Result<Admitted, Conflict> {
-        self.has_not_stopped()?;
         match change {
             Change::Entry(content, _) => self.undecided(&content.id).map(|_| Admitted::Fits),
             Change::FirstVote(take) => {
@@ -58,17 +57,14 @@ impl DurableState {
             }
             Change::Decided(decided) => self.undecided(decided.id()).map(|_| Admitted::Fits),
             Change::Expired(id, hash) if !self.holds(id, hash) => Ok(Admitted::Leftover),
-            Change::Expired(..)
-            | Change::Forgot(..)
-            | Change::Settled(..)
-            | Change::Ended(_)
-            | Change::Stopped(_) => Ok(Admitted::Fits),
+            Change::Expired(..) | Change::Forgot(..) | Change::Settled(..) | Change::Ended(_) => {
+                Ok(Admitted::Fits)
+            }
         }
     }
 
     /// Returns how a replay treats a content of this entry.
     pub(in crate::replica) fn admits_entry(&self, id: &EntryId) -> Result<Admitted, Conflict> {
-        self.has_not_stopped()?;
         self.undecided(id).map(|_| Admitted::Fits)
     }
 
@@ -77,13 +73,6 @@ impl DurableState {
         match self.is_removed(id) {
             true => Err("its entry had already been removed"),
             false => Ok(self.acceptor(id)),
-        }
-    }
-
-    fn has_not_stopped(&self) -> Result<(), Conflict> {
-        match self.stopped {
-            Some(_) => Err("the replica had already stopped"),
-            None => Ok(()),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Ended and unended sessions. A session is *unended* if it has not ended and the replica keeps decisions that it won,
+//! Ended and unended sessions. A session is *unended* if it has not ended and the replica keeps decisions that it won,
 //! whether it is connected or not. The replica remembers the end of a session while it keeps a decision that the session won. It
 //! also remembers the latest 64 other ends of each client key.
 

@@ -35,6 +35,8 @@ struct RangeRecords {
 pub(super) struct Removed {
     /// Kept decisions by version 0 of the entry, and by the version that was taken.
     kept: IdMap<BTreeMap<u64, Kept>>,
+    /// The keys of `kept` in the order of ids. With them, a wide range of counters costs no more than a narrow one.
+    in_order: BTreeSet<EntryId>,
     by_number: BTreeMap<Lsn, EntryId>,
     /// Winners of kept decisions, with the numbers of their Takes and of the records.
     won: BTreeSet<(ClientRef, TakeNumber, Lsn)>,
@@ -73,6 +75,9 @@ impl Removed {
             forgot: ReplicaSet::default(),
         };
         let versions = self.kept.get_or_insert_with(&id.at(0), BTreeMap::new);
+        if versions.is_empty() {
+            self.in_order.insert(id.at(0));
+        }
         versions.insert(id.version(), kept);
     }
 
@@ -115,6 +120,7 @@ impl Removed {
         let kept = versions.remove(&id.version())?;
         if versions.is_empty() {
             self.kept.remove(&id.at(0));
+            self.in_order.remove(&id.at(0));
         }
         self.by_number.remove(&kept.lsn);
         let take = kept.decided.take();
@@ -144,7 +150,8 @@ impl Removed {
         session: &WriterSession,
         seqs: RangeInclusive<u64>,
     ) -> Vec<EntryId> {
-        self.kept.written_within(session, seqs)
+        let ids = session.id(*seqs.start())..=session.id(*seqs.end());
+        self.in_order.range(ids).cloned().collect()
     }
 
     /// Notes a record that contains new ranges.

@@ -20,7 +20,7 @@ pub(crate) enum Command {
         /// Join as a replica that others reach at this address [default: as a client].
         #[arg(long, value_name = "HOST:PORT")]
         replica: Option<String>,
-        /// Join as a client that may replace replicas. All owners must trust it with their data.
+        /// Join as a client that also approves changes of the cluster. A majority of the operators must agree.
         #[arg(long, conflicts_with = "replica")]
         operator: bool,
     },
@@ -90,7 +90,7 @@ fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
         .iter()
         .any(|code| code.role == JoinRole::Operator)
     {
-        println!("operator none: nobody can ever replace a replica");
+        println!("operator none: nobody can ever change the cluster");
     }
     println!("faults   {}", checked.faults);
     match checked.has_restrictions {

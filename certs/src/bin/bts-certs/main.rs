@@ -3,187 +3,27 @@
 //! For each new member, it prints a line to stdout: name, role and public key in hexadecimal. Everything else goes to stderr. The
 //! exit code is 2 for wrong arguments or input, and 1 for other errors.
 
+mod args;
 mod join;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use bts_certs::deployment::{DeploymentPlan, add_client_settings, create_deployment};
+use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment};
 use bts_certs::directory::{self, ClusterPlan, DirectoryError, Existing};
 use bts_certs::join::JoinError;
-use bts_certs::{Authority, Description, IssueError, Subject, SubjectError, Validity};
+use bts_certs::{
+    Authority, Description, IssueError, JoinCode, JoinRole, Subject, SubjectError, Validity,
+};
+use bts_core::ids::PublicKey;
 use bts_link::{CertificateError, Identity};
-use clap::{Args, Parser, Subcommand};
+use clap::Parser;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
 
-/// Makes and shows the certificates of a BTS deployment.
-///
-/// If one administrator runs all hosts, use `cluster`: an authority then issues all certificates. If the hosts have several
-/// owners, use `join`, `combine` and `check`: each owner then makes its own private keys.
-#[derive(Parser)]
-#[command(name = "bts-certs", version)]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Make a certificate authority: ca.crt and ca.key.
-    Ca {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        /// Days until the certificate expires.
-        #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u16).range(1..))]
-        days: u16,
-        /// Replace an existing authority. All certificates that it has issued become useless.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Make private key and certificate of a replica: replica-<index>.crt and .key.
-    Replica {
-        /// Directory of the authority.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        #[command(flatten)]
-        replica: ReplicaArgs,
-        #[command(flatten)]
-        options: Options,
-    },
-    /// Make the private key, certificate and settings of a client: <name>.key, .crt and .toml.
-    Client {
-        /// Directory of the authority.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        /// Name of the client.
-        #[arg(long)]
-        name: String,
-        #[command(flatten)]
-        options: Options,
-    },
-    /// Make a whole deployment: authority, private keys, certificates, and the settings of every member.
-    ///
-    /// If the replicas run on different hosts, specify --addresses. Each host needs ca.crt, cluster.toml and the three files of
-    /// its member, but not ca.key.
-    Cluster {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        /// Number of replicas.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-        replicas: u32,
-        /// Names of the clients.
-        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-        clients: Vec<String>,
-        /// Name of the client that may use `bts admin` to replace replicas. "" for none.
-        #[arg(long, value_name = "NAME", default_value = "operator")]
-        operator: String,
-        /// Host names and IP addresses to include in the certificate of every replica.
-        #[arg(
-            long = "host",
-            value_name = "HOST,...",
-            value_delimiter = ',',
-            default_value = "localhost,127.0.0.1,::1"
-        )]
-        hosts: Vec<String>,
-        #[command(flatten)]
-        place: PlaceArgs,
-        #[command(flatten)]
-        options: Options,
-    },
-    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The key
-    /// stays here.
-    Request {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        /// Name of the member.
-        #[arg(long)]
-        name: String,
-        /// Replace files that exist, also the private key. A replica with a new private key is a new member.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Issue the certificate for a request: <name>.crt. Only the public key of the request is used.
-    SignRequest {
-        /// Directory of the authority.
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-        /// The request in PEM.
-        request: PathBuf,
-        #[command(flatten)]
-        member: MemberArgs,
-        #[command(flatten)]
-        options: Options,
-    },
-    /// Show role, name, public key, validity, hosts and issuer of a certificate.
-    Show {
-        /// The certificate in PEM.
-        file: PathBuf,
-    },
-    #[command(flatten)]
-    Join(join::Command),
-}
-
-#[derive(Args)]
-struct ReplicaArgs {
-    /// Index of the replica in the cluster, from 0.
-    #[arg(long)]
-    index: u32,
-    /// Host names and IP addresses of the replica, without port.
-    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
-    hosts: Vec<String>,
-}
-
-#[derive(Args)]
-struct PlaceArgs {
-    /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
-    #[arg(long, value_name = "F")]
-    faults: Option<usize>,
-    /// Addresses of the replicas, in order.
-    #[arg(
-        long,
-        value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        conflicts_with = "base_port"
-    )]
-    addresses: Vec<String>,
-    /// Without --addresses, the replicas listen on 127.0.0.1, on this port and the following ones.
-    #[arg(long, value_name = "PORT", default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..))]
-    base_port: u16,
-}
-
-#[derive(Args)]
-struct MemberArgs {
-    /// Index of the replica that gets the certificate.
-    #[arg(long, required_unless_present = "name", conflicts_with = "name")]
-    index: Option<u32>,
-    /// Host names and IP addresses of the replica, without port.
-    #[arg(
-        long = "host",
-        value_name = "HOST,...",
-        value_delimiter = ',',
-        conflicts_with = "name"
-    )]
-    hosts: Vec<String>,
-    /// Name of the client that gets the certificate.
-    #[arg(long)]
-    name: Option<String>,
-}
-
-#[derive(Args)]
-struct Options {
-    /// Days until the certificates expire. They never outlive the authority's certificate.
-    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
-    days: u16,
-    /// Replace files that exist.
-    #[arg(long)]
-    force: bool,
-}
+use args::{Cli, Command, Options};
 
 /// Why the command failed. This determines the exit code.
 #[derive(Debug, thiserror::Error)]
@@ -229,38 +69,43 @@ fn run(command: Command) -> Result<(), Failure> {
             folder,
             replica,
             options,
-        } => add(
-            &folder,
-            &Subject::replica(replica.index, &replica.hosts)?,
-            &options,
-        ),
+        } => {
+            let subject = Subject::replica(replica.index, &replica.hosts)?;
+            add(
+                &folder,
+                &subject,
+                replica.address.map(JoinRole::Replica),
+                &options,
+            )
+        }
         Command::Client {
             folder,
             name,
+            operator,
             options,
         } => {
-            add(&folder, &Subject::client(&name)?, &options)?;
-            Ok(add_client_settings(&folder, &name)?)
+            let role = if operator {
+                JoinRole::Operator
+            } else {
+                JoinRole::Client
+            };
+            add(&folder, &Subject::client(&name)?, Some(role), &options)
         }
         Command::Cluster {
             folder,
             replicas,
             clients,
-            operator,
+            mut operators,
             hosts,
             place,
             options,
         } => {
-            let mut clients: Vec<_> = clients.into_iter().filter(|n| !n.is_empty()).collect();
-            if !operator.is_empty() && !clients.contains(&operator) {
-                clients.push(operator.clone());
-            }
-            let operators = vec![operator];
+            operators.retain(|name| !name.is_empty());
             let validity = options.validity();
             let members = ClusterPlan {
                 replicas,
                 hosts,
-                clients,
+                clients: with_operators(clients, &operators),
                 authority_validity: validity,
                 validity,
             };
@@ -278,9 +123,17 @@ fn run(command: Command) -> Result<(), Failure> {
             member,
             options,
         } => sign_request(&folder, &request, &member.subject()?, &options),
+        Command::Renew { folder, days } => renew(&folder, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
     }
+}
+
+/// Returns the names of all clients, each once. Operators are clients too.
+fn with_operators(mut clients: Vec<String>, operators: &[String]) -> Vec<String> {
+    clients.retain(|name| !name.is_empty() && !operators.contains(name));
+    clients.extend_from_slice(operators);
+    clients
 }
 
 fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure> {
@@ -292,16 +145,26 @@ fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure
     Ok(())
 }
 
-fn add(folder: &Path, subject: &Subject, options: &Options) -> Result<(), Failure> {
+/// Issues a certificate. If the role is known, also writes the settings, and says how to add the member to a running cluster.
+fn add(
+    folder: &Path,
+    subject: &Subject,
+    role: Option<JoinRole>,
+    options: &Options,
+) -> Result<(), Failure> {
     let authority = directory::open_authority(folder)?;
-    let existing = existing(options.force);
-    print(&directory::add_member(
-        folder,
-        &authority,
-        subject,
-        options.validity(),
-        existing,
-    )?);
+    let (validity, existing) = (options.validity(), existing(options.force));
+    let identity = directory::add_member(folder, &authority, subject, validity, existing)?;
+    print(&identity);
+    if let Some(role) = role {
+        let (name, key) = (identity.name, PublicKey(identity.key));
+        let code = JoinCode { role, name, key };
+        add_settings(folder, &code)?;
+        eprintln!("its certificate is valid for at most {} days", options.days);
+        eprintln!(
+            "to add it to a running cluster, the operators run\n    bts admin change --add {code}"
+        );
+    }
     Ok(())
 }
 
@@ -315,6 +178,16 @@ fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<()
          \x20   bts-replica --config {folder}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
         plan.members.replicas, plan.faults,
+    );
+    Ok(())
+}
+
+fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
+    bts_certs::renew(folder, Validity::days(days))?
+        .iter()
+        .for_each(print);
+    eprintln!(
+        "copy ca.crt and each certificate to its host, and restart the members one after the other"
     );
     Ok(())
 }
@@ -390,40 +263,6 @@ fn hint(failure: &Failure) -> &'static str {
     match failure {
         Failure::Folder(DirectoryError::Exists(_)) => " (--force replaces it)",
         _ => "",
-    }
-}
-
-impl PlaceArgs {
-    fn plan(self, members: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
-        let ports = self.base_port..=u16::MAX;
-        let local = ports.map(|port| format!("127.0.0.1:{port}"));
-        let addresses = match self.addresses.as_slice() {
-            [] => local.take(members.replicas as usize).collect(),
-            _ => self.addresses,
-        };
-        let faults_max = members.replicas.saturating_sub(1) / 3;
-        DeploymentPlan {
-            faults: self.faults.unwrap_or(faults_max as usize),
-            addresses,
-            members,
-            operators,
-            in_memory: false,
-        }
-    }
-}
-
-impl MemberArgs {
-    fn subject(&self) -> Result<Subject, SubjectError> {
-        match (self.index, &self.name) {
-            (Some(index), _) => Subject::replica(index, &self.hosts),
-            (None, name) => Subject::client(name.as_deref().unwrap_or_default()),
-        }
-    }
-}
-
-impl Options {
-    fn validity(&self) -> Validity {
-        Validity::days(self.days)
     }
 }
 

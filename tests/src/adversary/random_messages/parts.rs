@@ -442,7 +442,7 @@ impl RandomMessages<'_> {
             4 => Refused::Starting,
             5 => Refused::NoRoom(why),
             6 => Refused::Forged(why),
-            7 => Refused::Ended,
+            7 => Refused::Excluded,
             _ => Refused::TooManySessions,
         }
     }

@@ -91,7 +91,7 @@ pub(crate) struct WorkOptions {
     jobs: Option<NonZeroUsize>,
     /// Heartbeat timeout in seconds. If a worker stops responding, others get its tasks after one to two timeouts, or after up to
     /// twelve if most workers stop at once
-    #[arg(long = "lease", value_name = "SECONDS", default_value = "30", value_parser = seconds)]
+    #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     heartbeat_timeout: Duration,
     /// Attempts per task, including the first
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]

@@ -1,0 +1,378 @@
+//! Changes of a cluster by its operators: other replicas, another `f`, other clients or other rights.
+//!
+//! Each operator approves the same change. When enough have done so, the replicas complete the change by themselves.
+//!
+//! ```no_run
+//! use bts_client::Config;
+//! use bts_client::admin::{ApprovalOutcome, Operator};
+//!
+//! # async fn exclude(stolen: bts_client::PublicKey) -> Result<(), Box<dyn std::error::Error>> {
+//! let mut operator = Operator::connect(&Config::load("operator.toml")?).await?;
+//! let mut change = operator.cluster().unchanged();
+//! change.policy.remove(&stolen);
+//! match operator.approve(change).await? {
+//!     ApprovalOutcome::Pending { given, needed } => println!("{given} of {needed} approvals"),
+//!     ApprovalOutcome::Done => println!("the key is excluded"),
+//! }
+//! # Ok(()) }
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use bts_core::configuration::Allow;
+use bts_core::crypto::sign::Signer;
+use bts_core::hash::Digest;
+use bts_core::quorum::{ClusterSize, reached_by};
+use bts_core::reconfiguration::{InvalidChange, Reply, Request};
+use bts_core::verified::Verifier;
+use bts_link::cluster::{Cluster, Member};
+use bts_link::toml_file::FileError;
+use bts_link::{LinkError, LocalIdentity, Poller};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+pub use bts_core::reconfiguration::ConfigurationChange;
+
+use crate::config::{Config, OPERATION_TIMEOUT};
+use crate::connection::printable;
+
+/// Pause between two requests to a replica.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+/// How long the operator waits for further replies once there are enough. Other replicas may know more.
+const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
+
+/// An operator of a cluster. Its functions need a tokio runtime.
+#[derive(Debug)]
+pub struct Operator {
+    cluster: Cluster,
+    identity: LocalIdentity,
+    connect_timeout: Duration,
+    change_timeout: Duration,
+    /// The replicas that have said that they lack room for a change.
+    without_room: Vec<String>,
+}
+
+/// The result of an approval.
+#[allow(missing_docs)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApprovalOutcome {
+    /// Further operators must approve the same change.
+    Pending { given: usize, needed: usize },
+    /// The cluster serves in the new configuration.
+    Done,
+}
+
+/// The reason why an operator's request failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum AdminError {
+    /// The change breaks a rule, or the caller is not an operator.
+    #[error(transparent)]
+    Invalid(#[from] InvalidChange),
+    /// The change would give an invalid cluster file.
+    #[error("the new configuration is invalid: {0}")]
+    File(#[from] FileError),
+    /// A cluster without an authority trusts only listed keys.
+    #[error("this cluster has no authority, so policy.clients must list its clients")]
+    ClientsNotListed,
+    /// No socket could be opened.
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    /// Too few of the current replicas answer. Nothing was approved.
+    #[error("too few replicas answer: {0}")]
+    NoQuorum(Unanswered),
+    /// Replicas of the new configuration do not answer. Nothing was approved.
+    #[error("start the replicas of the new configuration first: {0}")]
+    NotStarted(Unanswered),
+    /// The data is too large for the memory or the disks of the replicas. Nothing was approved.
+    #[error(
+        "these replicas lack the memory or the disk space for a change, which would stop the cluster: {0}"
+    )]
+    NoRoom(String),
+    /// The approval may have arrived, and the replicas may still complete the change.
+    #[error(
+        "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
+    )]
+    Incomplete(Unanswered),
+    /// The replicas have decided on a change by other operators.
+    #[error(
+        "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
+    )]
+    Overtaken(u64),
+}
+
+/// The replicas that did not give the expected reply, by name, with the reasons.
+#[derive(Clone, Debug, Default)]
+pub struct Unanswered(pub BTreeMap<String, String>);
+
+/// The latest reply of each replica, by name, or the reason why there is none.
+type Replies = BTreeMap<String, Result<Reply, String>>;
+
+/// The result of polling.
+enum Polled {
+    Enough(Replies),
+    /// The configuration has ended with the change that has this hash. The operator has moved on to the next one.
+    Ended(Digest),
+    TimedOut(Unanswered),
+}
+
+impl Operator {
+    /// Asks the replicas for the current configuration, which may be newer than the cluster file. Any client may do this.
+    pub async fn connect(config: &Config) -> Result<Self, AdminError> {
+        let mut operator = Self {
+            cluster: config.cluster.clone(),
+            identity: config.identity.clone(),
+            connect_timeout: config.connect_timeout,
+            change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
+            without_room: Vec::new(),
+        };
+        loop {
+            let needed = operator.size().promise_quorum();
+            let is_known =
+                |reply: &Reply| matches!(reply, Reply::Serving { .. } | Reply::Stopped(_));
+            match operator
+                .poll_all(
+                    operator.status(),
+                    operator.connect_timeout,
+                    (needed, is_known),
+                )
+                .await?
+            {
+                Polled::Enough(mut replies) => {
+                    replies.retain(|_, it| {
+                        matches!(
+                            it,
+                            Ok(Reply::Serving {
+                                has_room: false,
+                                ..
+                            })
+                        )
+                    });
+                    operator.without_room = replies.into_keys().collect();
+                    return Ok(operator);
+                }
+                Polled::Ended(_) => {}
+                Polled::TimedOut(unanswered) => return Err(AdminError::NoQuorum(unanswered)),
+            }
+        }
+    }
+
+    /// Lets [`approve`](Self::approve) continue even if the replicas expect to lack room.
+    pub fn ignore_lack_of_room(&mut self) {
+        self.without_room.clear();
+    }
+
+    /// Returns the configuration in which the cluster served at the last call.
+    pub fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// Approves a change. If this approval is the last one that is needed, waits until the new configuration serves.
+    ///
+    /// An approval cannot be withdrawn. It may count until the configuration changes. Replicas lose it when they restart.
+    pub async fn approve(
+        &mut self,
+        change: ConfigurationChange,
+    ) -> Result<ApprovalOutcome, AdminError> {
+        let (ending, hash) = (self.cluster.configuration().clone(), change.hash());
+        let signer = Signer::new(
+            self.identity.signing_key().clone(),
+            *ending.signing_context(),
+        );
+        let approved = change.approve(&signer);
+        approved.operators(&Verifier::new(ending.clone()))?;
+        if self.without_room.len() >= ending.size().weak_quorum() {
+            return Err(AdminError::NoRoom(self.without_room.join(", ")));
+        }
+        let polled = match self.check_next(&approved.change).await? {
+            Some(ended) => Polled::Ended(ended),
+            None => {
+                let is_pending = |reply: &Reply| matches!(reply, Reply::Serving { .. });
+                let enough = (self.size().promise_quorum(), is_pending);
+                self.poll_all(
+                    Request::Approve(Box::new(approved)),
+                    self.change_timeout,
+                    enough,
+                )
+                .await?
+            }
+        };
+        match polled {
+            Polled::Enough(replies) => Ok(ApprovalOutcome::Pending {
+                given: approvals_in(&replies, ending.size()),
+                needed: ending.policy().approvals_needed(),
+            }),
+            Polled::Ended(decided) if decided == hash => self.wait_until_serving().await,
+            Polled::Ended(_) => Err(AdminError::Overtaken(self.cluster.configuration().number())),
+            Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
+        }
+    }
+
+    /// Checks that every new or moved replica answers, and `n-f` replicas of the new configuration. Returns the hash of the
+    /// decided change if the configuration has ended meanwhile.
+    async fn check_next(
+        &mut self,
+        change: &ConfigurationChange,
+    ) -> Result<Option<Digest>, AdminError> {
+        let next = Cluster::new(
+            change.cluster,
+            change.faults,
+            &change.replicas,
+            &change.policy,
+        )?;
+        if !self.identity.has_authority() && change.policy.clients == Allow::All {
+            return Err(AdminError::ClientsNotListed);
+        }
+        let is_new = |member: &&Member| self.cluster.members().all(|(_, old)| old != *member);
+        let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
+        let identity = self.identity.clone().also_trusting(&next);
+        let all = next.configuration().size().promise_quorum();
+        for (members, needed) in [(&new, new.len()), (&change.replicas, all)] {
+            let answers = |reply: &Reply| !matches!(reply, Reply::Refused(_));
+            let to = (&identity, members.as_slice());
+            match self
+                .poll(to, self.status(), self.connect_timeout, (needed, answers))
+                .await?
+            {
+                Polled::Enough(_) => {}
+                Polled::Ended(decided) => return Ok(Some(decided)),
+                Polled::TimedOut(unanswered) => return Err(AdminError::NotStarted(unanswered)),
+            }
+        }
+        Ok(None)
+    }
+
+    async fn wait_until_serving(&mut self) -> Result<ApprovalOutcome, AdminError> {
+        let is_serving = |reply: &Reply| matches!(reply, Reply::Serving { .. });
+        let enough = (self.size().promise_quorum(), is_serving);
+        match self
+            .poll_all(self.status(), self.change_timeout, enough)
+            .await?
+        {
+            Polled::Enough(_) | Polled::Ended(_) => Ok(ApprovalOutcome::Done),
+            Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
+        }
+    }
+
+    async fn poll_all(
+        &mut self,
+        request: Request,
+        timeout: Duration,
+        enough: (usize, impl Fn(&Reply) -> bool),
+    ) -> Result<Polled, AdminError> {
+        let members: Vec<_> = self.cluster.members().map(|(_, it)| it.clone()).collect();
+        self.poll((&self.identity.clone(), &members), request, timeout, enough)
+            .await
+    }
+
+    /// Repeats a request until `needed` replicas give the expected reply, or one proves that the configuration has ended.
+    async fn poll(
+        &mut self,
+        (identity, members): (&LocalIdentity, &[Member]),
+        request: Request,
+        timeout: Duration,
+        (needed, is_expected): (usize, impl Fn(&Reply) -> bool),
+    ) -> Result<Polled, AdminError> {
+        let (sender, mut received) = mpsc::channel(1);
+        let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
+        for member in members {
+            let poller = Poller::new(identity, self.cluster.id(), member.clone())?;
+            tasks.spawn(repeat(
+                poller,
+                member.name.clone(),
+                request.clone(),
+                sender.clone(),
+            ));
+            replies.insert(member.name.clone(), Err("it does not answer".into()));
+        }
+        let (deadline, mut enough_since) = (Instant::now() + timeout, None);
+        loop {
+            let count = replies
+                .values()
+                .flatten()
+                .filter(|it| is_expected(it))
+                .count();
+            enough_since = (count >= needed).then(|| enough_since.unwrap_or_else(Instant::now));
+            let until = enough_since.map_or(deadline, |since| since + STRAGGLER_WAIT);
+            let is_over = count == members.len() || until <= Instant::now();
+            match timeout_at(until, async {
+                if is_over { None } else { received.recv().await }
+            })
+            .await
+            {
+                Ok(Some((name, reply))) => {
+                    if let Ok(Reply::Ended(transition)) = &reply
+                        && let Ok(next) = self.cluster.after(transition)
+                    {
+                        self.identity = self.identity.clone().also_trusting(&next);
+                        self.cluster = next;
+                        return Ok(Polled::Ended(transition.change().hash()));
+                    }
+                    replies.insert(name, reply);
+                }
+                _ if count >= needed => return Ok(Polled::Enough(replies)),
+                _ => return Ok(Polled::TimedOut(Unanswered::of(replies, is_expected))),
+            }
+        }
+    }
+
+    fn status(&self) -> Request {
+        Request::Status(self.cluster.configuration().hash())
+    }
+
+    fn size(&self) -> ClusterSize {
+        self.cluster.configuration().size()
+    }
+}
+
+async fn repeat(
+    mut poller: Poller,
+    name: String,
+    request: Request,
+    replies: mpsc::Sender<(String, Result<Reply, String>)>,
+) {
+    loop {
+        let reply = poller.request(&request).await;
+        let reply = reply.map_err(|error| printable(&error.to_string()));
+        let _ = replies.send((name.clone(), reply)).await;
+        sleep(POLL_PAUSE).await;
+    }
+}
+
+/// Returns the highest number of approvals that `f+1` replicas report.
+fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
+    let approvals = replies.values().filter_map(|reply| match reply {
+        Ok(Reply::Serving { approvals, .. }) => Some(usize::from(*approvals)),
+        _ => None,
+    });
+    reached_by(size.weak_quorum(), approvals).unwrap_or(0)
+}
+
+impl Unanswered {
+    fn of(mut replies: Replies, is_expected: impl Fn(&Reply) -> bool) -> Self {
+        replies.retain(|_, reply| !reply.as_ref().is_ok_and(&is_expected));
+        let reason = |reply| match reply {
+            Ok(Reply::Stopped(_)) => "it has stopped for a change, and waits for its peers".into(),
+            Ok(Reply::Waiting) => "it has not begun this configuration".into(),
+            Ok(Reply::Refused(why)) => printable(&why),
+            Ok(_) => "unexpected reply".into(),
+            Err(why) => why,
+        };
+        Self(
+            replies
+                .into_iter()
+                .map(|(name, reply)| (name, reason(reply)))
+                .collect(),
+        )
+    }
+}
+
+impl fmt::Display for Unanswered {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reasons = self.0.iter().map(|(name, why)| format!("{name}: {why}"));
+        f.write_str(&reasons.collect::<Vec<_>>().join("; "))
+    }
+}

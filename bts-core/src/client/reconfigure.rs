@@ -1,0 +1,38 @@
+//! Continues the operations of a client in the next configuration.
+
+use std::sync::Arc;
+
+use super::{Client, Outcome, Outputs};
+use crate::configuration::Configuration;
+use crate::message::Refused;
+use crate::time::Time;
+
+impl Client {
+    pub(super) fn on_reconfigured(
+        &mut self,
+        now: Time,
+        next: Arc<Configuration>,
+        out: &mut Outputs,
+    ) {
+        // Afterwards no operation waits for a signature, which leaves fewer cases.
+        self.sign(now, out);
+        out.send.clear();
+        // A new client may pass through configurations from before its admission. Faulty replicas can pretend to accept it there.
+        let size = self.shared.options.configuration.size();
+        self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
+        self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);
+        self.shared.reconfigure(next);
+        let all: Vec<_> = self.live.keys().copied().collect();
+        for op_id in all {
+            if self.is_excluded {
+                self.end(op_id, Outcome::Refused(Refused::Excluded), out);
+                continue;
+            }
+            self.live.entry(op_id).and_modify(|it| it.answered.clear());
+            self.step(now, op_id, out, |operation, step| {
+                operation.restart(step);
+                None
+            });
+        }
+    }
+}

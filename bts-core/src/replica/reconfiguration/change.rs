@@ -1,0 +1,212 @@
+//! Changes of the configuration, their approval by operators, and the proof that the replicas have decided one.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::codec;
+use crate::configuration::{Configuration, ConfigurationError, Genesis, Member, Policy};
+use crate::consensus::certificate::Certificate;
+use crate::crypto::sign::{Kind, SignedBytes, Signer};
+use crate::hash::{Digest, Domain, Hasher};
+use crate::ids::{ClusterId, PublicKey, TakeHash};
+use crate::invalid::InvalidMessage;
+use crate::limits::{CHANGE_BYTES_MAX, OPERATORS_MAX, REPLICAS_MAX};
+use crate::verified::Verifier;
+
+/// The replicas, `f` and the policy that operators want after one configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigurationChange {
+    pub cluster: ClusterId,
+    /// Hash of the configuration that ends.
+    pub after: Digest,
+    /// Number of the next configuration.
+    pub number: u64,
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub replicas: Vec<Member>,
+    pub faults: usize,
+    pub policy: Policy,
+}
+
+/// A change with the signatures of operators. They have not been verified, and may be too few.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignedChange {
+    pub change: ConfigurationChange,
+    /// Each signs the hash of the change.
+    #[serde(deserialize_with = "codec::at_most::<OPERATORS_MAX, _, _>")]
+    pub approvals: Vec<SignedBytes>,
+}
+
+/// The value on which stopped replicas agree: the next configuration, and the state with which it begins.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Successor {
+    pub approved: SignedChange,
+    /// The signed headers of the snapshots whose merge gives `genesis`.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub snapshots: Vec<SignedBytes>,
+    pub genesis: Genesis,
+}
+
+/// A decided successor. It proves to everybody who knows one configuration which one comes next.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Transition {
+    pub successor: Successor,
+    /// Commit votes of `q` replicas of the configuration that ended.
+    pub certificate: Certificate,
+}
+
+/// The reason why a change or a transition is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum InvalidChange {
+    #[error("the change was made for another configuration of the cluster")]
+    OtherConfiguration,
+    #[error(transparent)]
+    Configuration(#[from] ConfigurationError),
+    #[error("the new configuration has more than {CHANGE_BYTES_MAX} bytes: list fewer keys")]
+    TooLarge,
+    #[error("the new configuration has more than {OPERATORS_MAX} operators")]
+    TooManyOperators,
+    #[error(
+        "nobody could change the new configuration: it needs {needed} approvals, but has {operators} operators"
+    )]
+    TooFewOperators { needed: usize, operators: usize },
+    #[error("the key {0} is not that of an operator: see policy.operators in the cluster file")]
+    NotAnOperator(PublicKey),
+    #[error("an approval is repeated, or is for another change")]
+    WrongApproval,
+    #[error("the change has {given} of {needed} approvals")]
+    TooFewApprovals { given: usize, needed: usize },
+    #[error("the votes are for another change")]
+    WrongVotes,
+    #[error(transparent)]
+    Forged(#[from] InvalidMessage),
+}
+
+impl ConfigurationChange {
+    /// Creates a change that ends this configuration.
+    pub fn new(
+        ending: &Configuration,
+        replicas: Vec<Member>,
+        faults: usize,
+        policy: Policy,
+    ) -> Self {
+        Self {
+            cluster: ending.signing_context().cluster,
+            after: ending.hash(),
+            number: ending.number().saturating_add(1),
+            replicas,
+            faults,
+            policy,
+        }
+    }
+
+    /// Signs the change as an operator. The signer must belong to the configuration that ends.
+    pub fn approve(self, operator: &Signer) -> SignedChange {
+        let approval = operator.sign(Kind::Approval, codec::encode(&self.hash()));
+        SignedChange {
+            change: self,
+            approvals: vec![approval],
+        }
+    }
+
+    /// Checks that the change may follow this configuration.
+    pub fn check(&self, ending: &Configuration) -> Result<(), InvalidChange> {
+        let cluster = ending.signing_context().cluster;
+        let expected = (cluster, ending.hash(), ending.number().saturating_add(1));
+        if (self.cluster, self.after, self.number) != expected {
+            return Err(InvalidChange::OtherConfiguration);
+        }
+        if codec::encoded_len(self) > CHANGE_BYTES_MAX {
+            return Err(InvalidChange::TooLarge);
+        }
+        let (needed, operators) = (self.policy.approvals_needed(), self.policy.operators.len());
+        if operators > OPERATORS_MAX {
+            return Err(InvalidChange::TooManyOperators);
+        }
+        if operators < needed {
+            return Err(InvalidChange::TooFewOperators { needed, operators });
+        }
+        Ok(self.configuration(None).map(drop)?)
+    }
+
+    /// Returns the hash that operators sign.
+    pub fn hash(&self) -> Digest {
+        let hasher = Hasher::new(Domain::Reconfiguration).part(b"change");
+        hasher.part(&codec::encode(self)).finish()
+    }
+
+    fn configuration(&self, genesis: Option<Genesis>) -> Result<Configuration, ConfigurationError> {
+        let keys = self.replicas.iter().map(|replica| replica.key).collect();
+        let policy = self.policy.clone();
+        Configuration::with_genesis(
+            self.cluster,
+            self.number,
+            keys,
+            self.faults,
+            policy,
+            genesis,
+        )
+    }
+}
+
+impl SignedChange {
+    /// Verifies the change and each approval. Returns the operators who have approved.
+    pub fn operators(&self, ending: &Verifier) -> Result<BTreeSet<PublicKey>, InvalidChange> {
+        self.change.check(ending.configuration())?;
+        let (hash, mut approvers) = (self.change.hash(), BTreeSet::new());
+        let operators = &ending.configuration().policy().operators;
+        for approval in &self.approvals {
+            if !operators.contains(&approval.signer) {
+                return Err(InvalidChange::NotAnOperator(approval.signer));
+            }
+            let approved = ending.payload::<Digest>(Kind::Approval, approval.clone())?;
+            if *approved != hash || !approvers.insert(approval.signer) {
+                return Err(InvalidChange::WrongApproval);
+            }
+        }
+        Ok(approvers)
+    }
+
+    /// Verifies that enough operators have approved the change.
+    pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
+        let given = self.operators(ending)?.len();
+        let needed = ending.configuration().policy().approvals_needed();
+        match given >= needed {
+            true => Ok(()),
+            false => Err(InvalidChange::TooFewApprovals { given, needed }),
+        }
+    }
+}
+
+impl Successor {
+    /// Returns the hash by which votes name this value.
+    pub fn hash(&self) -> TakeHash {
+        let hasher = Hasher::new(Domain::Reconfiguration).part(b"successor");
+        TakeHash(hasher.part(&codec::encode(self)).finish())
+    }
+}
+
+impl Transition {
+    pub fn change(&self) -> &ConfigurationChange {
+        &self.successor.approved.change
+    }
+
+    /// Verifies that this transition ends the configuration, and returns the next one.
+    pub fn verify(&self, ending: &Arc<Configuration>) -> Result<Configuration, InvalidChange> {
+        let approved = &self.successor.approved;
+        approved.verify(&Verifier::new(Arc::clone(ending)))?;
+        let verifier = Verifier::new(Arc::new(ending.for_agreement()));
+        let votes = verifier.decision_certificate(self.certificate.clone())?;
+        if votes.statement().hash != self.successor.hash() {
+            return Err(InvalidChange::WrongVotes);
+        }
+        Ok(self.configuration()?)
+    }
+
+    /// Returns the configuration that begins. The caller must have verified the transition, now or before it was stored.
+    pub fn configuration(&self) -> Result<Configuration, ConfigurationError> {
+        self.change().configuration(Some(self.successor.genesis))
+    }
+}

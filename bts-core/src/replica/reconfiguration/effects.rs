@@ -1,0 +1,144 @@
+//! The messages, inputs and outputs of the [`Reconfigurer`](super::Reconfigurer).
+//!
+//! Replicas and operators poll. Each request has one reply, and no reply depends on an earlier one. So a lost or repeated
+//! message is harmless.
+
+use serde::{Deserialize, Serialize};
+
+use super::agreement::Ballots;
+use super::change::{SignedChange, Transition};
+use super::files::FileOp;
+use crate::codec;
+use crate::crypto::sign::SignedBytes;
+use crate::hash::Digest;
+use crate::ids::PublicKey;
+use crate::limits::SIGNED_CHANGE_BYTES_MAX;
+
+/// A request to a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Asks what the replica does in the configuration with this hash.
+    Status(Digest),
+    /// Sends approvals of a change. The replica replies as to `Status`.
+    Approve(Box<SignedChange>),
+    /// Requests a part of a snapshot or of an initial state. The replica replies `Part`. Only replicas may send this.
+    Fetch { file: Digest, offset: u64 },
+}
+
+/// The reply to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// The replica serves clients.
+    Serving {
+        /// Number of approvals that it holds of the change in the request.
+        approvals: u16,
+        /// Whether it has the memory and the disk space for a change.
+        has_room: bool,
+    },
+    /// The replica has stopped. Only its peers get the details.
+    Stopped(Option<Box<StoppedStatus>>),
+    /// The configuration has ended with this transition.
+    Ended(Box<Transition>),
+    /// The replica does not know the configuration, does not belong to it, or still fetches its initial state.
+    Waiting,
+    /// A part of a file. It is empty if the replica lacks the file.
+    Part {
+        file: Digest,
+        offset: u64,
+        #[serde(with = "serde_bytes")]
+        bytes: Vec<u8>,
+    },
+    /// The replica refuses the request for this reason.
+    Refused(String),
+}
+
+/// Everything that a stopped replica tells its peers. The replica stores it before it sends it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoppedStatus {
+    /// The change for which the replica has stopped.
+    pub approved: SignedChange,
+    /// The signed header of its snapshot.
+    pub snapshot: SignedBytes,
+    pub ballots: Ballots,
+}
+
+impl StoppedStatus {
+    /// Returns whether a correct replica could have sent a status of this size.
+    pub(super) fn has_legal_size(&self) -> bool {
+        let Ballots {
+            promise,
+            proposal,
+            commit,
+            ..
+        } = &self.ballots;
+        let promised = promise.iter().flat_map(|(_, value)| value);
+        let proposed = proposal.iter().map(|proposal| &proposal.successor);
+        let values = promised
+            .chain(proposed)
+            .chain(commit.iter().map(|(.., value)| value));
+        let mut lengths = values
+            .map(codec::encoded_len)
+            .chain([codec::encoded_len(&self.approved)]);
+        lengths.all(|length| length <= SIGNED_CHANGE_BYTES_MAX)
+    }
+}
+
+/// An event that the reconfigurer handles.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// A request from the holder of this public key. The outputs contain one [`Action::Reply`] or [`Action::ReplyPart`].
+    Request(PublicKey, Request),
+    /// A reply of the replica with this public key.
+    Reply(PublicKey, Reply),
+    /// The answer to [`Action::Stop`]: the durable records of the replica, in the form of
+    /// [`encode_records`](super::encode_records).
+    Stopped(Vec<u8>),
+    /// The driver reports the condition of the running replica.
+    Condition(Condition),
+    /// Only time has passed: the deadline is reached.
+    Tick,
+}
+
+/// What the driver knows about the running replica.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Condition {
+    /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot would be a lie.
+    pub has_lost_records: bool,
+    /// The replica lacks memory or disk space for a change. This only warns operators. The replica still takes part.
+    pub lacks_room: bool,
+}
+
+/// A task for the driver. The driver completes each before it passes the next input.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Sends a request to the replica with this public key, which may be this replica.
+    Send(PublicKey, Request),
+    Reply(Reply),
+    /// Replies with up to [`PART_BYTES`](super::PART_BYTES) of a stored file.
+    ReplyPart {
+        file: Digest,
+        offset: u64,
+    },
+    /// Stops the replica, and passes [`Input::Stopped`].
+    Stop,
+    /// Moves on to the configuration after this verified transition. The replica stops if it still runs.
+    Enter(Box<Transition>),
+    /// Creates a write-ahead log for the current configuration from the records in this file, and starts the replica.
+    Start(Vec<u8>),
+}
+
+/// The effects of an input.
+#[derive(Debug, Default)]
+pub struct Outputs {
+    pub(super) files: Vec<FileOp>,
+    pub(super) actions: Vec<Action>,
+}
+
+impl Outputs {
+    /// Passes each file operation to `store`, which makes it durable, and then returns the actions. So no vote leaves the
+    /// replica before it is durable.
+    pub fn commit<E>(self, store: impl FnMut(FileOp) -> Result<(), E>) -> Result<Vec<Action>, E> {
+        self.files.into_iter().try_for_each(store)?;
+        Ok(self.actions)
+    }
+}

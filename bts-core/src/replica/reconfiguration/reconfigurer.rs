@@ -1,0 +1,471 @@
+//! The state machine that moves a replica from one configuration to the next.
+//!
+//! ```text
+//! Serving --enough approvals--> Stopping --snapshot--> Stopped
+//!
+//! any phase --transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
+//!                           Standby                                 otherwise
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+
+use super::agreement::{Agreement, Ballots};
+use super::change::{InvalidChange, SignedChange, Transition};
+use super::effects::{Action, Condition, Input, Outputs, Reply, Request, StoppedStatus};
+use super::files::{Download, FileName, FileOp, Progress};
+use super::snapshot::sign_snapshot;
+use super::snapshots::{Snapshots, Successors};
+use crate::codec;
+use crate::configuration::{Configuration, ConfigurationError};
+use crate::crypto::sign::{SignedBytes, Signer};
+use crate::hash::{Digest, FileId};
+use crate::ids::{PublicKey, ReplicaId};
+use crate::time::{Span, Time};
+use crate::verified::Verifier;
+
+/// Pause between a reply and the next request, while clients wait for the change.
+const POLL_PAUSE: Span = Span::from_millis(20);
+/// Time after which an unanswered request is repeated. A replica on standby also polls at this interval.
+const REPEAT_AFTER: Span = Span::from_millis(250);
+
+/// Moves one replica through the configurations of its cluster.
+#[derive(Debug)]
+pub struct Reconfigurer {
+    key: SigningKey,
+    /// Belongs to the current configuration.
+    verifier: Verifier,
+    /// The known transitions, by the hash of the configuration that each has ended.
+    transitions: BTreeMap<Digest, Transition>,
+    phase: Phase,
+    /// The replicas that this one polls.
+    sources: BTreeMap<PublicKey, Source>,
+    snapshot_bytes_max: u64,
+    condition: Condition,
+}
+
+/// The stored data from which a reconfigurer starts.
+#[derive(Clone, Debug, Default)]
+pub struct Stored {
+    /// The transitions, in the order of their numbers.
+    pub transitions: Vec<Transition>,
+    pub status: Option<StoppedStatus>,
+    /// Number of the configuration of the newest write-ahead log. The first configuration needs none to start.
+    pub newest_log: u64,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The replica runs. Each operator can have one approval here, and a restart loses them.
+    Serving(BTreeMap<PublicKey, (Digest, SignedBytes)>),
+    /// The driver stops the replica.
+    Stopping(Box<SignedChange>),
+    /// The replica takes part in the agreement.
+    Stopped(Box<Stopped>),
+    /// The replica fetches the initial state.
+    Fetching {
+        state: FileId,
+        /// Whether its own disk lacks the file, so that it must ask other replicas.
+        is_remote: bool,
+    },
+    /// The replica does not belong to the configuration. It passes on transitions and files.
+    Standby,
+}
+
+#[derive(Debug)]
+struct Stopped {
+    /// The status as it is stored.
+    status: StoppedStatus,
+    agreement: Agreement,
+    snapshots: Snapshots,
+}
+
+#[derive(Debug, Default)]
+struct Source {
+    /// When the next request is due.
+    due: Time,
+    download: Option<Download>,
+}
+
+impl Reconfigurer {
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition.
+    pub fn new(
+        key: SigningKey,
+        given: Arc<Configuration>,
+        stored: Stored,
+    ) -> Result<Self, ConfigurationError> {
+        let mut machine = Self {
+            key,
+            verifier: Verifier::new(Arc::clone(&given)),
+            transitions: BTreeMap::new(),
+            phase: Phase::Standby,
+            sources: BTreeMap::new(),
+            snapshot_bytes_max: u64::MAX,
+            condition: Condition::default(),
+        };
+        machine.enter(given);
+        for transition in stored.transitions {
+            if transition.change().number > machine.configuration().number() {
+                machine.enter(Arc::new(transition.configuration()?));
+            }
+            let ended = transition.change().after;
+            machine.transitions.insert(ended, transition);
+        }
+        let current = machine.configuration();
+        let status = stored.status;
+        match status.filter(|status| status.approved.change.after == current.hash()) {
+            Some(status) => machine.resume(status),
+            None if machine.me().is_some() && stored.newest_log == current.number() => {
+                machine.serve();
+            }
+            None => {}
+        }
+        Ok(machine)
+    }
+
+    /// Stops timeouts from raising the limit on the size of snapshots above this.
+    #[must_use]
+    pub fn with_snapshot_limit(mut self, bytes: u64) -> Self {
+        self.snapshot_bytes_max = bytes;
+        self
+    }
+
+    pub fn configuration(&self) -> &Arc<Configuration> {
+        self.verifier.configuration()
+    }
+
+    /// Returns whether the driver should run the replica.
+    pub fn is_serving(&self) -> bool {
+        matches!(self.phase, Phase::Serving(_))
+    }
+
+    /// Handles an input, and adds its effects to `out`.
+    pub fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
+        match input {
+            Input::Request(from, request) => {
+                let answer = self.on_request(from, request, out);
+                return out.actions.push(answer);
+            }
+            Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
+            Input::Stopped(records) => self.on_stopped(records, out),
+            Input::Condition(condition) => self.condition = condition,
+            Input::Tick => {}
+        }
+        self.agree(now, out);
+        self.poll(now, out);
+    }
+
+    /// Returns when the reconfigurer wants an [`Input::Tick`].
+    pub fn deadline(&self) -> Option<Time> {
+        self.sources.values().map(|source| source.due).min()
+    }
+
+    fn on_request(&mut self, from: PublicKey, request: Request, out: &mut Outputs) -> Action {
+        let is_peer = self.configuration().replica_of(&from).is_some();
+        Action::Reply(match request {
+            _ if self.is_serving() && self.condition.has_lost_records => {
+                Reply::Refused("it has lost records, so it cannot take part in a change".into())
+            }
+            Request::Status(configuration) => self.status(configuration, is_peer),
+            Request::Approve(approved) => match self.on_approve(from, &approved, out) {
+                Ok(Some(approvals)) => self.serving(approvals),
+                Ok(None) => self.status(approved.change.after, is_peer),
+                Err(invalid) => Reply::Refused(invalid.to_string()),
+            },
+            Request::Fetch { file, offset } if is_peer => {
+                return Action::ReplyPart { file, offset };
+            }
+            Request::Fetch { .. } => Reply::Refused("only replicas may fetch files".into()),
+        })
+    }
+
+    fn serving(&self, approvals: u16) -> Reply {
+        let has_room = !self.condition.lacks_room;
+        Reply::Serving {
+            approvals,
+            has_room,
+        }
+    }
+
+    fn status(&self, configuration: Digest, is_peer: bool) -> Reply {
+        if let Some(transition) = self.transitions.get(&configuration) {
+            return Reply::Ended(Box::new(transition.clone()));
+        }
+        match &self.phase {
+            _ if configuration != self.configuration().hash() => Reply::Waiting,
+            Phase::Serving(_) => self.serving(0),
+            Phase::Stopped(it) if is_peer => Reply::Stopped(Some(Box::new(it.status.clone()))),
+            Phase::Stopping(_) | Phase::Stopped(_) => Reply::Stopped(None),
+            Phase::Fetching { .. } | Phase::Standby => Reply::Waiting,
+        }
+    }
+
+    /// Counts approvals, and stops when there are enough (R-9.1). Returns their number if the replica still serves.
+    fn on_approve(
+        &mut self,
+        from: PublicKey,
+        shown: &SignedChange,
+        out: &mut Outputs,
+    ) -> Result<Option<u16>, InvalidChange> {
+        let current = self.verifier.configuration();
+        let Phase::Serving(held) = &mut self.phase else {
+            return Ok(None);
+        };
+        if shown.change.after != current.hash() {
+            return Ok(None);
+        }
+        if !current.policy().operators.contains(&from) && current.replica_of(&from).is_none() {
+            return Err(InvalidChange::NotAnOperator(from));
+        }
+        shown.operators(&self.verifier)?;
+        let hash = shown.change.hash();
+        // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
+        if let Some(own) = shown.approvals.iter().find(|it| it.signer == from) {
+            held.insert(from, (hash, own.clone()));
+        }
+        let equal = held.values().filter(|(other, _)| *other == hash);
+        let all = equal.map(|(_, approval)| approval).chain(&shown.approvals);
+        let all: BTreeMap<_, _> = all.map(|it| (it.signer, it.clone())).collect();
+        if all.len() < current.policy().approvals_needed() {
+            return Ok(Some(all.len() as u16));
+        }
+        self.phase = Phase::Stopping(Box::new(SignedChange {
+            change: shown.change.clone(),
+            approvals: all.into_values().collect(),
+        }));
+        out.actions.push(Action::Stop);
+        Ok(None)
+    }
+
+    fn on_stopped(&mut self, records: Vec<u8>, out: &mut Outputs) {
+        let Phase::Stopping(approved) = &self.phase else {
+            return;
+        };
+        let signer = Signer::new(self.key.clone(), *self.configuration().signing_context());
+        let file = FileId::of(&records);
+        let name = FileName::Records(file.hash);
+        out.files.push(FileOp::Write(name, records));
+        self.resume(StoppedStatus {
+            approved: SignedChange::clone(approved),
+            snapshot: sign_snapshot(&signer, file),
+            ballots: Ballots::default(),
+        });
+    }
+
+    fn on_reply(&mut self, now: Time, from: PublicKey, reply: Reply, out: &mut Outputs) {
+        let is_refusal = matches!(reply, Reply::Refused(_));
+        match reply {
+            Reply::Part {
+                file,
+                offset,
+                bytes,
+            } => return self.on_part(now, from, (file, offset), &bytes, out),
+            Reply::Ended(transition) => {
+                if self.on_transition(*transition, out) {
+                    return;
+                }
+            }
+            // The sender is faulty, and polling it would only cost time.
+            Reply::Stopped(Some(status)) if !status.has_legal_size() => {
+                _ = self.sources.remove(&from)
+            }
+            Reply::Stopped(Some(status)) => {
+                let sender = self.configuration().replica_of(&from);
+                if let (Phase::Stopped(stopped), Some(sender)) = (&mut self.phase, sender) {
+                    stopped.snapshots.on_announced(status.snapshot);
+                    stopped.agreement.on_ballots(sender, status.ballots);
+                }
+            }
+            Reply::Stopped(None) | Reply::Serving { .. } | Reply::Waiting | Reply::Refused(_) => {}
+        }
+        let pause = match self.phase {
+            Phase::Standby => REPEAT_AFTER,
+            _ => POLL_PAUSE,
+        };
+        let wanted = self.wanted(from).filter(|_| !is_refusal);
+        let Some(source) = self.sources.get_mut(&from) else {
+            return;
+        };
+        match (&source.download, wanted) {
+            // This is the reply to a repeated request from before the download.
+            (Some(download), Some(file)) if download.file == file => {}
+            (_, Some(file)) => (source.due, source.download) = (now, Some(Download::new(file))),
+            (_, None) => (source.due, source.download) = (now + pause, None),
+        }
+    }
+
+    /// Returns the file to fetch from a source.
+    fn wanted(&self, from: PublicKey) -> Option<FileId> {
+        match &self.phase {
+            Phase::Fetching { state, is_remote } => {
+                (*is_remote || from == self.public_key()).then_some(*state)
+            }
+            Phase::Stopped(stopped) => {
+                let (from, agreement) =
+                    (self.configuration().replica_of(&from)?, &stopped.agreement);
+                let proposed = agreement.proposed_by(from);
+                let bytes_max = self.snapshot_bytes_max.max(stopped.snapshots.limit(0));
+                let limit = stopped.snapshots.limit(agreement.doublings());
+                stopped
+                    .snapshots
+                    .wanted(from, proposed, limit.min(bytes_max))
+            }
+            Phase::Serving(_) | Phase::Stopping(_) | Phase::Standby => None,
+        }
+    }
+
+    fn on_part(
+        &mut self,
+        now: Time,
+        from: PublicKey,
+        place: (Digest, u64),
+        part: &[u8],
+        out: &mut Outputs,
+    ) {
+        let Some(source) = self.sources.get_mut(&from) else {
+            return;
+        };
+        let is_expected = |it: &mut Download| (it.file.hash, it.offset()) == place;
+        let Some(download) = source.download.take_if(is_expected) else {
+            return;
+        };
+        let file = download.file;
+        source.due = now;
+        match download.add(part) {
+            Progress::Incomplete(download) => source.download = Some(download),
+            Progress::Failed => {
+                source.due = now + POLL_PAUSE;
+                if let Phase::Fetching { is_remote, .. } = &mut self.phase {
+                    *is_remote = true;
+                }
+            }
+            Progress::Complete(bytes) => self.on_file(from, (file, bytes), out),
+        }
+    }
+
+    fn on_file(&mut self, from: PublicKey, (file, bytes): (FileId, Vec<u8>), out: &mut Outputs) {
+        let sender = self.configuration().replica_of(&from);
+        match &mut self.phase {
+            Phase::Fetching { state, .. } if *state == file => {
+                if from != self.public_key() {
+                    let name = FileName::Records(file.hash);
+                    out.files.push(FileOp::Write(name, bytes.clone()));
+                }
+                out.actions.push(Action::Start(bytes));
+                self.serve();
+            }
+            Phase::Stopped(stopped) => {
+                let proposed = sender.and_then(|sender| stopped.agreement.proposed_by(sender));
+                stopped.snapshots.on_file((file, bytes), proposed, out);
+            }
+            Phase::Fetching { .. } | Phase::Serving(_) | Phase::Stopping(_) | Phase::Standby => {}
+        }
+    }
+
+    /// Moves on to the next configuration (R-9.5). Returns false if the transition does not end the current one.
+    fn on_transition(&mut self, transition: Transition, out: &mut Outputs) -> bool {
+        let Ok(next) = transition.verify(self.configuration()) else {
+            return false;
+        };
+        let (name, state) = (
+            FileName::Transition(next.number()),
+            transition.successor.genesis.state,
+        );
+        out.files
+            .push(FileOp::Write(name, codec::encode(&transition)));
+        out.files.push(FileOp::KeepOnly(state.hash));
+        out.actions
+            .push(Action::Enter(Box::new(transition.clone())));
+        self.transitions
+            .insert(transition.change().after, transition);
+        self.enter(Arc::new(next));
+        true
+    }
+
+    /// Continues the agreement, and stores the new promises and votes of this replica.
+    fn agree(&mut self, now: Time, out: &mut Outputs) {
+        let Phase::Stopped(stopped) = &mut self.phase else {
+            return;
+        };
+        let mut successors = Successors {
+            snapshots: &mut stopped.snapshots,
+            approved: &stopped.status.approved,
+            out,
+        };
+        let decided = stopped.agreement.advance(now, &mut successors);
+        if stopped.status.ballots != stopped.agreement.own {
+            stopped.status.ballots = stopped.agreement.own.clone();
+            let bytes = codec::encode(&stopped.status);
+            out.files.push(FileOp::Write(FileName::Status, bytes));
+        }
+        if let Some(transition) = decided {
+            self.on_transition(transition, out);
+        }
+    }
+
+    /// Sends the requests that are due.
+    fn poll(&mut self, now: Time, out: &mut Outputs) {
+        let current = self.configuration().hash();
+        for (key, source) in self.sources.iter_mut().filter(|(_, it)| it.due <= now) {
+            let request = match (&source.download, &self.phase) {
+                (Some(download), _) => Request::Fetch {
+                    file: download.file.hash,
+                    offset: download.offset(),
+                },
+                (None, Phase::Stopped(it)) => {
+                    Request::Approve(Box::new(it.status.approved.clone()))
+                }
+                (None, _) => Request::Status(current),
+            };
+            source.due = now + REPEAT_AFTER;
+            out.actions.push(Action::Send(*key, request));
+        }
+    }
+
+    /// Makes this the current configuration, without a write-ahead log for it.
+    fn enter(&mut self, next: Arc<Configuration>) {
+        let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
+        let genesis = next.genesis().filter(|_| self.me().is_some());
+        self.phase = genesis.map_or(Phase::Standby, |genesis| Phase::Fetching {
+            state: genesis.state,
+            is_remote: false,
+        });
+        // At first, only replicas of the previous configuration have the initial state.
+        let holders = genesis.map(|_| previous.configuration().keys());
+        self.poll_only(next.keys().iter().chain(holders.unwrap_or_default()));
+    }
+
+    fn serve(&mut self) {
+        self.phase = Phase::Serving(BTreeMap::new());
+        self.sources.clear();
+    }
+
+    /// Begins or continues the agreement. The replica polls itself too, to read its own snapshot.
+    fn resume(&mut self, status: StoppedStatus) {
+        let ending = Arc::clone(self.configuration());
+        let me = self
+            .me()
+            .expect("only a replica of the configuration stops");
+        let agreement = Agreement::new(&ending, me, self.key.clone(), status.ballots.clone());
+        self.phase = Phase::Stopped(Box::new(Stopped {
+            status,
+            agreement,
+            snapshots: Snapshots::new(&ending, me),
+        }));
+        self.poll_only(ending.keys().iter());
+    }
+
+    fn poll_only<'a>(&mut self, keys: impl Iterator<Item = &'a PublicKey>) {
+        self.sources = keys.map(|key| (*key, Source::default())).collect();
+    }
+
+    fn me(&self) -> Option<ReplicaId> {
+        self.configuration().replica_of(&self.public_key())
+    }
+
+    fn public_key(&self) -> PublicKey {
+        PublicKey(self.key.verifying_key().to_bytes())
+    }
+}

@@ -1,0 +1,86 @@
+//! The current configuration of a replica, and the transitions that have led to it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bts_core::codec;
+use bts_core::hash::Digest;
+use bts_core::ids::PublicKey;
+use bts_core::reconfiguration::{Stored, Transition};
+use bts_link::cluster::{Cluster, Member};
+
+use super::data_dir::DataDir;
+use crate::settings::{Durability, Settings, host_memory};
+use crate::store::{StoreError, sizes};
+
+/// Bytes of memory for each byte of a snapshot.
+const MEMORY_PER_BYTE: u64 = 3;
+
+#[derive(Clone, Debug)]
+pub(crate) struct History {
+    /// The settings, with the current configuration.
+    pub(crate) settings: Settings,
+    /// The encoded transitions, by the hash of the configuration that each has ended.
+    pub(crate) ended: BTreeMap<Digest, Arc<[u8]>>,
+    /// The replicas of all known configurations, with their latest addresses.
+    pub(super) members: BTreeMap<PublicKey, Member>,
+}
+
+impl History {
+    pub(crate) fn new(settings: Settings) -> Self {
+        Self {
+            members: members_of(&settings.cluster).collect(),
+            ended: BTreeMap::new(),
+            settings,
+        }
+    }
+
+    /// Returns the newest configuration: that of the settings, or that after the stored transitions.
+    pub(crate) fn restore(
+        settings: Settings,
+        dir: &DataDir,
+        stored: &Stored,
+    ) -> Result<Self, StoreError> {
+        let mut history = Self::new(settings);
+        let wrong = |why: &str| StoreError::Other(format!("{}: {why}", dir.0.display()));
+        for transition in &stored.transitions {
+            if transition.change().cluster != history.settings.cluster.id() {
+                return Err(wrong(
+                    "this directory belongs to a replica of another cluster",
+                ));
+            }
+            history.add(transition);
+        }
+        match stored.newest_log > history.settings.cluster.configuration().number() {
+            true => Err(wrong(
+                "the data is newer than the cluster file: use the newest cluster file",
+            )),
+            false => Ok(history),
+        }
+    }
+
+    /// Returns whether the data is too large for a change. The replica would hold the snapshots of all replicas, the merged state,
+    /// and the new store.
+    pub(crate) fn lacks_room(&self) -> bool {
+        let Durability::Sync(dir) = &self.settings.durability else {
+            return false;
+        };
+        let current = self.settings.cluster.configuration();
+        let (used, free) = sizes(&DataDir(dir.clone()).store(current.number())).unwrap_or_default();
+        let copies = current.size().replicas() as u64 + 2;
+        let needed = used.saturating_mul(copies);
+        needed > free
+            || host_memory().is_some_and(|memory| needed.saturating_mul(MEMORY_PER_BYTE) > memory)
+    }
+
+    pub(super) fn add(&mut self, transition: &Transition) {
+        self.ended
+            .insert(transition.change().after, codec::encode(transition).into());
+        self.settings.follow(transition);
+        self.members.extend(members_of(&self.settings.cluster));
+    }
+}
+
+fn members_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, Member)> {
+    cluster.members().map(|(_, it)| (it.key, it.clone()))
+}

@@ -1,0 +1,80 @@
+//! The connections on which a replica polls others about changes.
+
+use std::collections::BTreeMap;
+
+use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::reconfiguration::Request;
+use bts_link::cluster::Member;
+use bts_link::{LocalIdentity, Poller};
+use tokio::runtime;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::handle::Handle;
+
+/// The outgoing connections. Each has a task, which sends the newest request when the previous one is done.
+#[derive(Debug)]
+pub(super) struct Pollers {
+    runtime: runtime::Handle,
+    replies: Handle,
+    requests: BTreeMap<PublicKey, watch::Sender<Request>>,
+    tasks: JoinSet<()>,
+}
+
+impl Pollers {
+    /// Must be called within a tokio runtime. Later calls may come from any thread.
+    pub(super) fn new(replies: Handle) -> Self {
+        Self {
+            runtime: runtime::Handle::current(),
+            replies,
+            requests: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        }
+    }
+
+    pub(super) fn send(
+        &mut self,
+        from: (&LocalIdentity, ClusterId),
+        to: &Member,
+        request: Request,
+    ) {
+        if let Some(requests) = self.requests.get(&to.key) {
+            requests.send_replace(request);
+            return;
+        }
+        let _within = self.runtime.enter();
+        match Poller::new(from.0, from.1, to.clone()) {
+            Ok(poller) => {
+                let (sender, requests) = watch::channel(request);
+                self.requests.insert(to.key, sender);
+                self.tasks
+                    .spawn(poll(poller, to.clone(), requests, self.replies.clone()));
+            }
+            Err(error) => tracing::warn!("cannot connect to {}: {error}", to.name),
+        }
+    }
+
+    /// Closes all connections.
+    pub(super) fn clear(&mut self) {
+        self.requests.clear();
+        self.tasks = JoinSet::new();
+    }
+}
+
+async fn poll(
+    mut poller: Poller,
+    to: Member,
+    mut requests: watch::Receiver<Request>,
+    replies: Handle,
+) {
+    loop {
+        let request = requests.borrow_and_update().clone();
+        match poller.request(&request).await {
+            Ok(reply) => replies.pass_reply(to.key, reply).await,
+            Err(error) => tracing::debug!("cannot poll {}: {error}", to.name),
+        }
+        if requests.changed().await.is_err() {
+            return;
+        }
+    }
+}

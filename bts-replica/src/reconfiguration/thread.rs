@@ -1,0 +1,245 @@
+//! The thread that passes inputs to the reconfigurer, and executes its outputs.
+
+use std::collections::VecDeque;
+use std::sync::mpsc::RecvTimeoutError;
+use std::time::{Duration, Instant};
+
+use bts_core::reconfiguration::{Action, Input, Outputs, Reconfigurer, Reply, Transition};
+use bts_core::time::Time;
+use tokio::sync::{mpsc, oneshot};
+
+use super::data_dir::DataDir;
+use super::handle::{Handle, Inputs};
+use super::history::History;
+use super::pollers::Pollers;
+use crate::settings::Settings;
+use crate::store::StoreError;
+
+/// Pause before a failed access to the disk is repeated.
+const DISK_PAUSE: Duration = Duration::from_secs(2);
+
+/// A running reconfigurer.
+#[derive(Debug)]
+pub(crate) struct Reconfiguration {
+    pub(crate) handle: Handle,
+    pub(crate) orders: mpsc::UnboundedReceiver<Order>,
+    ended: oneshot::Receiver<()>,
+}
+
+/// An order to the task that runs the replica.
+#[derive(Debug)]
+pub(crate) enum Order {
+    /// Runs the replica in the current configuration.
+    Serve,
+    /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
+    Stop(oneshot::Sender<()>),
+    /// Makes this the current configuration.
+    Enter(Box<History>),
+}
+
+/// Owns the reconfigurer on its thread.
+struct Worker {
+    machine: Reconfigurer,
+    dir: DataDir,
+    history: History,
+    pollers: Pollers,
+    orders: mpsc::UnboundedSender<Order>,
+    started: Instant,
+}
+
+/// The process is shutting down.
+struct Shutdown;
+
+impl Reconfiguration {
+    /// Starts the thread. Returns it with the configuration in which the replica starts.
+    pub(crate) fn start(settings: Settings, dir: DataDir) -> Result<(Self, History), StoreError> {
+        let stored = dir.stored()?;
+        let (key, given) = (
+            settings.identity.signing_key().clone(),
+            settings.cluster.configuration().clone(),
+        );
+        let history = History::restore(settings, &dir, &stored)?;
+        let limit = history.settings.store_bytes().unwrap_or(u64::MAX);
+        let machine = Reconfigurer::new(key, given, stored).map(|it| it.with_snapshot_limit(limit));
+        let (handle, inputs) = Handle::channel();
+        let ((order, orders), (end, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let worker = Worker {
+            machine: machine.map_err(|error| StoreError::Other(error.to_string()))?,
+            dir,
+            history: history.clone(),
+            pollers: Pollers::new(handle.clone()),
+            orders: order,
+            started: Instant::now(),
+        };
+        let thread = std::thread::Builder::new().name("reconfigurer".into());
+        let spawned = thread.spawn(move || drop((worker.run(&inputs), end)));
+        spawned.map_err(|error| StoreError::Other(format!("cannot start a thread: {error}")))?;
+        Ok((
+            Self {
+                handle,
+                orders,
+                ended,
+            },
+            history,
+        ))
+    }
+
+    /// Ends the thread, and waits until it has finished with the data directory.
+    pub(crate) async fn close(self) {
+        drop(self.orders);
+        self.handle.end();
+        let _ = self.ended.await;
+    }
+}
+
+impl Worker {
+    fn run(mut self, inputs: &Inputs) -> Result<(), Shutdown> {
+        match self.machine.is_serving() {
+            true => self.order(Order::Serve)?,
+            false => self.log_waiting(),
+        }
+        loop {
+            let wait = self
+                .machine
+                .deadline()
+                .map(|at| at.since(self.now()).as_micros());
+            let received = match wait.map(Duration::from_micros) {
+                Some(wait) => inputs.recv_timeout(wait),
+                None => inputs.recv().map_err(RecvTimeoutError::from),
+            };
+            match received {
+                Ok(Some((input, sender))) => {
+                    let reply = self.handle(input)?;
+                    reply.map(|reply| sender.send(reply));
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Ok(None) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            }
+            // Inputs and ticks alternate, so that neither can starve the other.
+            if self.machine.deadline().is_some_and(|at| at <= self.now()) {
+                self.handle(Input::Tick)?;
+            }
+        }
+    }
+
+    /// Handles an input, and those that follow from it. Returns the reply if the input is a request.
+    fn handle(&mut self, input: Input) -> Result<Option<Reply>, Shutdown> {
+        let me = self.history.settings.public_key();
+        let (mut inputs, mut answer) = (VecDeque::from([input]), None);
+        while let Some(input) = inputs.pop_front() {
+            let is_own = matches!(input, Input::Request(from, _) if from == me);
+            let mut out = Outputs::default();
+            self.machine.handle(self.now(), input, &mut out);
+            for action in out.commit(|file| self.persist(|| self.dir.apply(&file)))? {
+                match self.execute(action, &mut inputs)? {
+                    Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
+                    Some(reply) => answer = Some(reply),
+                    None => {}
+                }
+            }
+        }
+        Ok(answer)
+    }
+
+    fn execute(
+        &mut self,
+        action: Action,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<Option<Reply>, Shutdown> {
+        let settings = &self.history.settings;
+        let (number, owner) = (
+            settings.cluster.configuration().number(),
+            settings.store_identity(),
+        );
+        let owner = || owner.expect("only a replica of the configuration has a store");
+        match action {
+            Action::Reply(reply) => return Ok(Some(reply)),
+            Action::ReplyPart { file, offset } => {
+                let bytes = self.dir.part(file, offset);
+                return Ok(Some(Reply::Part {
+                    file,
+                    offset,
+                    bytes,
+                }));
+            }
+            Action::Send(to, request) if to == settings.public_key() => {
+                inputs.push_back(Input::Request(to, request));
+            }
+            Action::Send(to, request) => {
+                if let Some(to) = self.history.members.get(&to) {
+                    self.pollers
+                        .send((&settings.identity, settings.cluster.id()), to, request);
+                }
+            }
+            Action::Stop => {
+                tracing::info!("the operators have approved a change: configuration {number} ends");
+                self.stop_replica()?;
+                let owner = owner();
+                inputs.push_back(Input::Stopped(
+                    self.persist(|| self.dir.snapshot(number, &owner))?,
+                ));
+            }
+            Action::Enter(transition) => self.enter(&transition)?,
+            Action::Start(state) => {
+                let owner = owner();
+                self.pollers.clear();
+                self.persist(|| self.dir.create_store(number, &owner, &state))?;
+                self.order(Order::Serve)?;
+            }
+        }
+        Ok(None)
+    }
+
+    fn enter(&mut self, transition: &Transition) -> Result<(), Shutdown> {
+        self.stop_replica()?;
+        self.pollers.clear();
+        self.history.add(transition);
+        self.log_waiting();
+        self.order(Order::Enter(Box::new(self.history.clone())))
+    }
+
+    fn log_waiting(&self) {
+        let settings = &self.history.settings;
+        let number = settings.cluster.configuration().number();
+        match settings.id() {
+            Some(_) => tracing::info!(
+                "configuration {number}: this replica waits for its peers, to complete a change"
+            ),
+            None => tracing::info!(
+                "configuration {number} does not contain this replica, so it is on standby; `bts admin change --add` adds it"
+            ),
+        }
+    }
+
+    fn stop_replica(&self) -> Result<(), Shutdown> {
+        let (sender, stopped) = oneshot::channel();
+        self.order(Order::Stop(sender))?;
+        let _ = stopped.blocking_recv();
+        match self.orders.is_closed() {
+            true => Err(Shutdown),
+            false => Ok(()),
+        }
+    }
+
+    /// Repeats an access to the disk until it succeeds. The change cannot be undone, so giving up would not help.
+    fn persist<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
+        while !self.orders.is_closed() {
+            match access() {
+                Ok(done) => return Ok(done),
+                Err(error) => {
+                    tracing::error!("the change of the configuration waits for the disk: {error}")
+                }
+            }
+            std::thread::sleep(DISK_PAUSE);
+        }
+        Err(Shutdown)
+    }
+
+    fn order(&self, order: Order) -> Result<(), Shutdown> {
+        self.orders.send(order).map_err(|_| Shutdown)
+    }
+
+    fn now(&self) -> Time {
+        Time::from_micros(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX))
+    }
+}

@@ -1,0 +1,95 @@
+//! Sends requests about changes of the configuration to one replica. Operators and replicas use it.
+
+use std::time::Duration;
+
+use bts_core::codec::{self, DecodeError};
+use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::hash::Digest;
+use bts_core::ids::ClusterId;
+use bts_core::limits::CHANGE_REPLY_BYTES_MAX;
+use bts_core::message::{Hello, HelloRole};
+use bts_core::reconfiguration::{Reply, Request};
+use tokio::time::timeout;
+
+use crate::cluster::Member;
+use crate::link::{Link, LinkLimits};
+use crate::link_error::LinkError;
+use crate::local::LocalIdentity;
+use crate::member_dialer::MemberDialer;
+use crate::outbox::SendError;
+
+/// How long a replica may take to reply. It may be busy with a merge.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection may take. QUIC repeats lost packets at ever longer intervals, so a new attempt is faster.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A connection to one replica that carries one request at a time. It is opened when it is needed.
+#[derive(Debug)]
+pub struct Poller {
+    cluster: ClusterId,
+    member: Member,
+    dialer: MemberDialer,
+    link: Option<Link>,
+}
+
+/// The reason why a request has no reply.
+#[allow(missing_docs)]
+#[derive(Debug, thiserror::Error)]
+pub enum PollError {
+    #[error(transparent)]
+    Link(#[from] LinkError),
+    #[error(transparent)]
+    Send(#[from] SendError),
+    #[error("it does not answer")]
+    NoReply,
+    #[error("its reply is invalid: {0}")]
+    Invalid(#[from] DecodeError),
+}
+
+impl Poller {
+    /// Must be called within a tokio runtime.
+    pub fn new(
+        local: &LocalIdentity,
+        cluster: ClusterId,
+        member: Member,
+    ) -> Result<Self, LinkError> {
+        let limits = LinkLimits {
+            frame_bytes_max: CHANGE_REPLY_BYTES_MAX,
+            ..LinkLimits::default()
+        };
+        Ok(Self {
+            cluster,
+            member,
+            dialer: MemberDialer::bind(local, limits)?,
+            link: None,
+        })
+    }
+
+    /// Sends a request, and returns the reply. After an error or a cancellation, the next request opens a new connection.
+    pub async fn request(&mut self, request: &Request) -> Result<Reply, PollError> {
+        let mut link = match self.link.take() {
+            Some(link) => link,
+            None => self.connect().await?,
+        };
+        link.writer.try_send(codec::encode(request))?;
+        let frame = timeout(REPLY_TIMEOUT, link.reader.next()).await;
+        let frame = frame.map_err(|_| PollError::NoReply)??;
+        let reply = codec::decode_peer(&frame.ok_or(PollError::NoReply)?)?;
+        self.link = Some(link);
+        Ok(reply)
+    }
+
+    async fn connect(&self) -> Result<Link, PollError> {
+        let peer = timeout(CONNECT_TIMEOUT, self.dialer.connect(&self.member)).await;
+        let link = peer.map_err(|_| PollError::NoReply)??.link;
+        let hello = Hello {
+            version: PROTOCOL_VERSION,
+            cluster: self.cluster,
+            // Each request names its configuration.
+            configuration: Digest([0; 32]),
+            role: HelloRole::Reconfiguration,
+        };
+        link.writer.try_send(codec::encode(&hello))?;
+        Ok(link)
+    }
+}

@@ -1,0 +1,232 @@
+//! The command line of `bts-certs`.
+
+use std::path::PathBuf;
+
+use bts_certs::deployment::DeploymentPlan;
+use bts_certs::directory::ClusterPlan;
+use bts_certs::{Subject, SubjectError, Validity};
+use bts_core::quorum::ClusterSize;
+use bts_link::cluster::check_address;
+use clap::{Args, Parser, Subcommand};
+
+use crate::join;
+
+/// Makes and shows the certificates of a BTS deployment.
+///
+/// If one administrator runs all hosts, use `cluster`: an authority then issues all certificates. If the hosts have several
+/// owners, use `join`, `combine` and `check`: each owner then makes its own private keys.
+#[derive(Parser)]
+#[command(name = "bts-certs", version)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Make a certificate authority: ca.crt and ca.key.
+    Ca {
+        /// Directory for the files. Created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Days until the certificate expires.
+        #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u16).range(1..))]
+        days: u16,
+        /// Replace an existing authority. All certificates that it has issued become useless.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Make private key and certificate of a replica: replica-<index>.crt and .key.
+    Replica {
+        /// Directory of the authority.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        #[command(flatten)]
+        replica: ReplicaArgs,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Make the private key, certificate and settings of a client: <name>.key, .crt and .toml.
+    Client {
+        /// Directory of the authority.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Name of the client.
+        #[arg(long)]
+        name: String,
+        /// Mark the join code as an operator's, so that this client may approve changes once it is added.
+        #[arg(long)]
+        operator: bool,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Make a whole deployment: authority, private keys, certificates, and the settings of every member.
+    ///
+    /// If the replicas run on different hosts, specify --addresses. Each host needs ca.crt, cluster.toml and the three files of
+    /// its member, but not ca.key.
+    Cluster {
+        /// Directory for the files. Created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Number of replicas.
+        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+        replicas: u32,
+        /// Names of the clients.
+        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+        clients: Vec<String>,
+        /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree. "" for none.
+        #[arg(
+            long,
+            value_name = "NAME,...",
+            value_delimiter = ',',
+            default_value = "operator"
+        )]
+        operators: Vec<String>,
+        /// Host names and IP addresses to include in the certificate of every replica.
+        #[arg(
+            long = "host",
+            value_name = "HOST,...",
+            value_delimiter = ',',
+            default_value = "localhost,127.0.0.1,::1"
+        )]
+        hosts: Vec<String>,
+        #[command(flatten)]
+        place: PlaceArgs,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The key
+    /// stays here.
+    Request {
+        /// Directory for the files. Created if it does not exist.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Name of the member.
+        #[arg(long)]
+        name: String,
+        /// Replace files that exist, also the private key. A replica with a new private key is a new member.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Issue the certificate for a request: <name>.crt. Only the public key of the request is used.
+    SignRequest {
+        /// Directory of the authority.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// The request in PEM.
+        request: PathBuf,
+        #[command(flatten)]
+        member: MemberArgs,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Renew the certificates of the authority and of all members in a directory. All keys stay the same.
+    Renew {
+        /// Directory of the authority.
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+        /// Days until the new certificates expire.
+        #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
+        days: u16,
+    },
+    /// Show role, name, public key, validity, hosts and issuer of a certificate.
+    Show {
+        /// The certificate in PEM.
+        file: PathBuf,
+    },
+    #[command(flatten)]
+    Join(join::Command),
+}
+
+#[derive(Args)]
+pub(crate) struct ReplicaArgs {
+    /// Index of the replica in the cluster, from 0.
+    #[arg(long)]
+    pub(crate) index: u32,
+    /// Host names and IP addresses of the replica, without port.
+    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
+    pub(crate) hosts: Vec<String>,
+    /// Address of a replica that is to be added to a running cluster. Also makes its settings, and prints its join code.
+    #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_address(text).map(|()| text.to_owned()))]
+    pub(crate) address: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct PlaceArgs {
+    /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
+    #[arg(long, value_name = "F")]
+    faults: Option<usize>,
+    /// Addresses of the replicas, in order.
+    #[arg(
+        long,
+        value_name = "HOST:PORT,...",
+        value_delimiter = ',',
+        conflicts_with = "base_port"
+    )]
+    addresses: Vec<String>,
+    /// Without --addresses, the replicas listen on 127.0.0.1, on this port and the following ones.
+    #[arg(long, value_name = "PORT", default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..))]
+    base_port: u16,
+}
+
+#[derive(Args)]
+pub(crate) struct MemberArgs {
+    /// Index of the replica that gets the certificate.
+    #[arg(long, required_unless_present = "name", conflicts_with = "name")]
+    index: Option<u32>,
+    /// Host names and IP addresses of the replica, without port.
+    #[arg(
+        long = "host",
+        value_name = "HOST,...",
+        value_delimiter = ',',
+        conflicts_with = "name"
+    )]
+    hosts: Vec<String>,
+    /// Name of the client that gets the certificate.
+    #[arg(long)]
+    name: Option<String>,
+}
+
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Days until the certificates expire. They never outlive the authority's certificate.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) days: u16,
+    /// Replace files that exist.
+    #[arg(long)]
+    pub(crate) force: bool,
+}
+
+impl PlaceArgs {
+    pub(crate) fn plan(self, members: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
+        let ports = self.base_port..=u16::MAX;
+        let local = ports.map(|port| format!("127.0.0.1:{port}"));
+        let addresses = match self.addresses.as_slice() {
+            [] => local.take(members.replicas as usize).collect(),
+            _ => self.addresses,
+        };
+        let faults_max = ClusterSize::faults_max(members.replicas as usize);
+        DeploymentPlan {
+            faults: self.faults.unwrap_or(faults_max),
+            addresses,
+            members,
+            operators,
+            in_memory: false,
+        }
+    }
+}
+
+impl MemberArgs {
+    pub(crate) fn subject(&self) -> Result<Subject, SubjectError> {
+        match (self.index, &self.name) {
+            (Some(index), _) => Subject::replica(index, &self.hosts),
+            (None, name) => Subject::client(name.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
+impl Options {
+    pub(crate) fn validity(&self) -> Validity {
+        Validity::days(self.days)
+    }
+}

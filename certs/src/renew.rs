@@ -1,0 +1,73 @@
+//! Renews the certificates of a deployment. All keys stay the same, also that of the authority. So members with old and new
+//! certificates accept each other, and can get their new files one after the other.
+
+use std::fs;
+use std::path::Path;
+
+use bts_link::{Identity, Role};
+use rcgen::SubjectPublicKeyInfo;
+use x509_parser::pem::parse_x509_pem;
+use x509_parser::prelude::X509Certificate;
+
+use crate::authority::{IssueError, Validity};
+use crate::describe::alternative_names;
+use crate::directory::{AUTHORITY, DirectoryError, Existing, Kind};
+use crate::directory::{certificate_path, open_authority, write_files};
+use crate::subject::Subject;
+
+/// Renews the authority in a directory, and each certificate there that it has issued. Needs no private keys of members. Returns
+/// the members.
+pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryError> {
+    let authority = open_authority(dir)?.renewed(validity)?;
+    let pem = authority.certificate_pem();
+    let mut files = vec![(
+        certificate_path(dir, AUTHORITY),
+        pem.to_owned(),
+        Kind::Public,
+    )];
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut paths: Vec<_> = paths.map(|file| file.path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|it| it == "crt"));
+    paths.sort();
+    let mut members = Vec::new();
+    for path in paths {
+        let old = fs::read(&path).unwrap_or_default();
+        let Some((identity, subject, key)) = member(&old, pem.as_bytes()) else {
+            continue;
+        };
+        let key = SubjectPublicKeyInfo::from_der(&key).map_err(IssueError::from)?;
+        files.push((
+            path,
+            authority.sign(&key, &subject, validity)?,
+            Kind::Public,
+        ));
+        members.push(identity);
+    }
+    write_files(dir, &files, Existing::Replace)?;
+    Ok(members)
+}
+
+/// Returns the holder, the subject and the public key of a member's certificate, if this authority has issued it.
+fn member(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Subject, Vec<u8>)> {
+    let (_, pem) = parse_x509_pem(certificate).ok()?;
+    let (_, authority) = parse_x509_pem(authority).ok()?;
+    let (certificate, authority) = (pem.parse_x509().ok()?, authority.parse_x509().ok()?);
+    certificate
+        .verify_signature(Some(authority.public_key()))
+        .ok()?;
+    let identity = Identity::from_der(&pem.contents).ok()?;
+    let subject = subject_of(&identity, &certificate)?;
+    Some((identity, subject, certificate.public_key().raw.to_vec()))
+}
+
+fn subject_of(identity: &Identity, certificate: &X509Certificate<'_>) -> Option<Subject> {
+    match identity.role {
+        Role::Client => Subject::client(&identity.name).ok(),
+        Role::Replica => {
+            let index = identity.name.rsplit_once('-')?.1.parse().ok()?;
+            let mut hosts = alternative_names(certificate);
+            hosts.retain(|host| *host != identity.name);
+            Subject::replica(index, &hosts).ok()
+        }
+    }
+}

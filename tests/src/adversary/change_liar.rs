@@ -1,0 +1,240 @@
+//! A faulty replica during changes of the configuration. It runs a correct reconfigurer, gives it a
+//! [false snapshot](super::false_snapshots), and edits its replies.
+
+use std::collections::BTreeMap;
+
+use bts_core::codec;
+use bts_core::configuration::{Configuration, Genesis};
+use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::hash::FileId;
+use bts_core::ids::{Ballot, ReplicaId};
+use bts_core::reconfiguration::{
+    FileName, Reply, SignedChange, StoppedStatus, Successor, Transition, sign_snapshot,
+};
+use bts_core::replica::{Options, Record};
+use bts_test_signing::{public, signer};
+use ed25519_dalek::SigningKey;
+
+use super::false_snapshots::StoppedLogs;
+use super::{Adversaries, FaultKind};
+use crate::kit::constants::shared;
+use crate::kit::machine::ReplicaMachine;
+use crate::kit::rng::Rng;
+
+/// Maximum number of further snapshots that a replica signs in one configuration.
+const SNAPSHOTS_MAX: usize = 4;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Lie {
+    /// Keeps serving the first configuration.
+    Stay,
+    /// Claims to know nothing.
+    Withhold,
+    /// Changes or cuts the parts of files.
+    Garble,
+    /// Announces different snapshots.
+    OtherSnapshots,
+    /// Announces a snapshot of a terabyte.
+    Huge,
+    /// Proposes different valid values in one ballot, also against a prepared certificate.
+    Equivocate,
+    /// Proposes a wrong genesis, or a change that only a stolen key approves.
+    ProposeInvalid,
+    /// Shows transitions that were not decided.
+    ForgeTransition,
+}
+
+#[derive(Debug)]
+pub struct ChangeLiar {
+    kind: FaultKind,
+    key: SigningKey,
+    /// The stolen key of one operator.
+    stolen: SigningKey,
+    /// The lies, and on how many of 1000 occasions the replica tells each.
+    lies: Vec<(Lie, u64)>,
+    logs: StoppedLogs,
+    snapshots: Vec<FileId>,
+    /// The last change for which the replica has stopped.
+    approved: Option<SignedChange>,
+    rng: Rng,
+}
+
+impl ChangeLiar {
+    pub fn new(kind: FaultKind, key: SigningKey, stolen: SigningKey, mut rng: Rng) -> Self {
+        let all = [
+            (Lie::Stay, 200),
+            (Lie::Withhold, 150),
+            (Lie::Garble, 200),
+            (Lie::OtherSnapshots, 400),
+            (Lie::Huge, 150),
+            (Lie::Equivocate, 600),
+            (Lie::ProposeInvalid, 400),
+            (Lie::ForgeTransition, 400),
+        ];
+        let lies = all.into_iter().filter_map(|(lie, per_mille)| {
+            let often = *rng.pick(&[300, 600, 1000]).expect("a choice");
+            rng.chance(per_mille).then_some((lie, often))
+        });
+        Self {
+            kind,
+            key,
+            stolen,
+            lies: lies.collect(),
+            logs: StoppedLogs::default(),
+            snapshots: Vec::new(),
+            approved: None,
+            rng,
+        }
+    }
+
+    /// Returns whether the replica keeps serving its first configuration.
+    pub fn stays(&self) -> bool {
+        self.lies.iter().any(|(lie, _)| *lie == Lie::Stay)
+    }
+
+    /// Returns the faulty replica for the next configuration. It ignores the initial state.
+    pub fn replica(&mut self, options: Options) -> Box<dyn ReplicaMachine> {
+        let adversaries = Adversaries::new(options.configuration.clone());
+        self.kind.machine(options, adversaries, self.rng.fork())
+    }
+
+    /// Returns a false snapshot. `correct` contains the logs of the correct replicas.
+    pub fn snapshot(&mut self, ending: &Configuration, correct: Vec<Vec<Record>>) -> Vec<u8> {
+        (self.logs, self.snapshots) = (StoppedLogs { correct }, Vec::new());
+        self.logs.lie(ending, &self.key, &mut self.rng)
+    }
+
+    /// Edits a reply of the reconfigurer. May add snapshots to its `files`.
+    pub fn edit(
+        &mut self,
+        current: &Configuration,
+        reply: &mut Reply,
+        files: &mut BTreeMap<FileName, Vec<u8>>,
+    ) {
+        if self.tells(Lie::Withhold) {
+            *reply = Reply::Waiting;
+        }
+        let mut shown = None;
+        match reply {
+            Reply::Part { bytes, .. } if self.tells(Lie::Garble) => match self.rng.chance(500) {
+                true => drop(bytes.pop()),
+                false => bytes.reverse(),
+            },
+            Reply::Stopped(Some(status)) => {
+                self.approved = Some(status.approved.clone());
+                self.edit_snapshot(current, status, files);
+                self.edit_proposal(current, status);
+                shown = self.transition(current, None);
+            }
+            Reply::Ended(genuine) => shown = self.transition(current, Some((**genuine).clone())),
+            _ => {}
+        }
+        if let Some(transition) = shown {
+            *reply = Reply::Ended(Box::new(transition));
+        }
+    }
+
+    /// Returns the transition to show in place of the genuine one: real votes for another value, or the replica's own vote in the
+    /// names of all.
+    pub fn transition(
+        &mut self,
+        ended: &Configuration,
+        genuine: Option<Transition>,
+    ) -> Option<Transition> {
+        if !self.tells(Lie::ForgeTransition) || self.rng.chance(500) {
+            return genuine;
+        }
+        let genesis = Genesis {
+            decisions_root: ended.hash(),
+            state: FileId::of(&[]),
+        };
+        if let Some(mut transition) = genuine {
+            transition.successor.genesis = genesis;
+            return Some(transition);
+        }
+        let successor = Successor {
+            approved: self.approved.clone()?,
+            snapshots: Vec::new(),
+            genesis,
+        };
+        let said = Statement {
+            id: bts_core::key::id(&shared(), "", 0),
+            ballot: Ballot(1),
+            hash: successor.hash(),
+        };
+        let vote = self.vote(ended, VoteKind::Commit, &said);
+        let certificate = Certificate {
+            kind: VoteKind::Commit,
+            payload: codec::encode(&said),
+            votes: ended.replicas().map(|id| (id, vote.seal.clone())).collect(),
+            carried: None,
+        };
+        Some(Transition {
+            successor,
+            certificate,
+        })
+    }
+
+    fn edit_snapshot(
+        &mut self,
+        ending: &Configuration,
+        status: &mut StoppedStatus,
+        files: &mut BTreeMap<FileName, Vec<u8>>,
+    ) {
+        if !self.tells(Lie::OtherSnapshots) && !self.tells(Lie::Huge) {
+            return;
+        }
+        if self.snapshots.len() < SNAPSHOTS_MAX {
+            let bytes = self.logs.lie(ending, &self.key, &mut self.rng);
+            let file = FileId::of(&bytes);
+            self.snapshots.push(file);
+            files.insert(FileName::Records(file.hash), bytes);
+        }
+        let mut file = *self.rng.pick(&self.snapshots).expect("a snapshot");
+        if self.tells(Lie::Huge) {
+            file.length = 1 << 40;
+        }
+        status.snapshot = sign_snapshot(&signer(ending, self.key.clone()), file);
+    }
+
+    /// Changes the replica's own proposal, and gives its prepare vote to the result.
+    fn edit_proposal(&mut self, ending: &Configuration, status: &mut StoppedStatus) {
+        let ballots = &mut status.ballots;
+        let (Some(proposal), Some((promise, _))) = (&mut ballots.proposal, &ballots.promise) else {
+            return;
+        };
+        let successor = &mut proposal.successor;
+        if self.tells(Lie::Equivocate) {
+            self.rng.shuffle(&mut successor.snapshots);
+        }
+        let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
+        // The kind of invalid value depends on the key, so that all peers see the same one.
+        match (self.tells(Lie::ProposeInvalid), self.key.as_bytes()[0] % 2) {
+            (true, 0) => successor.genesis.state = FileId::of(b"wrong"),
+            (true, _) => {
+                let mut change = successor.approved.change.clone();
+                change.replicas.iter_mut().for_each(|it| it.name.clear());
+                successor.approved = change.approve(&signer(ending, self.stolen.clone()));
+            }
+            (false, _) => {}
+        }
+        let said = Statement {
+            id: promise.id,
+            ballot: promise.ballot,
+            hash: successor.hash(),
+        };
+        ballots.prepare = Some(self.vote(ending, VoteKind::Prepare, &said));
+    }
+
+    fn vote(&self, ending: &Configuration, kind: VoteKind, said: &Statement) -> SealedVote {
+        let me = ending.replica_of(&public(&self.key));
+        let signer = signer(&ending.for_agreement(), self.key.clone());
+        SealedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, said)
+    }
+
+    fn tells(&mut self, lie: Lie) -> bool {
+        let often = self.lies.iter().find(|(it, _)| *it == lie);
+        often.is_some_and(|(_, often)| self.rng.chance(*often))
+    }
+}

@@ -1,0 +1,158 @@
+//! Fuzzes the requests and replies about changes of the configuration.
+
+use std::cell::LazyCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::convert::Infallible;
+
+use bts_core::codec;
+use bts_core::configuration::{Member, Policy};
+use bts_core::ids::PublicKey;
+use bts_core::reconfiguration::{
+    Action, ConfigurationChange, Input, Outputs, Reconfigurer, Reply, Request, SignedChange, Stored,
+};
+use bts_core::time::{Span, Time};
+use bts_test_signing::{CLUSTER, Keys, key, public};
+
+use super::decode::same_again;
+
+/// The seed of the only operator's key.
+const OPERATOR: u8 = 9;
+
+thread_local! {
+    static FIXTURE: LazyCell<Fixture> = LazyCell::new(Fixture::new);
+}
+
+/// Decodes a request and a reply, and passes them to a replica that serves and to one that has stopped. Each request must get one
+/// reply, and only the approved change may be decided.
+pub fn reconfigurer(bytes: &[u8]) {
+    same_again::<Request>(bytes, codec::decode_client);
+    same_again::<Reply>(bytes, codec::decode_peer);
+    let request = codec::decode_client(bytes).ok();
+    let reply = codec::decode_peer(bytes).ok();
+    // Replica 2 proposes in the first ballot.
+    let from = public(&key(2));
+    let request = request.map(|request| Input::Request(from, request));
+    let reply = reply.map(|reply| Input::Reply(from, reply));
+    for input in request.into_iter().chain(reply) {
+        FIXTURE.with(|fixture| {
+            fixture.check(fixture.serving(0), input.clone());
+            fixture.check(fixture.stopped(0), input);
+        });
+    }
+}
+
+/// Returns the longest message of each kind in a change of four empty replicas.
+pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
+    let fixture = Fixture::new();
+    let mut machines: Vec<_> = (0..4).map(|number| fixture.stopped(number)).collect();
+    let place = |key: PublicKey| fixture.keys.configuration.replica_of(&key).expect("a peer");
+    let mut longest = BTreeMap::<_, Vec<u8>>::new();
+    for round in 1..20 {
+        let now = Time::ZERO + Span::from_millis(20 * round);
+        let mut inputs: VecDeque<_> = (0..4).map(|to| (to, to, Input::Tick)).collect();
+        while let Some((from, to, input)) = inputs.pop_front() {
+            if let Some((kind, bytes)) = encoded(&input) {
+                let kept = longest.entry(kind).or_default();
+                *kept = std::cmp::max_by_key(std::mem::take(kept), bytes, Vec::len);
+            }
+            let me = fixture.keys.key(to);
+            for action in handle(&mut machines[usize::from(to)], now, input) {
+                inputs.push_back(match action {
+                    Action::Send(peer, request) => (to, place(peer).0, Input::Request(me, request)),
+                    Action::Reply(reply) => (to, from, Input::Reply(me, reply)),
+                    Action::ReplyPart { file, offset } => {
+                        let bytes = Vec::new();
+                        let part = Reply::Part {
+                            file,
+                            offset,
+                            bytes,
+                        };
+                        (to, from, Input::Reply(me, part))
+                    }
+                    Action::Enter(next) => (to, to, Input::Reply(me, Reply::Ended(next))),
+                    Action::Stop | Action::Start(_) => continue,
+                });
+            }
+        }
+    }
+    longest
+}
+
+struct Fixture {
+    keys: Keys,
+    approved: SignedChange,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let policy = Policy {
+            operators: [public(&key(OPERATOR))].into(),
+            ..Policy::default()
+        };
+        let keys = Keys::of(0..4, 1, CLUSTER, 1, policy.clone(), None);
+        let member = Member {
+            name: "s0".into(),
+            address: "s0:1".into(),
+            key: keys.key(0),
+        };
+        let change = ConfigurationChange::new(&keys.configuration, vec![member], 0, policy);
+        let approved = change.approve(&keys.client(OPERATOR));
+        Self { keys, approved }
+    }
+
+    fn serving(&self, number: u8) -> Reconfigurer {
+        let stored = Stored {
+            newest_log: 1,
+            ..Stored::default()
+        };
+        let first = self.keys.configuration.clone();
+        Reconfigurer::new(key(number), first, stored).expect("no transition is stored")
+    }
+
+    fn stopped(&self, number: u8) -> Reconfigurer {
+        let mut machine = self.serving(number);
+        let approve = Request::Approve(Box::new(self.approved.clone()));
+        let approve = Input::Request(public(&key(OPERATOR)), approve);
+        handle(&mut machine, Time::ZERO, approve);
+        handle(&mut machine, Time::ZERO, Input::Stopped(Vec::new()));
+        machine
+    }
+
+    fn check(&self, mut machine: Reconfigurer, input: Input) {
+        let mut replies_due = usize::from(matches!(input, Input::Request(..)));
+        let is_approval = match &input {
+            Input::Request(_, Request::Approve(shown)) => shown.change == self.approved.change,
+            _ => false,
+        };
+        for action in handle(&mut machine, Time::ZERO, input) {
+            match action {
+                Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
+                Action::Stop => assert!(is_approval, "it stops without an approval"),
+                Action::Enter(transition) => assert_eq!(*transition.change(), self.approved.change),
+                Action::Start(_) => panic!("it starts without an initial state"),
+                Action::Send(..) => {}
+            }
+        }
+        assert_eq!(replies_due, 0);
+    }
+}
+
+fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
+    let mut out = Outputs::default();
+    machine.handle(now, input, &mut out);
+    let Ok(actions) = out.commit::<Infallible>(|_| Ok(()));
+    actions
+}
+
+/// Returns the kind and the encoding of the message in an input.
+fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
+    Some(match input {
+        Input::Request(_, it @ Request::Status(_)) => ("status", codec::encode(it)),
+        Input::Request(_, it @ Request::Approve(_)) => ("approve", codec::encode(it)),
+        Input::Request(_, it @ Request::Fetch { .. }) => ("fetch", codec::encode(it)),
+        Input::Reply(_, it @ Reply::Stopped(_)) => ("stopped", codec::encode(it)),
+        Input::Reply(_, it @ Reply::Ended(_)) => ("ended", codec::encode(it)),
+        Input::Reply(_, it @ Reply::Part { .. }) => ("part", codec::encode(it)),
+        Input::Reply(..) | Input::Stopped(_) | Input::Condition(_) | Input::Tick => return None,
+    })
+}

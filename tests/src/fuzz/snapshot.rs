@@ -1,0 +1,301 @@
+//! Fuzzes the snapshots of faulty replicas, and their merge.
+
+use std::cell::LazyCell;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use bts_core::codec;
+use bts_core::configuration::{Configuration, Genesis};
+use bts_core::hash::FileId;
+use bts_core::ids::{ClientRef, EntryId, Lsn, ReplicaId, Session, TakeNumber};
+use bts_core::message::ClientBody;
+use bts_core::reconfiguration::{
+    InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
+};
+use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::{Outputs, Record, Replica};
+use bts_core::time::Time;
+
+use super::faulty::{Faulty, HAS_KEYS};
+use crate::adversary::random_messages::RandomMessages;
+use crate::kit::node::{Message, Node, replica};
+use crate::kit::rng::Rng;
+use crate::sim::cluster::{Cluster, take, template, tuple};
+use crate::sim::setup::Setup;
+
+const REPLICAS: u16 = 4;
+/// The faulty replica. It is the first one, because the first `n-f` snapshots determine which Take has won.
+const FAULTY: ReplicaId = ReplicaId(0);
+/// Maximum number of invented records in a snapshot.
+const RECORDS_MAX: usize = 64;
+
+thread_local! {
+    static FIXTURES: LazyCell<[Fixture; 2]> = LazyCell::new(|| {
+        let run = RecordedRun::record();
+        [Fixture::new(&run, &[FAULTY.0]), Fixture::new(&run, &[0, 1, 2, 3])]
+    });
+}
+
+/// Merges snapshots. The first byte determines whether one or all of the four replicas are faulty, and the other bytes determine
+/// the records of these. An entry that three correct replicas hold must not be lost, and one that was taken must not come back. A
+/// replica must be able to start from the result.
+pub fn snapshot(bytes: &[u8]) {
+    let mut rng = Rng::from_input(bytes);
+    let all_are_faulty = rng.once_in(4);
+    FIXTURES.with(|fixtures| match all_are_faulty {
+        false => fixtures[0].one_lies(&mut rng),
+        true => fixtures[1].all_lie(&mut rng),
+    });
+}
+
+struct Fixture {
+    setup: Setup,
+    configuration: Arc<Configuration>,
+    /// The snapshots of all replicas except [`FAULTY`].
+    correct: Vec<Snapshot>,
+    faulty: Faulty,
+    logs: Vec<Vec<Record>>,
+    /// The merged state without the snapshot of the faulty replica.
+    truth: MergedState,
+    /// Entries on which some replica has voted.
+    contested: BTreeSet<EntryId>,
+}
+
+impl Fixture {
+    /// Creates a cluster in which these replicas and two clients are faulty.
+    fn new(run: &RecordedRun, liars: &[u16]) -> Self {
+        let setup = Setup::calm(REPLICAS, 1);
+        let configuration = setup.configuration();
+        let faulty = Faulty::new(&setup, liars);
+        for (from, message) in &run.messages {
+            match (from, message) {
+                (Node::Replica(from), Message::Peer(message)) => {
+                    faulty.adversaries.learn_from(*from, message);
+                }
+                _ => faulty.adversaries.learn(message),
+            }
+        }
+        let mut reader = SnapshotReader::new(&configuration);
+        let correct = (0..)
+            .map(ReplicaId)
+            .zip(&run.logs)
+            .filter(|it| it.0 != FAULTY);
+        let correct = correct.map(|(id, log)| reader.read(id, &encode_records(log.clone()), false));
+        let mut fixture = Self {
+            correct: correct.collect::<Result<_, _>>().expect("correct logs"),
+            faulty,
+            logs: run.logs.clone(),
+            truth: MergedState::default(),
+            contested: run.logs.iter().flatten().filter_map(bound_in).collect(),
+            configuration,
+            setup,
+        };
+        fixture.truth = fixture.merged(None);
+        fixture
+    }
+
+    /// Merges the snapshots of the correct replicas, and that of the faulty one if there is one.
+    fn merged(&self, lie: Option<Snapshot>) -> MergedState {
+        let snapshots: Vec<_> = self.correct.iter().chain(&lie).collect();
+        merge(&self.configuration, &snapshots).expect("all correct snapshots settle any doubt")
+    }
+
+    /// Returns a snapshot that the bytes determine, if it is valid.
+    fn made_up(&self, rng: &mut Rng, replica: ReplicaId) -> Option<Snapshot> {
+        let (mut file, mut copied) = (Vec::new(), [0; REPLICAS as usize]);
+        for _ in 0..RECORDS_MAX {
+            let record = (!rng.is_exhausted()).then(|| self.record(rng, &mut copied));
+            let Some(record) = record.flatten() else {
+                break;
+            };
+            file.extend((record.len() as u32).to_be_bytes());
+            file.extend(record);
+        }
+        if rng.once_in(16) {
+            file.extend(rng.chunk());
+        }
+        let mut reader = SnapshotReader::new(&self.configuration);
+        reader.read(replica, &file, false).ok()
+    }
+
+    /// Returns a record: one of a real log, an invented one, or any bytes. `None` ends the log.
+    fn record(&self, rng: &mut Rng, copied: &mut [usize]) -> Option<Vec<u8>> {
+        Some(match rng.index(16) {
+            0..=4 => {
+                let of = rng.index(copied.len());
+                let log = self.logs.get(of)?;
+                let at = copied.get_mut(of)?;
+                // Sometimes leaves out a record.
+                *at += usize::from(rng.once_in(8));
+                let record = log.get(*at)?;
+                *at += 1;
+                codec::encode(record)
+            }
+            5 => rng.chunk(),
+            6 => return None,
+            _ => codec::encode(&invented(&mut self.faulty.random(rng)).expect(HAS_KEYS)),
+        })
+    }
+
+    fn one_lies(&self, rng: &mut Rng) {
+        let Some(lie) = self.made_up(rng, FAULTY) else {
+            return;
+        };
+        let merged = self.merged(Some(lie));
+        for id in present(&self.truth).filter(|id| !self.is_open_before(id)) {
+            let is_there = merged.is_present(id);
+            let last = merged.last_take(id).map(|take| &take.id);
+            let may_be_taken = self.contested.contains(id) && last == Some(id);
+            assert!(is_there || may_be_taken, "{id} is lost");
+        }
+        for (id, decided) in &self.truth.decided {
+            assert!(!merged.is_present(id), "{id} is back");
+            let mut known = merged.takes().filter(|(taken, _)| *taken == id);
+            let is_same = known.all(|(_, take)| take.hash() == decided.hash());
+            assert!(is_same, "{id} went to somebody else");
+        }
+        for (session, ranges) in &self.truth.removed {
+            assert!(merged.removed.contains_key(session), "{ranges:?}");
+        }
+        self.start_replica(&merged);
+    }
+
+    /// Returns whether this version follows from a swap that was not decided. Then another Take may win instead.
+    fn is_open_before(&self, id: &EntryId) -> bool {
+        let mut before = self.truth.recovered.range(id.at(0)..id.clone());
+        before.next().is_some()
+    }
+
+    fn all_lie(&self, rng: &mut Rng) {
+        let replicas = (0..REPLICAS).map(ReplicaId);
+        let snapshots: Vec<_> = replicas.filter_map(|it| self.made_up(rng, it)).collect();
+        if let Ok(merged) = merge(&self.configuration, &Vec::from_iter(&snapshots)) {
+            let initial = InitialState::new(&merged, self.configuration.signing_context());
+            assert!(initial.records.len() >= merged.written.len());
+        }
+    }
+
+    /// Asserts that a replica can start from this state, and then holds all present entries.
+    fn start_replica(&self, merged: &MergedState) {
+        let initial = InitialState::new(merged, self.configuration.signing_context());
+        let genesis = Genesis {
+            decisions_root: initial.decisions_root,
+            state: FileId::of(&[]),
+        };
+        let (ending, policy) = (&self.configuration, self.setup.policy.clone());
+        let (cluster, keys) = (ending.signing_context().cluster, ending.keys().to_vec());
+        let next = Configuration::with_genesis(cluster, 2, keys, 1, policy, Some(genesis));
+        let options = self
+            .setup
+            .replica_options(&Arc::new(next.expect("the same members")), 0);
+        let log = (1..).map(Lsn).zip(initial.records);
+        let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());
+        let replica = replica.expect("it is a log");
+        assert_eq!(replica.live().count(), merged.present());
+    }
+}
+
+/// Returns a record of any type, usually about a known entry. Its signatures may be invalid.
+fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
+    let id = &random.id()?;
+    Some(match random.rng.below(11) {
+        0 => Record::Entry(random.entry()?, None),
+        1 => Record::FirstVote(random.take(id)?.1),
+        2 => Record::Entered(random.promise(id)?, random.takes(id)),
+        3 => Record::PrepareVote(id.clone(), random.ballot(), random.take_hash(id)?),
+        4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
+        5 => Record::Decided(random.decision(id)?),
+        6 => forgotten(random, id),
+        7..=9 => {
+            let (key, session) = (random.client()?.public(), Session(random.number(4)));
+            Record::Settled(ClientRef { key, session }, TakeNumber(random.number(5)))
+        }
+        _ => Record::Ended(random.session_end()?),
+    })
+}
+
+/// Returns a record of forgotten entries. The counters are close to those in use, or to the maximum.
+fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
+    let session = WriterSession {
+        space: id.space().clone(),
+        writer: *id.origin(),
+        session: id.session(),
+    };
+    let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
+    Record::Forgot(session, ranges.collect())
+}
+
+/// Returns the entry on which a replica votes by this record.
+fn bound_in(record: &Record) -> Option<EntryId> {
+    match record {
+        Record::FirstVote(take) => {
+            let take = codec::decode_payload::<bts_core::content::TakePayload>(&take.payload);
+            take.ok().map(|take| take.id)
+        }
+        Record::PrepareVote(id, ..) => Some(id.clone()),
+        Record::Entry(..)
+        | Record::Entered(..)
+        | Record::CommitVote(..)
+        | Record::Decided(_)
+        | Record::Forgot(..)
+        | Record::Settled(..)
+        | Record::Ended(_)
+        | Record::Expired(..) => None,
+    }
+}
+
+fn present(merged: &MergedState) -> impl Iterator<Item = &EntryId> {
+    let written = merged.written.keys().map(|(id, _)| id);
+    written.chain(&merged.swapped)
+}
+
+/// The logs of a cluster, and all messages in it, until it stopped.
+struct RecordedRun {
+    messages: Vec<(Node, Message)>,
+    logs: Vec<Vec<Record>>,
+}
+
+impl RecordedRun {
+    /// Runs a cluster. Some entries are present, some were swapped, some were taken and forgotten, and two are about to be taken.
+    fn record() -> Self {
+        let setup = Setup::calm(REPLICAS, 1);
+        let mut cluster = Cluster::of(setup, &[]);
+        let heard: Arc<Mutex<Vec<(Node, Message)>>> = Arc::default();
+        let recorded = Arc::clone(&heard);
+        let lonely: Arc<AtomicBool> = Arc::default();
+        let is_lonely = Arc::clone(&lonely);
+        cluster.world.lose(move |flight| {
+            let mut heard = recorded.lock().unwrap_or_else(PoisonError::into_inner);
+            heard.push((flight.from, flight.message.clone()));
+            let is_take = matches!(&flight.message, Message::Request(request)
+                if matches!(request.body, ClientBody::Take(_)));
+            is_take && is_lonely.load(Ordering::Relaxed) && flight.to != replica(1)
+        });
+        let (one, two) = (cluster.client(), cluster.client());
+        for number in 1..=6 {
+            cluster.out(one, tuple(&format!("task {number}")));
+        }
+        cluster.inp(two, template("task 1"));
+        let replacement = tuple("done 2");
+        cluster.swapp(two, template("task 2"), replacement);
+        cluster.inp(one, template("log *"));
+        cluster.run_ms(3_000);
+        let replacement = tuple("done 3");
+        cluster.swapp(two, template("task 3"), replacement);
+        // Three replicas vote for one Take at once, and only one replica receives the other.
+        cluster.cut(replica(0), Node::Client(one));
+        for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
+            let takes = cluster.world.observer.takes().count();
+            cluster.start(client, take(template(wanted), false));
+            cluster.run_until("a Take", |world| world.observer.takes().count() > takes);
+            lonely.store(true, Ordering::Relaxed);
+        }
+        cluster.run_ms(2);
+        let messages = heard.lock().unwrap_or_else(PoisonError::into_inner);
+        Self {
+            messages: messages.clone(),
+            logs: cluster.world.logs_of(1),
+        }
+    }
+}

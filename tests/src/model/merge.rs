@@ -1,0 +1,349 @@
+//! The merge of snapshots, for one entry.
+//!
+//! The model takes no steps. For each `Fate` of the entry, it lists all logs that the correct replicas can have, and all that
+//! `f` faulty replicas can claim. Then it merges each set of at least `n-f` snapshots.
+
+use bts_core::configuration::{Allow, Policy};
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::content::{Decision, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{Ballot, ContentHash, EntryId, ReplicaId, Session};
+use bts_core::quorum::ClusterSize;
+use bts_core::reconfiguration::{
+    MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
+};
+use bts_core::replica::Record;
+use bts_core::replica::ranges::WriterSession;
+use bts_test_signing::forge::take_hash_of;
+use bts_test_signing::{CLUSTER, Keys, key, public, statement};
+
+use super::search::{Verdict, Violation, require};
+use crate::kit::constants::shared;
+use crate::sim::cluster::tuple;
+
+/// The seeds of a client that may use the cluster, and of one that may not.
+const ADMITTED: u8 = 100;
+const EXCLUDED: u8 = 101;
+
+#[derive(Clone, Copy, Debug)]
+pub struct MergeBounds {
+    pub replicas: usize,
+    pub faults: usize,
+}
+
+/// A Take of the entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Take {
+    Remove,
+    Swap,
+    /// Removes the replacement of the swap.
+    RemoveNext,
+}
+
+/// The log of one replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Log {
+    Empty,
+    Holds,
+    /// It has given its first vote.
+    Voted(Take),
+    /// It has given a commit vote in this ballot.
+    Prepared(Take, u32),
+    Decided(Take),
+    Forgot,
+    /// It holds another entry, whose writer the policy excludes.
+    HoldsForbidden,
+}
+
+/// What has happened to the entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fate {
+    Acknowledged,
+    /// First votes have decided the Take.
+    Fast(Take),
+    /// Commit votes of ballot 2 have decided the Take, after another one was prepared in ballot 1.
+    Slow(Take),
+    /// `n-f` replicas have stored this last Take, so replicas may forget it.
+    Collectable(Take),
+    /// Only faulty replicas hold the entry of the excluded writer.
+    Forbidden,
+    /// The initial state contained the entry of the excluded writer.
+    Inherited,
+}
+
+/// The signed records from which all logs are made.
+struct Material {
+    keys: Keys,
+    id: EntryId,
+    entry: SignedBytes,
+    forbidden: (EntryId, SignedBytes),
+    takes: [SignedBytes; 3],
+}
+
+/// Checks all merges. A state of the verdict is one log for each replica, and a transition is one merge.
+pub fn run(bounds: &MergeBounds) -> Verdict {
+    use Take::{Remove, RemoveNext, Swap};
+    let (material, mut verdict) = (Material::new(bounds), Verdict::default());
+    let decided = [Remove, Swap].map(|take| [Fate::Fast(take), Fate::Slow(take)]);
+    let collectable = [Remove, RemoveNext].map(Fate::Collectable);
+    let undecided = [Fate::Acknowledged, Fate::Forbidden, Fate::Inherited];
+    for fate in decided
+        .concat()
+        .into_iter()
+        .chain(collectable)
+        .chain(undecided)
+    {
+        verdict.violation = material.check_fate(fate, &mut verdict).err();
+        if verdict.violation.is_some() {
+            return verdict;
+        }
+    }
+    verdict.is_complete = true;
+    verdict
+}
+
+impl Fate {
+    /// Returns the logs that a correct replica can have. Faulty replicas have no other certificates either.
+    fn logs(self) -> Vec<Log> {
+        use Log::{Decided, Empty, Forgot, Holds, Prepared, Voted};
+        use Take::{Remove, RemoveNext, Swap};
+        let other = |take| if take == Swap { Remove } else { Swap };
+        let later = match self {
+            Self::Forbidden => return vec![Empty],
+            Self::Inherited => return vec![Log::HoldsForbidden],
+            Self::Acknowledged => Vec::new(),
+            Self::Fast(take) => vec![Prepared(take, 1), Decided(take)],
+            Self::Slow(take) => vec![Prepared(other(take), 1), Prepared(take, 2), Decided(take)],
+            Self::Collectable(RemoveNext) => vec![
+                Prepared(Remove, 1),
+                Decided(Swap),
+                Decided(RemoveNext),
+                Forgot,
+            ],
+            Self::Collectable(take) => vec![Prepared(Swap, 1), Decided(take), Forgot],
+        };
+        [vec![Empty, Holds, Voted(Remove), Voted(Swap)], later].concat()
+    }
+
+    /// Returns whether the correct replicas can have these logs, if all faulty ones have helped.
+    fn allows(self, size: ClusterSize, correct: &[Log]) -> bool {
+        let counts = |log: &&Log| match self {
+            Self::Forbidden | Self::Inherited => true,
+            Self::Acknowledged => **log != Log::Empty,
+            Self::Fast(take) => {
+                [Log::Voted(take), Log::Prepared(take, 1), Log::Decided(take)].contains(log)
+            }
+            Self::Slow(take) => [Log::Prepared(take, 2), Log::Decided(take)].contains(log),
+            Self::Collectable(take) => [Log::Decided(take), Log::Forgot].contains(log),
+        };
+        let needed = match self {
+            Self::Fast(_) => size.fast_quorum(),
+            Self::Collectable(_) => size.promise_quorum(),
+            Self::Acknowledged | Self::Slow(_) | Self::Forbidden | Self::Inherited => size.quorum(),
+        };
+        correct.iter().filter(counts).count() + size.faults() >= needed
+    }
+}
+
+impl Material {
+    fn new(bounds: &MergeBounds) -> Self {
+        let policy = Policy {
+            clients: Allow::Keys([public(&key(ADMITTED))].into()),
+            ..Policy::default()
+        };
+        let keys = Keys::of(
+            0..bounds.replicas as u8,
+            bounds.faults,
+            CLUSTER,
+            1,
+            policy,
+            None,
+        );
+        let [client, excluded] = [ADMITTED, EXCLUDED].map(|seed| keys.session(seed, Session(1)));
+        let (id, other) = (client.id(&shared(), 1), excluded.id(&shared(), 1));
+        let entry = client.entry(id.clone(), tuple("x"));
+        let content = client.content_hash(&entry);
+        let remove = client.take(1, id.clone(), content, None);
+        let swap = client.take(2, id.clone(), content, Some(NewTuple::from(tuple("y"))));
+        let replacement = ContentHash(take_hash_of(&keys.configuration, &swap).0);
+        Self {
+            takes: [remove, swap, client.take(3, id.next(), replacement, None)],
+            forbidden: (other.clone(), excluded.entry(other, tuple("z"))),
+            keys,
+            id,
+            entry,
+        }
+    }
+
+    fn check_fate(
+        &self,
+        fate: Fate,
+        verdict: &mut Verdict,
+    ) -> Result<(), (Violation, Vec<String>)> {
+        let size = self.keys.configuration.size();
+        let (n, f) = (size.replicas(), size.faults());
+        let mut lies = [
+            fate.logs(),
+            vec![Log::Empty, Log::Forgot, Log::HoldsForbidden],
+        ]
+        .concat();
+        lies.sort();
+        lies.dedup();
+        let snapshots = self.snapshots(&lies);
+        let subsets = (0..1_u32 << n).filter(|subset| subset.count_ones() as usize >= n - f);
+        let subsets: Vec<_> = subsets.collect();
+        let all_correct = (1 << (n - f)) - 1;
+        let mut possible = multisets(&fate.logs(), n - f);
+        possible.retain(|correct| fate.allows(size, correct));
+        for (correct, faulty) in pairs(&possible, &multisets(&lies, f)) {
+            let logs = [correct.as_slice(), faulty].concat();
+            // The order matters, because only the first `n-f` snapshots determine the Take.
+            for (shift, subset) in pairs(&Vec::from_iter(0..n), &subsets) {
+                let chosen = (0..n).filter(|at| subset >> at & 1 == 1);
+                let of = |at: usize| {
+                    &snapshots[(at + shift) % n][lies.partition_point(|it| *it < logs[at])]
+                };
+                let merged = merge(&self.keys.configuration, &Vec::from_iter(chosen.map(of)));
+                let (met, checked) = match merged {
+                    Ok(merged) => ("merged", self.check(fate, &merged)),
+                    Err(MergeError::UnconfirmedRemoval(_)) => {
+                        let lacks_one = subset & all_correct != all_correct;
+                        (
+                            "in doubt",
+                            require(lacks_one, "all correct snapshots leave a doubt"),
+                        )
+                    }
+                    Err(_) => ("failed", Err("the merge fails")),
+                };
+                *verdict.met.entry(met).or_default() += 1;
+                verdict.transitions += 1;
+                checked.map_err(|why| {
+                    let logs = format!("{fate:?}: correct {correct:?}, faulty {faulty:?}");
+                    (
+                        why,
+                        vec![logs, format!("merge of {subset:#b}, shifted by {shift}")],
+                    )
+                })?;
+            }
+            verdict.states += 1;
+        }
+        Ok(())
+    }
+
+    fn check(&self, fate: Fate, merged: &MergedState) -> Result<(), Violation> {
+        let (id, winner) = (&self.id, merged.last_take(&self.id).map(|it| it.signed()));
+        let present = [merged.is_present(id), merged.is_present(&id.next())];
+        match fate {
+            Fate::Acknowledged => {
+                require(merged.removed.is_empty(), "an entry counts as removed")?;
+                require(
+                    present[0] != winner.is_some(),
+                    "an acknowledged entry is lost",
+                )
+            }
+            Fate::Fast(take) | Fate::Slow(take) => {
+                require(winner == Some(self.take(take)), "a decided Take is lost")?;
+                let is_right = present == [false, take == Take::Swap] && merged.removed.is_empty();
+                require(is_right, "a Take has the wrong effect")
+            }
+            Fate::Collectable(take) => {
+                require(
+                    winner.is_none_or(|it| it == self.take(take)),
+                    "a Take wins that has lost",
+                )?;
+                require(present == [false; 2], "a removed entry is back")?;
+                let is_known = winner.is_some() || !merged.removed.is_empty();
+                require(is_known, "a removed entry can be written again")
+            }
+            Fate::Forbidden => require(
+                !merged.is_present(&self.forbidden.0),
+                "a forbidden entry is present",
+            ),
+            Fate::Inherited => require(
+                merged.is_present(&self.forbidden.0),
+                "the entry of an excluded client is lost",
+            ),
+        }
+    }
+
+    /// Returns the snapshots of each replica with each of these logs.
+    fn snapshots(&self, logs: &[Log]) -> Vec<Vec<Snapshot>> {
+        let mut reader = SnapshotReader::new(&self.keys.configuration);
+        let files: Vec<_> = logs
+            .iter()
+            .map(|log| encode_records(self.records(*log)))
+            .collect();
+        let of = |replica: ReplicaId| {
+            let read = |file: &Vec<u8>| reader.read(replica, file, false).expect("a valid log");
+            files.iter().map(read).collect()
+        };
+        self.keys.configuration.replicas().map(of).collect()
+    }
+
+    fn records(&self, log: Log) -> Vec<Record> {
+        let entry = Record::Entry(self.entry.clone(), None);
+        let certificate = |kind, take: Take, ballot| {
+            let id = self.id.at(u64::from(take == Take::RemoveNext));
+            let hash = take_hash_of(&self.keys.configuration, self.take(take));
+            let voters = 0..self.keys.configuration.size().quorum() as u16;
+            self.keys
+                .certificate(kind, &statement(&id, ballot, hash), voters)
+        };
+        match log {
+            Log::Empty => Vec::new(),
+            Log::Holds => vec![entry],
+            Log::HoldsForbidden => vec![Record::Entry(self.forbidden.1.clone(), None)],
+            Log::Voted(take) => vec![entry, Record::FirstVote(self.take(take).clone())],
+            Log::Prepared(take, ballot) => {
+                let prepared = certificate(VoteKind::Prepare, take, ballot);
+                let promise = PromisePayload {
+                    id: self.id.clone(),
+                    ballot: Ballot(ballot),
+                    first: None,
+                    prepared: None,
+                    takes: Vec::new(),
+                };
+                let entered = Record::Entered(self.keys.promise(0, &promise), Vec::new());
+                vec![
+                    entry,
+                    entered,
+                    Record::CommitVote(prepared, self.take(take).clone()),
+                ]
+            }
+            Log::Decided(take) => vec![Record::Decided(Decision {
+                certificate: certificate(VoteKind::Commit, take, 2),
+                take: self.take(take).clone(),
+            })],
+            Log::Forgot => {
+                let session = WriterSession {
+                    space: shared(),
+                    writer: *self.id.origin(),
+                    session: self.id.session(),
+                };
+                vec![Record::Forgot(session, vec![(1, 1)])]
+            }
+        }
+    }
+
+    fn take(&self, take: Take) -> &SignedBytes {
+        &self.takes[take as usize]
+    }
+}
+
+/// Returns all ways to choose `count` logs with repetition, without regard to their order.
+fn multisets(logs: &[Log], count: usize) -> Vec<Vec<Log>> {
+    let Some(fewer) = count.checked_sub(1) else {
+        return vec![Vec::new()];
+    };
+    let starting_at = |at: usize| {
+        let rests = multisets(&logs[at..], fewer).into_iter();
+        rests.map(move |rest| [vec![logs[at]], rest].concat())
+    };
+    (0..logs.len()).flat_map(starting_at).collect()
+}
+
+fn pairs<'a, A, B>(left: &'a [A], right: &'a [B]) -> impl Iterator<Item = (&'a A, &'a B)> {
+    left.iter()
+        .flat_map(move |one| right.iter().map(move |other| (one, other)))
+}

@@ -1,0 +1,179 @@
+//! Checks the changes of the configuration for violations of these invariants:
+//!
+//! * Correct replicas stop only for an approved change, and then for good.
+//! * An initial state has all acknowledged entries, and none that was removed or is forbidden.
+//! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
+//! * `f+1` correct replicas can supply the decided state.
+//! * All processes accept the same transition for each configuration, and its change was approved.
+//! * A write needs a quorum of one configuration, and exactly the excluded clients are refused as such.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bts_core::client::Outcome;
+use bts_core::codec;
+use bts_core::configuration::Configuration;
+use bts_core::content::EntryPayload;
+use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId};
+use bts_core::message::Refused;
+use bts_core::reconfiguration::{FileName, Reply, Transition};
+use bts_core::replica::Record;
+
+use super::host::numbered;
+use super::world::World;
+use crate::kit::node::Node;
+
+impl World {
+    /// Checks that a replica may stop.
+    pub(super) fn check_stop(&mut self, id: ReplicaId, ending: &Configuration) {
+        let check = &self.changes.check;
+        if check.approved.iter().all(|it| it.after != ending.hash()) {
+            self.violation(format!("{id} stops without an approved change"));
+        }
+    }
+
+    /// Checks that a restart does not undo the stop of a replica.
+    pub(super) fn check_restart(&mut self, id: ReplicaId) {
+        let serves = self.configuration_of(Node::Replica(id));
+        if serves.is_some_and(|it| self.changes.check.has_stopped(id, it.hash())) {
+            self.violation(format!("{id} serves again after it has stopped"));
+        }
+    }
+
+    /// Checks the reply of a correct reconfigurer.
+    pub(super) fn check_reply(&mut self, id: ReplicaId, current: &Configuration, reply: &Reply) {
+        let Reply::Stopped(Some(status)) = reply else {
+            return;
+        };
+        let agreements = &mut self.changes.check.agreements;
+        let agreement = agreements.entry(current.hash()).or_default();
+        let earlier = agreement.snapshots.insert(id, status.snapshot.clone());
+        let checked = match earlier.is_none_or(|earlier| earlier == status.snapshot) {
+            true => agreement.on_ballots(id, &status.ballots, current.size()),
+            false => Err("announces two snapshots"),
+        };
+        if let Err(why) = checked {
+            self.violation(format!("the stopped replica {id} {why}"));
+        }
+        if let Some((_, Some(_))) = status.ballots.promise {
+            self.observer.coverage.mark("successor prepared earlier");
+        }
+    }
+
+    /// Checks the outcome of an operation against the configuration of its client.
+    pub(super) fn check_outcome(&mut self, client: usize, outcome: &Outcome) {
+        let node = &self.clients[client];
+        let own = &node.configuration;
+        let is_right = match outcome {
+            _ if own.genesis().is_none() => true,
+            _ if !own.policy().admits(&node.identity.key) => {
+                *outcome == Outcome::Refused(Refused::Excluded)
+            }
+            Outcome::Refused(Refused::Excluded) => false,
+            Outcome::Written(id, _) => self.may_hold(own, id) >= own.size().quorum(),
+            _ => true,
+        };
+        if !is_right {
+            let number = own.number();
+            self.violation(format!(
+                "c{client} gets {outcome:?} in configuration {number}"
+            ));
+        }
+    }
+
+    /// Checks a transition that a process accepts. The first one for the newest configuration ends it.
+    pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
+        let (check, change) = (&mut self.changes.check, transition.change());
+        let successor = transition.successor.clone();
+        let checked = match check.decided.insert(change.after, successor) {
+            Some(earlier) if earlier == transition.successor => Ok(()),
+            Some(_) => Err("differs from that of another process".to_owned()),
+            None if check.approved.contains(change) => self.end_configuration(transition),
+            None => Err("was not approved".to_owned()),
+        };
+        if let Err(why) = checked {
+            let number = change.number;
+            self.violation(format!("the transition of {by} to {number} {why}"));
+        }
+    }
+
+    fn end_configuration(&mut self, transition: &Transition) -> Result<(), String> {
+        let next = transition.configuration().map_err(|why| why.to_string())?;
+        let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
+        let name = FileName::Records(transition.successor.genesis.state.hash);
+        let hosts = self.replicas.iter().map(|(id, node)| (*id, &node.host));
+        let hosts = hosts.filter(|(_, host)| host.liar.is_none());
+        let copies = hosts.filter_map(|(id, host)| Some((id, host.files.get(&name)?)));
+        let copies: Vec<_> = copies.collect();
+        let (holder, state) = *(copies.get(ending.size().faults()))
+            .ok_or("names a state that too few correct replicas have")?;
+        let records = numbered(state);
+        let known = self.observer.decided().count();
+        self.note_contents(holder, &records);
+        self.observer.on_records(self.moment, holder, &records);
+        let (next, check) = (&self.configuration, &self.changes.check);
+        let rivals = check.approved.iter().filter(|it| it.after == ending.hash());
+        let is_new = |key| ending.replica_of(key).is_none();
+        let mut liars = self.replicas.values().filter(|it| it.host.liar.is_some());
+        let headers = &transition.successor.snapshots;
+        let has_lie = liars.any(|liar| headers.iter().any(|it| it.signer == liar.host.key));
+        let marks = [
+            ("snapshot of a faulty replica merged", has_lie),
+            ("configuration changed", true),
+            (
+                "recovered by a merge",
+                self.observer.decided().count() > known,
+            ),
+            ("replica added", next.keys().iter().any(is_new)),
+            ("f changed", next.size().faults() != ending.size().faults()),
+            ("two changes compete", rivals.count() > 1),
+        ];
+        for (mark, _) in marks.into_iter().filter(|(_, is_met)| *is_met) {
+            self.observer.coverage.mark(mark);
+        }
+        self.check_entries(&records)
+    }
+
+    /// Returns how many replicas of a configuration may have acknowledged an entry.
+    fn may_hold(&self, within: &Configuration, id: &EntryId) -> usize {
+        let is_taken = self.observer.decided_on(id).is_some();
+        let may_hold = |member: &&ReplicaId| {
+            let node = &self.replicas[member];
+            let mut log = node
+                .disk
+                .durable()
+                .iter()
+                .filter_map(|(_, it)| entry_in(it));
+            let holds = node.host.newest_log == within.number() && log.any(|it| it.1 == *id);
+            holds || is_taken || !node.correct || node.host.newest_log > within.number()
+        };
+        self.members(within).iter().filter(may_hold).count()
+    }
+
+    fn check_entries(&self, state: &[(Lsn, Record)]) -> Result<(), String> {
+        let mut present = BTreeSet::new();
+        for (writer, id) in state.iter().filter_map(|(_, record)| entry_in(record)) {
+            if self.observer.decided_on(&id).is_some() {
+                return Err(format!("revives {id}"));
+            }
+            // Changes only take rights away.
+            if !self.setup.policy.may_insert(&writer, id.space()) {
+                return Err(format!("adds {id}, which the policy forbids"));
+            }
+            present.insert(id);
+        }
+        let sent = self.observer.sent_entries().iter().map(|entry| &entry.id);
+        let mut missing = sent.filter(|id| !present.contains(id) && self.is_acknowledged(id));
+        let lost = missing.find(|id| self.observer.decided_on(id).is_none());
+        lost.map_or(Ok(()), |id| Err(format!("loses {id}")))
+    }
+}
+
+/// Returns the writer and the id of the entry in a record.
+fn entry_in(record: &Record) -> Option<(PublicKey, EntryId)> {
+    let Record::Entry(signed, _) = record else {
+        return None;
+    };
+    let EntryPayload { id, .. } = codec::decode_payload(&signed.payload).ok()?;
+    Some((signed.signer, id))
+}

@@ -1,0 +1,92 @@
+//! What the simulator remembers about the changes of the configuration: the planned faults, and what its checks have seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bts_core::codec;
+use bts_core::consensus::certificate::{SealedVote, Statement};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::hash::Digest;
+use bts_core::ids::{Ballot, ReplicaId, TakeHash};
+use bts_core::quorum::ClusterSize;
+use bts_core::reconfiguration::{Ballots, ConfigurationChange, Reply, Successor};
+
+/// The faults and the checks of the changes in a run.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    pub(super) check: ChangeCheck,
+    /// How many more times a process may crash while it writes the files of a change.
+    pub(super) crashes_left: u64,
+    /// Commit votes of lower ballots get lost. So later ballots must continue with a value that may have been decided.
+    pub(super) commits_from: Ballot,
+}
+
+impl Changes {
+    pub(super) fn hide_commit(&self, reply: &mut Reply) {
+        if let Reply::Stopped(Some(status)) = reply {
+            let commit = &mut status.ballots.commit;
+            commit.take_if(|(vote, ..)| statement_of(vote).ballot < self.commits_from);
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct ChangeCheck {
+    pub(super) approved: Vec<ConfigurationChange>,
+    /// The successor of each configuration that has ended, by the hash of this configuration.
+    pub(super) decided: BTreeMap<Digest, Successor>,
+    pub(super) agreements: BTreeMap<Digest, Agreement>,
+}
+
+/// The statements of the correct replicas of one configuration, after they have stopped.
+#[derive(Debug, Default)]
+pub(super) struct Agreement {
+    pub(super) snapshots: BTreeMap<ReplicaId, SignedBytes>,
+    prepares: BTreeMap<(Ballot, ReplicaId), TakeHash>,
+    commits: BTreeMap<(Ballot, TakeHash), BTreeSet<ReplicaId>>,
+}
+
+impl ChangeCheck {
+    /// Notes that enough operators approve a change.
+    pub(super) fn approve(&mut self, change: &ConfigurationChange) {
+        self.approved.push(change.clone());
+    }
+
+    /// Returns whether a correct replica has announced its snapshot of a configuration.
+    pub(super) fn has_stopped(&self, id: ReplicaId, configuration: Digest) -> bool {
+        let agreement = self.agreements.get(&configuration);
+        agreement.is_some_and(|it| it.snapshots.contains_key(&id))
+    }
+}
+
+impl Agreement {
+    pub(super) fn on_ballots(
+        &mut self,
+        id: ReplicaId,
+        ballots: &Ballots,
+        size: ClusterSize,
+    ) -> Result<(), &'static str> {
+        if let Some(said) = ballots.commit.as_ref().map(|it| statement_of(&it.0)) {
+            let voters = self.commits.entry((said.ballot, said.hash)).or_default();
+            voters.insert(id);
+        }
+        let Some(said) = ballots.prepare.as_ref().map(statement_of) else {
+            return Ok(());
+        };
+        if *self.prepares.entry((said.ballot, id)).or_insert(said.hash) != said.hash {
+            return Err("gives two prepare votes in one ballot");
+        }
+        let mut commits = self.commits.iter();
+        let contradicts = commits.any(|((ballot, hash), voters)| {
+            let may_be_decided = voters.len() + size.faults() >= size.quorum();
+            may_be_decided && *ballot < said.ballot && *hash != said.hash
+        });
+        match contradicts {
+            true => Err("votes against a value that may have been decided"),
+            false => Ok(()),
+        }
+    }
+}
+
+fn statement_of(vote: &SealedVote) -> Statement {
+    codec::decode_payload(&vote.payload).expect("the statement of a vote")
+}

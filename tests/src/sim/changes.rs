@@ -1,0 +1,260 @@
+//! The stage of a run in which operators change the configuration several times, while clients work and faults go on.
+
+use std::num::NonZeroU16;
+use std::sync::Arc;
+
+use bts_core::configuration::{Allow, Member};
+use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
+use bts_core::reconfiguration::{ConfigurationChange, Input, Request, SignedChange};
+use bts_test_signing::signer;
+
+use super::faults::plan_faults;
+use super::run::Run;
+use super::setup::{Setup, client_ref, public};
+use super::swarm::{SIZES, Swarm};
+use super::world::World;
+use crate::adversary::FaultKind;
+use crate::adversary::change_liar::ChangeLiar;
+use crate::adversary::scripted_replica::ScriptedReplica;
+use crate::adversary::stale_client::StaleClient;
+use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS};
+use crate::kit::node::Node;
+use crate::kit::rng::Rng;
+
+/// Two groups of operators. Each of them suffices to approve a change.
+const GROUPS: [[u16; 2]; 2] = [[0, 1], [2, 3]];
+/// The operator whose key is stolen.
+const THIEF: u16 = 4;
+/// The key number of the clients that know the logs of earlier configurations.
+const STALE: usize = MALICIOUS + 4;
+/// Time after the beginning of a change in which faults begin, in microseconds.
+const FAULTS_US: u64 = 700_000;
+/// Maximum time after which an operator repeats its requests, in microseconds.
+const REPEAT_US: u64 = 150_000;
+
+/// An operator that shows approvals to some replicas, again and again.
+#[derive(Debug)]
+struct Operator {
+    key: PublicKey,
+    shown: SignedChange,
+    replicas: Vec<ReplicaId>,
+    rng: Rng,
+}
+
+impl Setup {
+    pub(super) fn add_operators(&mut self) {
+        let keys = (0..=THIEF).map(|number| public(&self.operator_key(number)));
+        self.policy.operators = keys.collect();
+        self.policy.approvals = NonZeroU16::new(2);
+    }
+}
+
+impl Run {
+    /// Changes the configuration 1 to 3 times, in runs that do so.
+    pub(super) fn reconfigure(&mut self) {
+        if !self.swarm.reconfigures {
+            return;
+        }
+        let mut rng = self.fork();
+        // No configuration contains more than `f` of these.
+        let faults = self.swarm.replica_faults.iter();
+        let mut unreliable: Vec<_> = faults.map(|(number, _)| ReplicaId(*number)).collect();
+        let mut absent = Vec::new();
+        if rng.chance(400) {
+            unreliable.push(ReplicaId(self.swarm.setup.replicas));
+            absent = self.swarm.lasting();
+            absent.retain(|id| unreliable.contains(id));
+        }
+        let absent: Vec<_> = absent.into_iter().map(Node::Replica).collect();
+        for node in &absent {
+            for other in self.world.nodes() {
+                self.cut_off(*node, other);
+            }
+        }
+        for _ in 0..rng.between(1, 3) {
+            self.change(&unreliable, &absent, &mut rng);
+        }
+        self.run(FAULTS_US, |_| false);
+    }
+
+    /// Checks that all connected correct replicas of the last configuration start.
+    pub(super) fn end_changes(&mut self) {
+        let core = self.core();
+        self.demand("the replicas start after a change", move |world| {
+            let serves = |id| world.replicas[id].host.is_serving(&world.configuration);
+            core.iter().all(serves)
+        });
+    }
+
+    /// Runs until the first replica knows the next configuration.
+    fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
+        let ending = Arc::clone(&self.world.configuration);
+        self.plan_trouble(rng);
+        let stolen = self.draw_change(unreliable, rng);
+        self.world.plan_theft(stolen, rng);
+        self.run(rng.below(100_000), |_| false);
+        let logs = self.world.logs_of(ending.number());
+        for group in GROUPS.iter().take(1 + usize::from(rng.chance(300))) {
+            let change = self.draw_change(unreliable, rng);
+            self.world.plan_approvals(*group, &change, unreliable, rng);
+        }
+        let has_ended = |world: &World| world.configuration.number() > ending.number();
+        self.run(rng.below(FAULTS_US), has_ended);
+        for (from, to) in self.world.network.blocked() {
+            if !absent.contains(&from) && !absent.contains(&to) {
+                self.world.heal_one_way(from, to);
+            }
+        }
+        self.demand("an approved change completes", has_ended);
+        let next = Arc::clone(&self.world.configuration);
+        let identity = client_ref(&self.world.setup.client_key(STALE), Session(next.number()));
+        let machine = Box::new(StaleClient::new(logs.iter().flatten(), &next, rng.fork()));
+        let stale = self.world.add_client_machine(machine, identity, false);
+        self.world.clients[stale].configuration = next;
+        self.world.connect_client(stale, 5_000);
+    }
+
+    /// Plans operations and faults for the time of one change.
+    fn plan_trouble(&mut self, rng: &mut Rng) {
+        let mut swarm = Swarm {
+            trouble_us: FAULTS_US,
+            ..self.swarm.clone()
+        };
+        (swarm.workload.operations, swarm.workload.think_us) = (3, 80_000);
+        swarm.rates.crashes = 0;
+        plan_faults(&swarm, rng, &mut self.world);
+        self.plan_work(&swarm.workload);
+        (0..swarm.clients).for_each(|client| self.plan_keys(client));
+        let changes = &mut self.world.changes;
+        changes.crashes_left = if rng.chance(500) { rng.below(8) } else { 0 };
+        changes.commits_from = Ballot(if rng.chance(250) { rng.below(5) } else { 0 } as u32);
+    }
+
+    /// Draws other replicas, another size, and sometimes a client to exclude.
+    fn draw_change(&self, unreliable: &[ReplicaId], rng: &mut Rng) -> ConfigurationChange {
+        let (world, ending) = (&self.world, &self.world.configuration);
+        let mut ids = world.members(ending);
+        if rng.chance(600) {
+            ids.remove(rng.index(ids.len()));
+        }
+        let others = world.replicas.keys().filter(|id| !ids.contains(id));
+        let mut others: Vec<_> = others.copied().collect();
+        rng.shuffle(&mut others);
+        ids.extend(others);
+        if rng.chance(200) {
+            ids.reverse();
+        }
+        let mut size = (ending.size().replicas(), ending.size().faults());
+        let spare = ids.len() - unreliable.len();
+        let mut sizes: Vec<_> = SIZES.iter().map(|(n, f)| (usize::from(*n), *f)).collect();
+        sizes.retain(|(n, f)| *n <= spare + unreliable.len().min(*f));
+        if rng.chance(400) {
+            size = *rng.pick(&sizes).expect("one replica is reliable");
+        }
+        let mut allowed = 0..size.1;
+        ids.retain(|id| !unreliable.contains(id) || allowed.next().is_some());
+        let member = |id: &ReplicaId| Member {
+            name: id.to_string(),
+            address: String::new(),
+            key: world.replicas[id].host.key,
+        };
+        let mut policy = ending.policy().clone();
+        if rng.chance(300) {
+            let workers = (0..self.swarm.clients).chain(MALICIOUS..=STALE);
+            let all = workers.chain(FINAL_CLIENTS..FINAL_CLIENTS + 2);
+            let all = all.map(|number| public(&world.setup.client_key(number)));
+            policy.clients = Allow::Keys(all.filter(|key| policy.admits(key)).collect());
+            let excluded = rng.index(self.swarm.clients + self.swarm.malicious_clients);
+            policy.remove(&world.clients[excluded].identity.key);
+        }
+        let members = ids.iter().take(size.0).map(member).collect();
+        ConfigurationChange::new(ending, members, size.1, policy)
+    }
+}
+
+impl World {
+    /// Adds a correct replica that does not belong to the first configuration.
+    pub(super) fn add_spare(&mut self, number: u16) {
+        self.add_replica_machine(number, Box::new(ScriptedReplica::mute().0), true);
+        self.arm_host(ReplicaId(number));
+    }
+
+    /// Lets a faulty replica attack the changes too.
+    pub(super) fn add_change_liar(&mut self, number: u16, kind: &FaultKind) {
+        let (key, stolen) = (
+            self.setup.replica_key(number),
+            self.setup.operator_key(THIEF),
+        );
+        let rng = Rng::new(!self.setup.seed ^ u64::from(number)).fork();
+        let liar = ChangeLiar::new(kind.clone(), key, stolen, rng);
+        self.node(ReplicaId(number)).host.liar = Some(liar);
+    }
+
+    /// Plans that each operator of a group shows its approval to all replicas. Or one of them shows both approvals to a single
+    /// replica, and then crashes.
+    fn plan_approvals(
+        &mut self,
+        group: [u16; 2],
+        change: &ConfigurationChange,
+        unreliable: &[ReplicaId],
+        rng: &mut Rng,
+    ) {
+        self.changes.check.approve(change);
+        let [mut one, other] = group.map(|number| self.operator(number, change, rng));
+        if rng.chance(300) {
+            self.observer.coverage.mark("operator reaches one replica");
+            one.shown.approvals.extend(other.shown.approvals);
+            one.replicas.retain(|id| !unreliable.contains(id));
+            rng.shuffle(&mut one.replicas);
+            one.replicas.truncate(1);
+        } else {
+            other.continue_in(self);
+        }
+        one.continue_in(self);
+    }
+
+    /// Plans that a thief shows the approval of one operator: alone, twice, or with that of a client.
+    fn plan_theft(&mut self, mut change: ConfigurationChange, rng: &mut Rng) {
+        change.policy.approvals = NonZeroU16::new(1);
+        let mut thief = self.operator(THIEF, &change, rng);
+        let second = match rng.below(3) {
+            0 => Some(self.setup.operator_key(THIEF)),
+            1 => Some(self.setup.client_key(MALICIOUS)),
+            _ => None,
+        };
+        if let Some(key) = second {
+            let approved = change.approve(&signer(&self.configuration, key));
+            thief.shown.approvals.extend(approved.approvals);
+        }
+        thief.continue_in(self);
+    }
+
+    fn operator(&self, number: u16, change: &ConfigurationChange, rng: &mut Rng) -> Operator {
+        let ending = &self.configuration;
+        let signer = signer(ending, self.setup.operator_key(number));
+        Operator {
+            key: signer.public(),
+            shown: change.clone().approve(&signer),
+            replicas: self.members(ending),
+            rng: rng.fork(),
+        }
+    }
+}
+
+impl Operator {
+    fn continue_in(mut self, world: &mut World) {
+        let after = self.shown.change.after;
+        let check = &world.changes.check;
+        self.replicas.retain(|id| !check.has_stopped(*id, after));
+        if self.replicas.is_empty() || world.configuration.hash() != after {
+            return;
+        }
+        for id in &self.replicas {
+            let request = Request::Approve(Box::new(self.shown.clone()));
+            let delay_us = self.rng.below(REPEAT_US / 3);
+            world.tell_host(*id, delay_us, Input::Request(self.key, request));
+        }
+        let pause_us = self.rng.between(REPEAT_US / 3, REPEAT_US);
+        world.after(pause_us, move |world| self.continue_in(world));
+    }
+}

@@ -1,0 +1,83 @@
+//! The state of the process around a replica: its [`Reconfigurer`] and its files.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bts_core::codec;
+use bts_core::configuration::Configuration;
+use bts_core::ids::{Lsn, PublicKey};
+use bts_core::reconfiguration::{FileName, Reconfigurer, Stored, Transition, decode_records};
+use bts_core::replica::Record;
+use ed25519_dalek::SigningKey;
+
+use super::setup::public;
+use crate::adversary::change_liar::ChangeLiar;
+
+/// The reconfigurer of one process, and its files.
+#[derive(Debug)]
+pub(super) struct Host {
+    pub(super) key: PublicKey,
+    /// The configuration in which the replica runs. `None` if it has stopped, or is on standby.
+    pub(super) serves: Option<Arc<Configuration>>,
+    pub(super) files: BTreeMap<FileName, Vec<u8>>,
+    /// Number of the configuration to which the disk belongs.
+    pub(super) newest_log: u64,
+    pub(super) liar: Option<ChangeLiar>,
+    pub(super) reconfigurer: Reconfigurer,
+    pub(super) tick_us: Option<u64>,
+}
+
+impl Host {
+    /// Starts a process with these files.
+    pub(super) fn start(
+        key: SigningKey,
+        first: &Arc<Configuration>,
+        files: BTreeMap<FileName, Vec<u8>>,
+        newest_log: u64,
+    ) -> Self {
+        let transitions = files.range(..FileName::Status);
+        let stored = Stored {
+            transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
+            status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
+            newest_log,
+        };
+        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored);
+        let reconfigurer = reconfigurer.expect("stored transitions are valid");
+        let configuration = Arc::clone(reconfigurer.configuration());
+        Self {
+            key: public(&key),
+            serves: reconfigurer.is_serving().then_some(configuration),
+            files,
+            newest_log,
+            liar: None,
+            reconfigurer,
+            tick_us: None,
+        }
+    }
+
+    /// Returns whether the replica runs in this configuration.
+    pub(super) fn is_serving(&self, configuration: &Configuration) -> bool {
+        self.serves.as_deref().map(Configuration::hash) == Some(configuration.hash())
+    }
+
+    /// Returns the transition with which the process answers a Hello for this configuration.
+    pub(super) fn shown_transition(&mut self, ended: &Configuration) -> Option<Transition> {
+        let stored = self.files.get(&FileName::Transition(ended.number() + 1));
+        let stored = stored.filter(|_| !self.is_serving(ended));
+        let genuine = stored.map(|bytes| decode(bytes));
+        match &mut self.liar {
+            Some(liar) => liar.transition(ended, genuine),
+            None => genuine,
+        }
+    }
+}
+
+/// Returns the records of an initial state, with their numbers in the new log.
+pub(super) fn numbered(state: &[u8]) -> Vec<(Lsn, Record)> {
+    let records = decode_records(state).map(|record| record.expect("a valid initial state").0);
+    (1..).map(Lsn).zip(records).collect()
+}
+
+pub(super) fn decode<T: codec::Payload>(bytes: &[u8]) -> T {
+    codec::decode_peer(bytes).expect("the encoding of a value")
+}

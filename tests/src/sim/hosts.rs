@@ -1,0 +1,325 @@
+//! The process around a replica. It runs the [`Reconfigurer`], which stops the replica and starts the next one.
+//!
+//! The simulator names each process by the number of its key. State machines name it by its *place* in their configuration. The
+//! two are equal in the first configuration.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use bts_core::configuration::Configuration;
+use bts_core::ids::{Incarnation, PublicKey, ReplicaId};
+use bts_core::reconfiguration::{
+    Action, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Reply, Transition,
+    encode_records,
+};
+use bts_core::replica::Record;
+use bts_core::time::Time;
+use bts_core::{client, codec};
+
+use super::disk::Disk;
+use super::host::{decode, numbered};
+use super::log_check::LogCheck;
+use super::network::Link;
+use super::world::{ReplicaNode, World};
+use crate::adversary::change_liar::ChangeLiar;
+use crate::adversary::scripted_replica::ScriptedReplica;
+use crate::kit::constants::RESTART_US;
+use crate::kit::node::Node;
+
+impl World {
+    /// Passes an input to a reconfigurer after a delay, or when its process has resumed.
+    pub(super) fn tell_host(&mut self, id: ReplicaId, delay_us: u64, input: Input) {
+        self.after(delay_us, move |world| {
+            let now_us = world.now_us();
+            match world.node(id).timing.postponed(now_us) {
+                Some(until_us) => world.tell_host(id, until_us - now_us, input),
+                None => world.drive_host(id, input),
+            }
+        });
+    }
+
+    /// Plans the tick that a reconfigurer wants.
+    pub(super) fn arm_host(&mut self, id: ReplicaId) {
+        let now_us = self.now_us();
+        let host = &mut self.node(id).host;
+        let deadline = host.reconfigurer.deadline();
+        let wanted = deadline.map(|at| at.since(Time::ZERO).as_micros().max(now_us));
+        if let Some(at_us) = wanted.filter(|at| host.tick_us.is_none_or(|planned| *at < planned)) {
+            host.tick_us = wanted;
+            self.tell_host(id, at_us - now_us, Input::Tick);
+        }
+    }
+
+    /// Returns whether both ends of a new connection serve the same configuration. If that of the dialer has ended, the listener
+    /// shows the transition.
+    pub(super) fn share_configuration(&mut self, (dialer, listener): Link) -> bool {
+        let (Node::Replica(to), Some(own)) = (listener, self.configuration_of(dialer)) else {
+            return false;
+        };
+        let host = &mut self.node(to).host;
+        let (key, is_serving) = (host.key, host.is_serving(&own));
+        if own.replica_of(&key).is_none() {
+            return false;
+        }
+        match (host.shown_transition(&own), dialer) {
+            (Some(transition), Node::Replica(from)) => {
+                let ended = Input::Reply(key, Reply::Ended(Box::new(transition)));
+                self.tell_host(from, 1_000, ended);
+                false
+            }
+            (Some(transition), Node::Client(number)) => {
+                self.reconfigure_client(number, &transition);
+                false
+            }
+            (None, Node::Replica(_)) => is_serving,
+            (None, Node::Client(number)) => {
+                is_serving && own.policy().admits(&self.clients[number].identity.key)
+            }
+        }
+    }
+
+    /// Returns the configuration of a client, or of a replica that runs.
+    pub(super) fn configuration_of(&self, node: Node) -> Option<Arc<Configuration>> {
+        match node {
+            Node::Replica(id) => self.replicas.get(&id)?.host.serves.clone(),
+            Node::Client(number) => Some(Arc::clone(&self.clients.get(number)?.configuration)),
+        }
+    }
+
+    /// Returns the place of a process in a configuration.
+    pub(super) fn place_of(&self, within: &Configuration, id: ReplicaId) -> Option<ReplicaId> {
+        within.replica_of(&self.replicas.get(&id)?.host.key)
+    }
+
+    /// Returns the processes of a configuration, in the order of their places.
+    pub(super) fn members(&self, of: &Configuration) -> Vec<ReplicaId> {
+        let keys = of.keys().iter();
+        keys.filter_map(|key| self.host_of(*key)).collect()
+    }
+
+    pub(super) fn node(&mut self, id: ReplicaId) -> &mut ReplicaNode {
+        self.replicas.get_mut(&id).expect("a replica of this world")
+    }
+
+    /// Returns the durable records of the correct replicas of a configuration.
+    pub fn logs_of(&self, number: u64) -> Vec<Vec<Record>> {
+        let nodes = self.replicas.values();
+        let nodes = nodes.filter(|node| node.correct && node.host.newest_log == number);
+        nodes.map(|node| node.disk.records().collect()).collect()
+    }
+
+    fn host_of(&self, key: PublicKey) -> Option<ReplicaId> {
+        let found = self.replicas.iter().find(|(_, it)| it.host.key == key);
+        found.map(|(id, _)| *id)
+    }
+
+    fn drive_host(&mut self, id: ReplicaId, input: Input) {
+        let now_us = self.now_us();
+        let node = self.node(id);
+        let asker = match &input {
+            Input::Request(from, _) => Some(*from),
+            Input::Reply(..) | Input::Stopped(_) | Input::Condition(_) | Input::Tick => None,
+        };
+        if !node.alive {
+            return;
+        }
+        let condition = Condition {
+            has_lost_records: node.log_check.as_ref().is_some_and(LogCheck::is_rejected),
+            lacks_room: false,
+        };
+        node.host.tick_us.take_if(|at_us| *at_us <= now_us);
+        let (mut out, mut writes) = (Outputs::default(), Vec::new());
+        let reconfigurer = &mut node.host.reconfigurer;
+        for input in [Input::Condition(condition), input] {
+            reconfigurer.handle(Time::from_micros(now_us), input, &mut out);
+        }
+        let Ok(actions) = out.commit::<Infallible>(|change| {
+            writes.push(change);
+            Ok(())
+        });
+        if self.store(id, writes) {
+            for action in actions {
+                self.execute(id, asker, action);
+            }
+            self.arm_host(id);
+        }
+    }
+
+    /// Changes the files of a process. Returns false if the process crashes before, between or right after the changes.
+    fn store(&mut self, id: ReplicaId, mut writes: Vec<FileOp>) -> bool {
+        let may_crash = !writes.is_empty() && self.node(id).correct && !self.is_healing();
+        let crashes = may_crash && self.changes.crashes_left > 0 && self.rng.chance(150);
+        if crashes {
+            writes.truncate(self.rng.index(writes.len() + 1));
+        }
+        for change in writes {
+            match change {
+                FileOp::Write(name, bytes) => {
+                    self.trace
+                        .line(self.now_us(), || format!("{id} writes {name}"));
+                    if let FileName::Transition(_) = name {
+                        self.check_transition(Node::Replica(id), &decode(&bytes));
+                    }
+                    self.node(id).host.files.insert(name, bytes);
+                }
+                FileOp::KeepOnly(kept) => {
+                    let files = &mut self.node(id).host.files;
+                    files.retain(|name, _| !matches!(name, FileName::Records(it) if *it != kept));
+                }
+            }
+        }
+        if crashes {
+            self.changes.crashes_left -= 1;
+            self.observer.coverage.mark("crash at a file of a change");
+            let away_us = RESTART_US + self.rng.below(200_000);
+            self.crash_for(id, away_us);
+        }
+        !crashes
+    }
+
+    fn execute(&mut self, id: ReplicaId, asker: Option<PublicKey>, action: Action) {
+        let node = self.node(id);
+        let (key, is_alive) = (node.host.key, node.alive);
+        match action {
+            _ if !is_alive => {}
+            Action::Send(to, request) => self.transmit(id, to, Input::Request(key, request)),
+            Action::Reply(reply) => self.reply(id, asker, reply),
+            Action::ReplyPart { file, offset } => {
+                let stored = node.host.files.get(&FileName::Records(file));
+                let rest = stored.and_then(|bytes| bytes.get(offset as usize..));
+                let bytes = rest.into_iter().flatten().take(PART_BYTES as usize);
+                let part = Reply::Part {
+                    file,
+                    offset,
+                    bytes: bytes.copied().collect(),
+                };
+                self.reply(id, asker, part);
+            }
+            Action::Stop => {
+                self.stop_replica(id);
+                let snapshot = self.snapshot(id);
+                self.drive_host(id, Input::Stopped(snapshot));
+            }
+            Action::Enter(_) => {
+                self.stop_replica(id);
+                self.dial_all_of(id);
+            }
+            Action::Start(state) => self.start_replica(id, &state),
+        }
+    }
+
+    fn reply(&mut self, id: ReplicaId, asker: Option<PublicKey>, mut reply: Reply) {
+        let asker = asker.expect("only requests have replies");
+        let host = &mut self.node(id).host;
+        let (key, current) = (host.key, Arc::clone(host.reconfigurer.configuration()));
+        match &mut host.liar {
+            Some(liar) if asker != key => liar.edit(&current, &mut reply, &mut host.files),
+            Some(_) => {}
+            None => self.check_reply(id, &current, &reply),
+        }
+        self.changes.hide_commit(&mut reply);
+        if self.rng.chance(self.setup.encoded_per_mille) {
+            reply = decode(&codec::encode(&reply));
+        }
+        self.transmit(id, asker, Input::Reply(key, reply));
+    }
+
+    /// Sends a request or a reply. The simulated operators ignore replies.
+    fn transmit(&mut self, from: ReplicaId, to: PublicKey, input: Input) {
+        match self.host_of(to) {
+            Some(to) if to == from => self.tell_host(to, 0, input),
+            Some(to) => {
+                for delay_us in self.network.delays(Node::Replica(from), Node::Replica(to)) {
+                    self.tell_host(to, delay_us, input.clone());
+                }
+            }
+            None => {}
+        }
+    }
+
+    fn stop_replica(&mut self, id: ReplicaId) {
+        let host = &mut self.node(id).host;
+        if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
+            return self.observer.coverage.mark("old configuration served");
+        }
+        if host.serves.take().is_some() {
+            self.trace.line(self.now_us(), || format!("{id} stops"));
+            self.node(id).machine = Box::new(ScriptedReplica::mute().0);
+            self.lose_some_unsynced(id);
+            self.end_links_of(Node::Replica(id));
+        }
+    }
+
+    fn snapshot(&mut self, id: ReplicaId) -> Vec<u8> {
+        let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
+        self.check_stop(id, &ending);
+        let (logs, mut rng) = (self.logs_of(ending.number()), self.rng.fork());
+        let node = self.node(id);
+        match &mut node.host.liar {
+            Some(liar) => liar.snapshot(&ending, logs),
+            None => {
+                let mut disk = node.disk.copy();
+                disk.clean(&mut rng);
+                encode_records(disk.records())
+            }
+        }
+    }
+
+    fn start_replica(&mut self, id: ReplicaId, state: &[u8]) {
+        let (mut disk, run) = (Disk::new(Incarnation(self.rng.number())), self.rng.number());
+        let host = &mut self.node(id).host;
+        let next = Arc::clone(host.reconfigurer.configuration());
+        if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
+            return;
+        }
+        host.serves = Some(Arc::clone(&next));
+        if next.number() > std::mem::replace(&mut host.newest_log, next.number()) + 1 {
+            self.observer.coverage.mark("configuration skipped");
+        }
+        self.observer.forget_votes(id);
+        let options = self.setup.replica_options(&next, id.0);
+        let node = self.node(id);
+        if let Some(liar) = &mut node.host.liar {
+            node.machine = liar.replica(options);
+            self.drop_notices(Node::Replica(id));
+        } else {
+            disk.append(numbered(state), Vec::new());
+            disk.lose_unsynced(usize::MAX);
+            (node.disk, node.lost) = (disk, false);
+            self.recover(id, run);
+            // A single replica needs no peer to accept its log.
+            self.update_acceptance(id, |_| {});
+        }
+        self.dial_all_of(id);
+    }
+
+    /// Moves a client to the next configuration, if the transition is valid.
+    fn reconfigure_client(&mut self, number: usize, transition: &Transition) {
+        let client = Node::Client(number);
+        let Ok(next) = transition.verify(&self.clients[number].configuration) else {
+            return self.observer.coverage.mark("forged transition detected");
+        };
+        let next = Arc::new(next);
+        self.check_transition(client, transition);
+        self.trace
+            .line(self.now_us(), || format!("{client} is reconfigured"));
+        self.end_links_of(client);
+        self.drop_notices(client);
+        if self.unfinished().any(|open| open.client == number) {
+            self.observer.coverage.mark("operation spans a change");
+        }
+        if let Some(watch) = self.watches.get_mut(&number) {
+            watch.on_reconfigured(&next);
+        }
+        let node = &mut self.clients[number];
+        let accepted_by = std::mem::take(&mut node.accepted_by);
+        node.was_admitted |= accepted_by.len() >= node.configuration.size().weak_quorum();
+        node.configuration = Arc::clone(&next);
+        // The state machine cannot tell such a client from one that a later change adds. Its application gives up.
+        if !node.was_admitted && !next.policy().admits(&node.identity.key) {
+            return self.crash_client(number);
+        }
+        self.drive_client(number, client::Input::Reconfigured(next));
+        self.connect_client(number, 5_000);
+    }
+}
