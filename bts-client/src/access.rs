@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::content::{self, NewTuple};
 use bts_core::expiry::Expiry;
-use bts_core::ids::PublicKey;
+use bts_core::ids::{EntryId, PublicKey};
 use bts_core::tuple::Tuple;
 
 /// The clients that may read and take a tuple. `None` allows all clients. Clients also need the rights for the space.
@@ -20,6 +20,8 @@ pub struct Access {
 pub(crate) struct WriteOptions {
     pub(crate) access: Access,
     pub(crate) ttl: Option<Duration>,
+    /// The version of an entry whose removal starts the TTL.
+    pub(crate) parent: Option<EntryId>,
 }
 
 impl WriteOptions {
@@ -33,6 +35,7 @@ impl WriteOptions {
                     .duration_since(UNIX_EPOCH)
                     .unwrap_or_default(),
             ),
+            parent: self.parent.clone().map(Box::new),
         });
         let Access { read, take } = self.access.clone();
         let attributes = content::Attributes { read, take, expiry };

@@ -44,6 +44,10 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 
 /// How an operation ended.
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "the large variant is the usual one"
+)]
 pub(crate) enum Ended {
     Outcome(Outcome),
     Expired {
@@ -184,9 +188,7 @@ impl Drop for Call {
         // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Outcome(Outcome::Taken(found, attributes))) => {
-                Command::PutBack(Op::put_back(found, attributes))
-            }
+            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(Op::put_back(found)),
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -225,7 +227,13 @@ mod tests {
         let space = SpaceName::new("jobs").expect("a good name");
         let id = EntryId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
-        Ended::Outcome(Outcome::Taken(FoundEntry { id, tuple }, Some(attributes())))
+        Ended::Outcome(Outcome::Taken(FoundEntry {
+            id,
+            hash: bts_core::key::UNWRITTEN,
+            author: PublicKey([1; 32]),
+            tuple,
+            attributes: Some(attributes()),
+        }))
     }
 
     fn attributes() -> Attributes {
@@ -288,7 +296,7 @@ mod tests {
             wait: false,
         };
         let (call, answer, mut commands) = started(read);
-        let Ended::Outcome(Outcome::Taken(found, _)) = found() else {
+        let Ended::Outcome(Outcome::Taken(found)) = found() else {
             unreachable!("it was just made");
         };
         let read = Ended::Outcome(Outcome::Found(found));

@@ -29,6 +29,8 @@ const RESEND: Span = Span::from_millis(250);
 const THRIFTY_FROM: usize = 4;
 /// How long a closing client waits for the release of dropped leases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a closing client waits until the tuples of cancelled takes are back in the space.
+const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of entries in one answer of a replica.
 const CANDIDATES: u8 = 4;
 /// Number of random low bits in a session number, so that clients that start at the same time have different ones.
@@ -59,6 +61,8 @@ pub(crate) struct Shared {
     runtime: runtime::Handle,
     /// Becomes true when the client closes. Each lease has a receiver until it is released.
     pub(crate) closing: watch::Sender<bool>,
+    /// Each taken tuple has a receiver until the caller gets it, or until it is back in the space.
+    pub(crate) undelivered: watch::Sender<()>,
 }
 
 /// The state of a replica, returned by [`Client::inspect`].
@@ -145,6 +149,7 @@ impl Client {
             next_handle: AtomicU64::new(0),
             runtime: runtime::Handle::current(),
             closing: watch::Sender::new(false),
+            undelivered: watch::Sender::new(()),
         });
         Ok((Self { shared }, driving))
     }
@@ -152,6 +157,11 @@ impl Client {
     /// Returns the settings.
     pub fn config(&self) -> &Config {
         &self.shared.config
+    }
+
+    /// Returns the public key in this client's certificate. Others see it as the author of this client's tuples.
+    pub fn public_key(&self) -> PublicKey {
+        self.shared.public_key()
     }
 
     /// Returns the current configuration of the cluster. It is newer than that of the settings if operators have changed it.
@@ -203,12 +213,16 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::ClosedDuringOperation`], and new
     /// ones fail.
     ///
-    /// Returns when the background work is done, after at most about 8 seconds. The client releases dropped leases, and puts back
+    /// Returns when the background work is done, after at most about 8 seconds, or a minute more if large or
+    /// sealed tuples or those of `take_up_to` must go back. The client releases dropped leases, and puts back
     /// tuples that cancelled takes have won. The client also ends its session and those of crashed processes with the same client
     /// key, so that the replicas can delete their state.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
+        let undelivered = self.shared.undelivered.clone();
         let releasing = self.shared.spawn(async move {
+            // This comes first, because the upload of a large tuple needs a lease.
+            let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, undelivered.closed()).await;
             closing.send_replace(true);
             tokio::time::timeout(RELEASE_TIMEOUT, closing.closed()).await
         });
@@ -224,6 +238,10 @@ impl Client {
 }
 
 impl Shared {
+    pub(crate) fn public_key(&self) -> PublicKey {
+        PublicKey(self.config.identity().key)
+    }
+
     pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {
         self.call_with_events(op, timeout, None)
     }

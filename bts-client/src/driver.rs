@@ -389,8 +389,8 @@ impl Driver {
         let Some(waiting) = self.forget(handle) else {
             return;
         };
-        if let Err(Ended::Outcome(Outcome::Taken(found, attributes))) = waiting.answer.send(ended) {
-            self.invoke_own(Op::put_back(found, attributes));
+        if let Err(Ended::Outcome(Outcome::Taken(found))) = waiting.answer.send(ended) {
+            self.invoke_own(Op::put_back(found));
         }
     }
 

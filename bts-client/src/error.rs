@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use bts_core::ids::ReplicaId;
+use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::LinkError;
 use thiserror::Error;
 
@@ -69,7 +69,7 @@ pub enum Error {
     /// The tuple or template breaks a rule of the protocol. The operation had no effect.
     #[error("malformed: {0}")]
     Malformed(String),
-    /// The value cannot become a tuple, or is too large. The operation had no effect.
+    /// The value cannot become a tuple. The operation had no effect.
     #[error("not a tuple: {0}")]
     NotATuple(#[from] ToTupleError),
     /// A matching tuple does not have the type that the program expects. The tuple stays in the space, even if the operation was
@@ -80,6 +80,16 @@ pub enum Error {
         /// Why the tuple cannot be converted.
         source: FromTupleError,
     },
+    /// A matching tuple lacks pieces of a large value, exceeds the size limit, or was not sealed by a member. The tuple stays in
+    /// the space. [`Space::purge`](crate::Space::purge) removes it, unless it is only too large.
+    #[error("cannot read a tuple of the client {author}: {reason}; the tuple stays in the space")]
+    Undecodable { author: PublicKey, reason: String },
+    /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
+    #[error("the upload of a large value stalled, so the replicas removed its pieces: try again")]
+    UploadStalled,
+    /// The key of a sealed space cannot be created or used.
+    #[error(transparent)]
+    SpaceKey(#[from] SpaceKeyError),
     /// A value cannot be stored, or a stored value does not have the type that the program expects.
     #[error("bad value for {name}: {reason}")]
     BadValue { name: String, reason: String },
@@ -109,6 +119,35 @@ pub enum Error {
     /// The process was forked after the client had been created. Only the parent process can use the client.
     #[error(transparent)]
     Forked(#[from] Forked),
+}
+
+/// Why the key of a sealed space cannot be created or used. The operation had no effect.
+#[allow(missing_docs)]
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum SpaceKeyError {
+    /// The founder has not created a key.
+    #[error(
+        "the client {founder} has created no key for the space {space}: check the founder and the space"
+    )]
+    NotCreated { space: String, founder: PublicKey },
+    /// This client has created a key before.
+    #[error(
+        "this client has already created a key for the space {space}: use that key, or change its members"
+    )]
+    AlreadyCreated { space: String },
+    /// The current key is not shared with this client.
+    #[error("this client is not a member of the sealed space {space}: ask a member to add it")]
+    NotAMember { space: String },
+    /// A public key is not that of a certificate.
+    #[error("{0} is not a valid public key: take the key from the member's certificate")]
+    InvalidMember(PublicKey),
+    /// The client to remove is not a member.
+    #[error("{0} cannot be removed, because it is not a member")]
+    UnknownMember(PublicKey),
+    /// A client tried to remove itself.
+    #[error("a client cannot remove itself, because it would know the new key: ask another member")]
+    RemovesItself,
 }
 
 /// A client was used in a process other than the one that created it.

@@ -5,8 +5,9 @@
 
 use std::time::Duration;
 
+use bts_core::content::NewTuple;
 use bts_core::expiry::CLOCK_SKEW_MAX;
-use bts_core::ids::{ContentHash, EntryId, PublicKey};
+use bts_core::ids::{ContentHash, EntryId};
 use bts_core::key;
 use bts_core::tuple::Tuple;
 use serde::Serialize;
@@ -36,7 +37,8 @@ pub struct Lease {
     token: Option<u64>,
     /// The uptime until which the lease is certainly held. The channel closes when the lease is lost.
     held_until: watch::Receiver<Duration>,
-    release: oneshot::Sender<()>,
+    /// Ends the renewals. Sending a tuple replaces the entry. Dropping the sender removes the entry.
+    release: oneshot::Sender<NewTuple>,
     renewing: JoinHandle<Result<(), Error>>,
 }
 
@@ -73,6 +75,13 @@ impl Lease {
     /// have expired. If the release itself fails, the lease expires after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         drop(self.release);
+        self.renewing.await.unwrap_or(Err(Error::Closed))
+    }
+
+    /// Ends the renewals, and replaces the entry instead of removing it.
+    pub(crate) async fn replace_by(self, last: NewTuple) -> Result<(), Error> {
+        // If the renewals have ended, their error says why.
+        let _ = self.release.send(last);
         self.renewing.await.unwrap_or(Err(Error::Closed))
     }
 
@@ -126,20 +135,30 @@ impl Space {
     /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
     /// Watches see each renewal as a swap.
     pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
-        let ((space, ttl), sent_at) = (for_leases(self), uptime());
         let tuple = to_tuple(&tuple)?;
-        let (id, hash) = space.write(tuple.clone()).await?;
+        if !self.encoding.leaves_unchanged(&tuple) {
+            return Err(Error::Malformed(
+                "a held tuple cannot have large values: keep it below 64 KiB".into(),
+            ));
+        }
+        Ok(self.hold_entry(tuple).await?.1)
+    }
+
+    /// Writes a tuple like [`hold`](Self::hold). Also returns its id.
+    pub(crate) async fn hold_entry(&self, tuple: Tuple) -> Result<(EntryId, Lease), Error> {
+        let ((space, ttl), sent_at) = (for_leases(self), uptime());
+        let (id, hash) = space.write(space.options.apply(tuple.clone())).await?;
         let held = Held {
             space,
             ttl,
-            id,
+            id: id.clone(),
             hash,
             tuple,
             sent_at,
             closing: self.shared.closing.subscribe(),
         };
         let lease = held.into_lease().await?.ok_or(Error::LeaseLost)?;
-        Ok(lease.without_token())
+        Ok((id, lease.without_token()))
     }
 }
 
@@ -147,7 +166,7 @@ impl Space {
 fn for_leases(space: &Space) -> (Space, Duration) {
     let ttl = space.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
     let mut space = space.with_ttl(ttl);
-    space.options.access.take = Some(vec![PublicKey(space.shared.config.identity().key)]);
+    space.options.access.take = Some(vec![space.shared.public_key()]);
     (space, ttl)
 }
 
@@ -194,13 +213,13 @@ impl Held {
     async fn keep(
         mut self,
         held_until: watch::Sender<Duration>,
-        mut released: oneshot::Receiver<()>,
+        mut released: oneshot::Receiver<NewTuple>,
     ) -> Result<(), Error> {
-        loop {
+        let last = loop {
             let pause = self.until_renewal().min(CLOCK_CHECK);
             tokio::select! {
                 biased;
-                _ = &mut released => break,
+                last = &mut released => break last.ok(),
                 // The program may still rely on the lease, so the client lets it expire.
                 _ = self.closing.wait_for(|is_closing| *is_closing) => return Err(Error::Closed),
                 () = tokio::time::sleep(pause) => {}
@@ -223,10 +242,10 @@ impl Held {
                 return Err(Error::LeaseLost);
             }
             held_until.send_replace(self.held_until());
-        }
-        let deleted = key::tombstone(&self.id, &self.tuple).map(Into::into);
+        };
+        let last = last.or_else(|| key::tombstone(&self.id, &self.tuple).map(Into::into));
         let space = self.space.with_deadline(self.ttl);
-        let released = space.compare_and_swap(&self.id, self.hash, deleted).await?;
+        let released = space.compare_and_swap(&self.id, self.hash, last).await?;
         released.map(drop).ok_or(Error::LeaseLost)
     }
 

@@ -20,6 +20,7 @@
 //! - [`tasks`] has task queues, which lose no task if workers crash.
 //! - [`Space`] has the operations on tuples. Operations resume after a reconnect.
 //! - [`keys`] has keys, counters, logs, locks, barriers and elections.
+//! - [`seal`] hides tuples from the replicas. [`evidence`] proves that a replica has lied.
 //! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
@@ -32,22 +33,31 @@
 
 mod access;
 pub mod admin;
+mod batch;
 mod call;
+mod cipher;
 mod client;
 mod clock;
 mod config;
 mod connection;
 mod convert;
 mod driver;
+mod encoding;
 mod error;
+pub mod evidence;
 pub mod history;
+mod keyring;
 pub mod keys;
+mod large;
 mod lease;
 mod network;
 mod process;
+mod reference;
 mod replicas;
+pub mod seal;
 mod space;
 mod stream;
+mod take;
 pub mod tasks;
 pub mod template;
 pub mod text;
@@ -63,9 +73,9 @@ pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};
 pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};
 pub use lease::Lease;
-pub use space::Space;
+pub use space::{Mode, Plain, SIZE_LIMIT, Sealed, Space};
 pub use stream::ResultStream;
-pub use template::{Query, Template, TypedTemplate};
+pub use template::{Authored, Query, Template, TypedTemplate};
 pub use tuple::{Field, Tuple, from_tuple, to_tuple};
 pub use watch::{Event, WatchOptions};
 

@@ -1,22 +1,28 @@
 //! The operations on one tuple space.
 
+use std::fmt::Debug;
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{Op, Outcome, TakeCallback};
+use bts_core::client::{Op, Outcome};
 use bts_core::content::NewTuple;
 use bts_core::ids::{BadSpaceName, ContentHash, EntryId, SpaceName};
-
+use bts_core::message::FoundEntry;
 use serde::Serialize;
 
 use crate::access::{Access, WriteOptions};
 use crate::call::Ended;
 use crate::client::{Client, Shared};
 use crate::config::Timeout;
-use crate::convert::{Declined, check_readable, swap_with};
+use crate::convert::read;
 use crate::error::Error;
-use crate::template::Query;
-use crate::tuple::{Tuple, to_tuple};
+use crate::keyring::Keyring;
+use crate::template::{Query, Template};
+use crate::tuple::to_tuple;
+
+/// Default of [`Space::with_size_limit`].
+pub const SIZE_LIMIT: u64 = 1 << 30;
 
 /// A tuple space. Cheap to clone. Many tasks can use it at the same time.
 ///
@@ -30,6 +36,10 @@ use crate::tuple::{Tuple, to_tuple};
 /// | [`swapp`](Self::swapp) | | replaces a matching tuple, if there is one |
 /// | [`swap`](Self::swap) | | replaces a matching tuple, waiting for one |
 /// | [`rd_all`](Self::rd_all) | | reads all matching tuples |
+/// | [`rd_all_stream`](Self::rd_all_stream) | | reads all matching tuples, as a stream |
+/// | [`count`](Self::count) | | counts the matching tuples |
+/// | [`out_all`](Self::out_all) | | writes many tuples |
+/// | [`take_up_to`](Self::take_up_to) | | takes several matching tuples |
 /// | [`watch`](Self::watch) | | returns a stream of new matching tuples |
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.
@@ -39,18 +49,49 @@ use crate::tuple::{Tuple, to_tuple};
 /// 30 seconds ends with [`Error::NoQuorum`] or [`Error::Timeout`]. The client's settings can change this time. [`with_deadline`]
 /// also limits the wait for a match, and [`without_deadline`] removes all limits.
 ///
+/// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
+/// Templates then match these fields only by type, and the deadline applies to each piece.
+///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still wins a tuple,
 /// the client writes the tuple again, for which it needs the right to insert.
 ///
 /// [`with_deadline`]: Self::with_deadline
 /// [`without_deadline`]: Self::without_deadline
 #[derive(Clone, Debug)]
-pub struct Space {
+pub struct Space<M: Mode = Plain> {
     pub(crate) shared: Arc<Shared>,
     pub(crate) name: SpaceName,
     pub(crate) timeout: Timeout,
     pub(crate) options: WriteOptions,
     pub(crate) lease_ttl: Option<Duration>,
+    pub(crate) size_limit: u64,
+    pub(crate) encoding: Encoding,
+    pub(crate) mode: PhantomData<M>,
+}
+
+/// The kind of a [`Space`]: [`Plain`] or [`Sealed`].
+pub trait Mode: Clone + Debug + Send + Sync + Unpin + 'static {}
+
+/// Marks a [`Space`] whose data the replicas can read.
+#[derive(Clone, Debug)]
+pub enum Plain {}
+
+/// Marks a [`Space`] whose tuples are [sealed](crate::seal). It has no tasks, keys or locks, because these are not encrypted.
+#[derive(Clone, Debug)]
+pub enum Sealed {}
+
+impl Mode for Plain {}
+impl Mode for Sealed {}
+
+/// How a handle converts the tuples of the caller to those that replicas store.
+#[derive(Clone, Debug)]
+pub(crate) enum Encoding {
+    /// It leaves them unchanged.
+    Raw,
+    /// It moves long fields into pieces.
+    Plain,
+    /// It seals them, and then moves long fields into pieces.
+    Sealed(Arc<Keyring>),
 }
 
 impl Client {
@@ -62,11 +103,14 @@ impl Client {
             timeout: self.config().timeout,
             options: WriteOptions::default(),
             lease_ttl: None,
+            size_limit: SIZE_LIMIT,
+            encoding: Encoding::Plain,
+            mode: PhantomData,
         })
     }
 }
 
-impl Space {
+impl<M: Mode> Space<M> {
     /// Returns the same space with a deadline for each operation. The deadline also limits the wait for a match.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
@@ -105,6 +149,40 @@ impl Space {
         space
     }
 
+    /// Returns the same space with a limit on the size of the large values in one tuple, task or result of `rd_all`. The default is
+    /// 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
+    #[must_use]
+    pub fn with_size_limit(&self, bytes: u64) -> Self {
+        Self {
+            size_limit: bytes,
+            ..self.clone()
+        }
+    }
+
+    /// Returns the limit that [`with_size_limit`](Self::with_size_limit) sets.
+    pub fn size_limit(&self) -> u64 {
+        self.size_limit
+    }
+
+    /// Returns a handle that sees the tuples as replicas store them: sealed, and with references instead of large values. A
+    /// copy of a reference does not keep its value alive.
+    pub fn raw(&self) -> Space {
+        self.with_encoding(Encoding::Raw)
+    }
+
+    pub(crate) fn with_encoding<N: Mode>(&self, encoding: Encoding) -> Space<N> {
+        Space {
+            shared: Arc::clone(&self.shared),
+            name: self.name.clone(),
+            timeout: self.timeout,
+            options: self.options.clone(),
+            lease_ttl: self.lease_ttl,
+            size_limit: self.size_limit,
+            encoding,
+            mode: PhantomData,
+        }
+    }
+
     /// Returns the name of the space.
     pub fn name(&self) -> &str {
         self.name.as_str()
@@ -123,15 +201,8 @@ impl Space {
     /// # Ok(()) }
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<EntryId, Error> {
-        Ok(self.write(to_tuple(&tuple)?).await?.0)
-    }
-
-    pub(crate) async fn write(&self, tuple: Tuple) -> Result<(EntryId, ContentHash), Error> {
-        let (space, new) = (self.name.clone(), self.options.apply(tuple));
-        match self.run(Op::Out { space, new }).await {
-            Ended::Outcome(Outcome::Written(id, hash)) => Ok((id, hash)),
-            ended => Err(self.error(ended)),
-        }
+        let new = self.options.apply(to_tuple(&tuple)?);
+        self.encode_and_write(new).await
     }
 
     /// Reads a matching tuple, if there is one. `None` means that at one instant during this
@@ -147,20 +218,19 @@ impl Space {
     /// # Ok(()) }
     /// ```
     pub async fn rdp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
-        let ended = self.run(self.read(&query, false)).await;
-        self.found_or_none::<Q>(ended)
+        let found = self.find_and_decode(query.template(), false).await?;
+        found.map(read::<Q>).transpose()
     }
 
     /// Reads a matching tuple, waiting for one.
     pub async fn rd<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
-        let ended = self.run(self.read(&query, true)).await;
-        self.found::<Q>(ended)
+        read::<Q>(waited(self.find_and_decode(query.template(), true).await?))
     }
 
     /// Takes a matching tuple, if there is one. Nobody else gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
-        let ended = self.take_readable(&query, false).await?;
-        self.found_or_none::<Q>(ended)
+        let taken = self.take_one::<Q>(query.template(), false).await?;
+        taken.map(|taken| read::<Q>(taken.keep())).transpose()
     }
 
     /// Takes a matching tuple, waiting for one. Nobody else gets this tuple. If the process crashes during the call, one tuple
@@ -174,15 +244,15 @@ impl Space {
     /// # Ok(()) }
     /// ```
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
-        let ended = self.take_readable(&query, true).await?;
-        self.found::<Q>(ended)
+        read::<Q>(waited(self.take_one::<Q>(query.template(), true).await?).keep())
     }
 
     /// Replaces a matching tuple by another one in a single atomic step, waiting for a match. Returns the old tuple. For example,
     /// a worker can mark a task as taken, so that the task stays in the space if the worker crashes.
     ///
     /// The function gets the matching tuple and returns the tuple that replaces it. If another client takes the tuple first, the
-    /// function is called again with another match. It runs on the client's own thread, so it must not block. If it panics or
+    /// function is called again with another match. It may also be called twice for one tuple.
+    /// It may run on the client's own thread, so it must not block. If it panics or
     /// returns an invalid tuple, nothing is taken, and the call panics or fails as well.
     ///
     /// ```no_run
@@ -201,8 +271,10 @@ impl Space {
         P: Serialize,
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
-        let ended = self.swap_readable(&query, true, with).await?;
-        self.found::<Q>(ended)
+        read::<Q>(waited(
+            self.swap_one::<Q, P, F>(query.template(), true, with)
+                .await?,
+        ))
     }
 
     /// Replaces a matching tuple like [`swap`](Self::swap), if there is one. `None` means the same as for [`rdp`](Self::rdp).
@@ -212,19 +284,38 @@ impl Space {
         P: Serialize,
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
-        let ended = self.swap_readable(&query, false, with).await?;
-        self.found_or_none::<Q>(ended)
+        let old = self
+            .swap_one::<Q, P, F>(query.template(), false, with)
+            .await?;
+        old.map(read::<Q>).transpose()
     }
 
-    /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
-    /// taken during the call. If a tuple is swapped meanwhile, it may contain the old and the new one, or neither.
-    pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
-        let (space, template) = (self.name.clone(), query.template());
-        match self.run(Op::List { space, template }).await {
-            Ended::Outcome(Outcome::Listed(found)) => found
-                .into_iter()
-                .map(|found| read::<Q>(found.tuple))
-                .collect(),
+    /// Writes a tuple as it is.
+    pub(crate) async fn write(&self, new: NewTuple) -> Result<(EntryId, ContentHash), Error> {
+        let space = self.name.clone();
+        match self.run(Op::Out { space, new }).await {
+            Ended::Outcome(Outcome::Written(id, hash)) => Ok((id, hash)),
+            ended => Err(self.error(ended)),
+        }
+    }
+
+    /// Reads a tuple as replicas store it.
+    pub(crate) async fn find(
+        &self,
+        template: Template,
+        wait: bool,
+    ) -> Result<Option<FoundEntry>, Error> {
+        let space = self.name.clone();
+        match self
+            .run(Op::Read {
+                space,
+                template,
+                wait,
+            })
+            .await
+        {
+            Ended::Outcome(Outcome::Found(found)) => Ok(Some(found)),
+            Ended::Outcome(Outcome::None) => Ok(None),
             ended => Err(self.error(ended)),
         }
     }
@@ -251,69 +342,6 @@ impl Space {
         }
     }
 
-    fn read<Q: Query>(&self, query: &Q, wait: bool) -> Op {
-        Op::Read {
-            space: self.name.clone(),
-            template: query.template(),
-            wait,
-        }
-    }
-
-    /// Takes a tuple that can be converted to the caller's type. Other tuples stay in the space.
-    async fn take_readable<Q: Query>(&self, query: &Q, wait: bool) -> Result<Ended, Error> {
-        let declined = Declined::default();
-        let with = check_readable::<Q>(declined.clone());
-        self.take_with(query, wait, with, declined).await
-    }
-
-    async fn take_with<Q: Query>(
-        &self,
-        query: &Q,
-        wait: bool,
-        with: TakeCallback,
-        declined: Declined,
-    ) -> Result<Ended, Error> {
-        let op = Op::Take {
-            space: self.name.clone(),
-            template: query.template(),
-            wait,
-            with: Some(with),
-        };
-        let ended = self.run(op).await;
-        match &ended {
-            Ended::Outcome(Outcome::Declined(_)) => declined.check()?,
-            _ => declined.check_panic(),
-        }
-        Ok(ended)
-    }
-
-    async fn swap_readable<Q, P, F>(&self, query: &Q, wait: bool, with: F) -> Result<Ended, Error>
-    where
-        Q: Query,
-        P: Serialize,
-        F: FnMut(Q::Found) -> P + Send + 'static,
-    {
-        let declined = Declined::default();
-        let with = swap_with::<Q, P, F>(with, self.options.clone(), declined.clone());
-        self.take_with(query, wait, with, declined).await
-    }
-
-    fn found<Q: Query>(&self, ended: Ended) -> Result<Q::Found, Error> {
-        match ended {
-            Ended::Outcome(
-                Outcome::Found(found) | Outcome::Swapped(found) | Outcome::Taken(found, _),
-            ) => read::<Q>(found.tuple),
-            ended => Err(self.error(ended)),
-        }
-    }
-
-    fn found_or_none<Q: Query>(&self, ended: Ended) -> Result<Option<Q::Found>, Error> {
-        match ended {
-            Ended::Outcome(Outcome::None) => Ok(None),
-            ended => self.found::<Q>(ended).map(Some),
-        }
-    }
-
     pub(crate) async fn run(&self, op: Op) -> Ended {
         self.shared.call(op, self.timeout).ended().await
     }
@@ -323,6 +351,6 @@ impl Space {
     }
 }
 
-pub(crate) fn read<Q: Query>(tuple: Tuple) -> Result<Q::Found, Error> {
-    Q::read(tuple.clone()).map_err(|source| Error::Unreadable { tuple, source })
+fn waited<T>(found: Option<T>) -> T {
+    found.expect("an operation that waits for a match never ends without one")
 }

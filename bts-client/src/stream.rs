@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// A [`Stream`] of items or errors. Drop it to end the operation.
 ///
-/// The stream continues after [`Error::Unreadable`] and [`Error::BadValue`], which concern only one item. So a client that
+/// The stream continues after [`Error::Unreadable`], [`Error::Undecodable`] and [`Error::BadValue`], which concern only one item. So a client that
 /// writes a value of another type cannot stop the readers. The stream ends after any other error.
 #[must_use = "a stream does nothing unless it is read"]
 pub struct ResultStream<T>(Option<BoxStream<'static, Result<T, Error>>>);
@@ -36,7 +36,12 @@ impl<T> Stream for ResultStream<T> {
         let item = std::task::ready!(stream.poll_next_unpin(context));
         if !matches!(
             item,
-            Some(Ok(_) | Err(Error::Unreadable { .. } | Error::BadValue { .. }))
+            Some(
+                Ok(_)
+                    | Err(Error::Unreadable { .. }
+                        | Error::Undecodable { .. }
+                        | Error::BadValue { .. })
+            )
         ) {
             self.0 = None;
         }

@@ -27,6 +27,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
+use bts_core::ids::PublicKey;
 use serde::de::DeserializeOwned;
 
 pub use bts_core::template::{Pattern, Template};
@@ -42,7 +43,51 @@ pub trait Query {
     fn template(&self) -> Template;
 
     /// Converts a matching tuple to this type.
-    fn read(tuple: Tuple) -> Result<Self::Found, FromTupleError>;
+    fn read(tuple: Tuple, author: PublicKey) -> Result<Self::Found, FromTupleError>;
+
+    /// Returns the same query, with the author of each match.
+    ///
+    /// ```
+    /// use bts_client::{Authored, Query, template};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// space.out(("vote", "yes")).await?;
+    /// let Authored { author, value } = space.rd(template!["vote", ?String].with_author()).await?;
+    /// println!("{author} votes {}", value.1);
+    /// # Ok(()) }
+    /// ```
+    fn with_author(self) -> WithAuthor<Self>
+    where
+        Self: Sized,
+    {
+        WithAuthor(self)
+    }
+}
+
+/// A value with the client that signed it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Authored<T> {
+    /// The public key of the client that wrote the value. For the new tuple of a swap, this is the client that swapped.
+    pub author: PublicKey,
+    /// The tuple, or the value of a key or log.
+    pub value: T,
+}
+
+/// A query whose matches are [`Authored`]. Create it with [`Query::with_author`].
+#[derive(Clone, Debug)]
+pub struct WithAuthor<Q>(Q);
+
+impl<Q: Query> Query for WithAuthor<Q> {
+    type Found = Authored<Q::Found>;
+
+    fn template(&self) -> Template {
+        self.0.template()
+    }
+
+    fn read(tuple: Tuple, author: PublicKey) -> Result<Self::Found, FromTupleError> {
+        Q::read(tuple, author).map(|value| Authored { author, value })
+    }
 }
 
 impl Query for Template {
@@ -52,7 +97,7 @@ impl Query for Template {
         self.clone()
     }
 
-    fn read(tuple: Tuple) -> Result<Tuple, FromTupleError> {
+    fn read(tuple: Tuple, _: PublicKey) -> Result<Tuple, FromTupleError> {
         Ok(tuple)
     }
 }
@@ -64,8 +109,8 @@ impl<Q: Query> Query for &Q {
         (**self).template()
     }
 
-    fn read(tuple: Tuple) -> Result<Q::Found, FromTupleError> {
-        Q::read(tuple)
+    fn read(tuple: Tuple, author: PublicKey) -> Result<Q::Found, FromTupleError> {
+        Q::read(tuple, author)
     }
 }
 
@@ -116,7 +161,7 @@ impl<T: DeserializeOwned> Query for TypedTemplate<T> {
         self.template.clone()
     }
 
-    fn read(tuple: Tuple) -> Result<T, FromTupleError> {
+    fn read(tuple: Tuple, _: PublicKey) -> Result<T, FromTupleError> {
         from_tuple(tuple)
     }
 }
@@ -377,7 +422,7 @@ mod tests {
     #[test]
     fn template_found_type_follows_from_the_places() {
         fn read<Q: Query>(_: &Q, tuple: Tuple) -> Q::Found {
-            Q::read(tuple).expect("matches have the type")
+            Q::read(tuple, PublicKey([0; 32])).expect("matches have the type")
         }
         let query = template!["task", ?u64, 5u8, _, ?Vec<u8>];
         let tuple = to_tuple(&("task", 17u64, 5u8, true, [1u8, 2])).expect("a tuple");
@@ -390,7 +435,7 @@ mod tests {
     #[test]
     fn template_of_another_type_says_what_does_not_fit() {
         let tuple = to_tuple(&("task", 17u64)).expect("a tuple");
-        let wrong = <TypedTemplate<(String, bool)> as Query>::read(tuple);
+        let wrong = <TypedTemplate<(String, bool)> as Query>::read(tuple, PublicKey([0; 32]));
         let told = wrong.expect_err("17 is an int").to_string();
         assert_eq!(told, "field 1 is int, bool was expected");
     }

@@ -8,8 +8,9 @@ use futures_util::stream;
 use tokio::sync::mpsc;
 
 use crate::call::Call;
+use crate::convert::read_tuple;
 use crate::error::Error;
-use crate::space::{Space, read};
+use crate::space::{Mode, Space};
 use crate::stream::ResultStream;
 use crate::template::Query;
 
@@ -37,7 +38,7 @@ pub struct WatchOptions {
     pub taken: bool,
 }
 
-impl Space {
+impl<M: Mode> Space<M> {
     /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
     ///
     /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
@@ -56,18 +57,40 @@ impl Space {
         query: Q,
         options: WatchOptions,
     ) -> Result<ResultStream<Event<Q::Found>>, Error> {
-        let watch = Watch::start(self, self.name.clone(), query.template(), options).await?;
+        let (space, template) = (self.clone(), query.template());
+        let stored = self.encode_template(&template)?;
+        let watch = Watch::start(&self.raw(), self.name.clone(), stored, options).await?;
+        let state = (watch, space, template);
         Ok(ResultStream::new(stream::unfold(
-            watch,
-            |mut watch| async {
-                let event = watch.next().await.and_then(|event| match event {
-                    Observed::Change(it) if it.is_taken => read::<Q>(it.tuple).map(Event::Taken),
-                    Observed::Change(it) => read::<Q>(it.tuple).map(Event::Written),
-                    Observed::Missed => Ok(Event::Missed),
-                });
-                Some((event, watch))
+            state,
+            |mut state| async {
+                let event = state.1.next_event::<Q>(&mut state.0, &state.2).await;
+                Some((event, state))
             },
         )))
+    }
+
+    async fn next_event<Q: Query>(
+        &self,
+        watch: &mut Watch,
+        template: &Template,
+    ) -> Result<Event<Q::Found>, Error> {
+        let Observed::Change(change) = watch.next().await? else {
+            return Ok(Event::Missed);
+        };
+        // The pieces of a large tuple are gone if the program reads the event late.
+        let Some(tuple) = self
+            .decode_tuple(change.tuple, change.author, template)
+            .await?
+        else {
+            return Ok(Event::Missed);
+        };
+        let event = if change.is_taken {
+            Event::Taken
+        } else {
+            Event::Written
+        };
+        read_tuple::<Q>(&tuple, change.author).map(event)
     }
 }
 

@@ -434,3 +434,21 @@ fn space_futures_are_send(space: &Space) {
     send(space.take(template!["task", _]));
     send(space.swap(template!["task", _], |_| ("x",)));
 }
+
+/// Programs keep many of these futures on the stack.
+#[tokio::test]
+async fn space_futures_are_small() {
+    let cluster = Cluster::start();
+    let space = cluster
+        .client("alice")
+        .await
+        .space("jobs")
+        .expect("a good name");
+    let sizes = [
+        size_of_val(&space.out((1,))),
+        size_of_val(&space.rd(template![_])),
+        size_of_val(&space.take(template![_])),
+        size_of_val(&space.swap(template![_], |same| same)),
+    ];
+    assert!(sizes.iter().all(|size| *size < 4096), "{sizes:?}");
+}

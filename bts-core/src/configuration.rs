@@ -173,7 +173,7 @@ impl Policy {
     }
 
     fn of(&self, space: &SpaceName) -> &SpacePolicy {
-        // Keys have the rights of their space, unless the policy gives them others.
+        // Keys and pieces have the rights of their space, unless the policy gives them others.
         let own = self.spaces.get(space);
         own.or_else(|| self.spaces.get(space.base()))
             .unwrap_or(&self.others)

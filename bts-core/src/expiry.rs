@@ -2,24 +2,31 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ids::EntryId;
 use crate::time::Span;
 
 /// The tolerated difference between the wall clocks of writers and replicas. TTLs up to this length do not depend on wall clocks.
 pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
 
 /// The time after which the replicas remove a content.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiry {
     /// The time to live, in milliseconds.
     pub ttl_ms: u64,
     /// The writer's wall clock, in milliseconds since 1970.
     pub written_at_ms: u64,
+    /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is gone.
+    pub parent: Option<Box<EntryId>>,
 }
 
 impl Expiry {
     /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. It keeps
     /// restarts from extending a long TTL.
-    pub fn remaining(self, wall_clock: Span) -> Span {
+    pub fn remaining(&self, wall_clock: Span) -> Span {
+        if self.parent.is_some() {
+            // The TTL did not begin when the content was written.
+            return Span::from_millis(self.ttl_ms);
+        }
         let deadline = Span::from_millis(self.written_at_ms.saturating_add(self.ttl_ms));
         let by_wall_clock = deadline.less(wall_clock).plus(CLOCK_SKEW_MAX);
         Span::from_millis(self.ttl_ms).min(by_wall_clock)
@@ -35,6 +42,7 @@ mod tests {
         let expiry = Expiry {
             ttl_ms: ttl * 60_000,
             written_at_ms: 1000 * 60_000,
+            parent: None,
         };
         expiry
             .remaining(Span::from_millis(now * 60_000))

@@ -163,12 +163,13 @@ pub struct BadSpaceName(String);
 
 /// The suffix of the name of a space that holds the keys of another one.
 const KEYS_SUFFIX: &str = "#keys";
+/// The suffix of the name of a space that holds the pieces of the large values of another one.
+const PIECES_SUFFIX: &str = "#pieces";
 
 impl SpaceName {
     /// Checks a name.
     pub fn new(name: &str) -> Result<Self, BadSpaceName> {
-        let base = name.strip_suffix(KEYS_SUFFIX).unwrap_or(name);
-        let fits = (1..=SPACE_NAME_BYTES_MAX).contains(&base.len());
+        let fits = (1..=SPACE_NAME_BYTES_MAX).contains(&base_of(name).len());
         if !fits || name.chars().any(char::is_control) {
             return Err(BadSpaceName(name.chars().take(80).collect()));
         }
@@ -185,15 +186,26 @@ impl SpaceName {
         Self(format!("{}{KEYS_SUFFIX}", self.base()).into())
     }
 
+    /// Returns the space that holds the pieces of the large values in this one.
+    #[must_use]
+    pub fn pieces(&self) -> Self {
+        Self(format!("{}{PIECES_SUFFIX}", self.base()).into())
+    }
+
     /// Returns whether this space holds keys instead of tuples.
     pub fn holds_keys(&self) -> bool {
         self.0.ends_with(KEYS_SUFFIX)
     }
 
-    /// Returns the name of the space whose keys this one holds, or else its own name.
+    /// Returns the name of the space whose keys or pieces this one holds, or else its own name.
     pub(crate) fn base(&self) -> &str {
-        self.0.strip_suffix(KEYS_SUFFIX).unwrap_or(&self.0)
+        base_of(&self.0)
     }
+}
+
+fn base_of(name: &str) -> &str {
+    let base = name.strip_suffix(KEYS_SUFFIX);
+    base.or(name.strip_suffix(PIECES_SUFFIX)).unwrap_or(name)
 }
 
 impl Borrow<str> for SpaceName {

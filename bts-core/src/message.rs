@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::consensus::certificate::VoteBatch;
-use crate::content::{Content, Decision};
+use crate::content::{Attributes, Content, Decision};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
-    AbsenceCheckId, Ballot, ContentHash, EntryId, Lsn, ReplicaId, RequestId, Session, SpaceName,
-    TakeHash, TakeNumber,
+    AbsenceCheckId, Ballot, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, RequestId, Session,
+    SpaceName, TakeHash, TakeNumber,
 };
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -26,7 +26,7 @@ use crate::tuple::Tuple;
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
-pub use report::Report;
+pub use report::{Blocked, Report};
 pub use watch::{Cursor, JournalPage, Position, TupleChange, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
@@ -459,9 +459,13 @@ pub struct Proposal {
     pub takes: Vec<SignedBytes>,
 }
 
-/// An entry as operations return it.
+/// One version of an entry, as operations return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundEntry {
     pub id: EntryId,
+    pub hash: ContentHash,
+    /// The client that wrote this version, by `out` or by a swap.
+    pub author: PublicKey,
     pub tuple: Tuple,
+    pub attributes: Option<Attributes>,
 }

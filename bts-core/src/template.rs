@@ -54,7 +54,8 @@ impl Template {
 
     /// Checks the limits on the number of fields and on the encoded length.
     pub fn check(&self) -> Result<(), TupleError> {
-        check_size(self.arity(), self)
+        // The tag of each pattern is not counted, so that every tuple can be used as a template.
+        check_size(self.arity(), codec::encoded_len(self) - self.arity())
     }
 }
 

@@ -155,16 +155,20 @@ impl Tuple {
 
     /// Checks the limits on the number of fields and on the encoded length.
     pub fn check(&self) -> Result<(), TupleError> {
-        check_size(self.arity(), self)
+        check_size(self.arity(), codec::encoded_len(self))
+    }
+
+    /// Checks only the number of fields. Clients store long fields in pieces.
+    pub fn check_arity(&self) -> Result<(), TupleError> {
+        check_size(self.arity(), 0)
     }
 }
 
 /// Checks the limits that tuples and templates share.
-pub(crate) fn check_size<T: Serialize>(fields: usize, value: &T) -> Result<(), TupleError> {
+pub(crate) fn check_size(fields: usize, bytes: usize) -> Result<(), TupleError> {
     if fields > FIELDS_MAX {
         return Err(TupleError::TooManyFields { fields });
     }
-    let bytes = codec::encoded_len(value);
     if bytes > TUPLE_BYTES_MAX {
         return Err(TupleError::TooLong { bytes });
     }

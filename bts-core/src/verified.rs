@@ -13,7 +13,7 @@ use crate::codec;
 use crate::configuration::Configuration;
 use crate::crypto::batch;
 pub use crate::crypto::roots::VerifiedRoots;
-use crate::crypto::sign::{Kind, Seal, SignedBytes, root_message};
+use crate::crypto::sign::{Kind, Seal, SignedBytes, SigningContext, root_message};
 use crate::ids::{PublicKey, ReplicaId};
 use crate::invalid::InvalidMessage;
 
@@ -252,6 +252,17 @@ impl Verifier {
         }
         Ok(())
     }
+}
+
+/// Verifies the signature of a message that may belong to any configuration.
+pub(crate) fn check_signature(
+    context: &SigningContext,
+    kind: Kind,
+    signed: &SignedBytes,
+) -> Result<(), InvalidMessage> {
+    let leaf = context.leaf(kind, &signed.signer, &signed.payload);
+    let root = batch::root(leaf, &signed.seal.path).ok_or(InvalidMessage::PathTooLong)?;
+    strict(&signed.signer, &root, &signed.seal.signature)
 }
 
 /// Verifies one signature. The result depends only on the arguments, so all correct processes agree.

@@ -15,7 +15,6 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
-use bts_core::misbehavior::Evidence;
 use bts_core::peer_logs::LogState;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
 use bts_core::time::Time;
@@ -325,7 +324,17 @@ where
                 event_log.record(EventKind::RequestRefused, key, &who, &why);
             }
             Event::Equivocation(evidence) => {
-                let (key, who, why) = self.describe(&evidence);
+                let key = evidence.accused();
+                let (who, why) = match self.shared.configuration().replica_of(&key) {
+                    Some(replica) => (
+                        format!("replica {replica}"),
+                        "it signed two conflicting statements: `bts evidence` saves them",
+                    ),
+                    None => (
+                        format!("client ({key})"),
+                        "it signed two different tuples under one id",
+                    ),
+                };
                 event_log.record(EventKind::Contradicted, key, &who, &why);
             }
         }
@@ -339,31 +348,6 @@ where
                 (client.key, format!("client {name} ({client})"))
             }
             Principal::Replica(replica) => (self.key_of(replica), format!("peer {replica}")),
-        }
-    }
-
-    fn describe(&self, evidence: &Evidence) -> (PublicKey, String, &'static str) {
-        match evidence {
-            Evidence::ContradictingPromises { replica, .. } => {
-                let who = format!("replica {replica}");
-                (
-                    self.key_of(*replica),
-                    who,
-                    "it signed two conflicting promises",
-                )
-            }
-            Evidence::ContradictingVotes { replica, .. } => {
-                let who = format!("replica {replica}");
-                (
-                    self.key_of(*replica),
-                    who,
-                    "it signed two conflicting votes",
-                )
-            }
-            Evidence::TwoContents { writer, .. } => {
-                let who = format!("client ({writer})");
-                (*writer, who, "it signed two different tuples under one id")
-            }
         }
     }
 

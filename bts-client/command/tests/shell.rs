@@ -2,14 +2,15 @@
 
 #[path = "../../tests/cluster/mod.rs"]
 mod cluster;
+mod script;
 
 use std::io::Write;
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use bts_client::template;
 use cluster::Cluster;
+use script::{bts, command, expect, expect_script, stderr, stdout, until, up_to_date};
 
 #[test]
 fn shell_commands_return_tuples_and_exit_codes() {
@@ -166,22 +167,6 @@ fn shell_lock_stops_the_children_of_its_program() {
 }
 
 /// Runs each line in a shell, and checks its exit code and its output.
-fn expect_script(lines: &[(&str, i32, &str)]) {
-    let cluster = Cluster::start();
-    let program = Path::new(env!("CARGO_BIN_EXE_bts"));
-    for &(line, code, printed) in lines {
-        println!("{line}");
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", &format!("PATH=$0:$PATH; {line}")])
-            .args(program.parent());
-        shell
-            .env("BTS_CONFIG", cluster.config_path("alice"))
-            .current_dir(cluster.file(""));
-        expect(&shell.output().expect("there is a shell"), code, printed);
-    }
-}
-
 /// A program that asks for a `u64` gets what the command wrote, and the command what the program wrote.
 #[tokio::test]
 async fn shell_integers_match_those_of_programs() {
@@ -353,52 +338,4 @@ fn shell_closed_output_is_not_an_error() {
     drop(stdin);
     assert!(loading.wait().expect("it is our child").success());
     expect(&bts(&cluster, &["inp", "(2)"]), 0, "(2)\n");
-}
-
-fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-    command
-        .args(arguments)
-        .env("BTS_CONFIG", cluster.config_path("alice"));
-    command
-}
-
-fn bts(cluster: &Cluster, arguments: &[&str]) -> Output {
-    command(cluster, arguments)
-        .output()
-        .expect("the command was built")
-}
-
-fn expect(output: &Output, code: i32, printed: &str) {
-    let found = (output.status.code(), stdout(output));
-    assert_eq!(
-        found,
-        (Some(code), printed.to_owned()),
-        "{}",
-        stderr(output)
-    );
-}
-
-/// Returns how many replicas `bts status` shows as up to date.
-fn up_to_date(cluster: &Cluster) -> usize {
-    let shown = stdout(&bts(cluster, &["status"]));
-    shown.matches("  up to date  ").count()
-}
-
-fn until(condition: impl Fn() -> bool) {
-    let began = Instant::now();
-    while !condition() {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "it does not take so long"
-        );
-    }
-}
-
-fn stdout(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
 }

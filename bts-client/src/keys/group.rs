@@ -16,6 +16,7 @@ use crate::call::Ended;
 use crate::error::Error;
 use crate::lease::Lease;
 use crate::space::Space;
+use crate::template::Authored;
 use crate::value::{from_field, to_field};
 use crate::watch::{Observed, Watch, WatchOptions};
 
@@ -151,6 +152,18 @@ impl KeyGroup {
 
     pub(super) fn decode<T: DeserializeOwned>(&self, value: &Field) -> Result<T, Error> {
         from_field(value).map_err(|reason| self.bad_value(reason))
+    }
+
+    /// Returns the value of a version with its author, if the version has a value.
+    pub(super) fn value_of<T: DeserializeOwned>(
+        &self,
+        version: &KeyVersion,
+    ) -> Result<Option<Authored<T>>, Error> {
+        let Some((value, author)) = version.value().zip(version.author) else {
+            return Ok(None);
+        };
+        let value = self.decode(value)?;
+        Ok(Some(Authored { author, value }))
     }
 
     pub(super) fn bad_value(&self, reason: String) -> Error {

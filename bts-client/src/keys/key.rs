@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::lease::Lease;
 use crate::space::Space;
 use crate::stream::ResultStream;
+use crate::template::Authored;
 use crate::watch::{Observed, Watch};
 
 /// How long a watch waits for a missing version after a later one has arrived.
@@ -56,10 +57,18 @@ impl Space {
 impl Key {
     /// Returns the value and the version.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
+        let Versioned { value, version } = self.get_with_author().await?;
+        let value = value.map(|it| it.value);
+        Ok(Versioned { value, version })
+    }
+
+    /// Returns the value with the client that set it, and the version.
+    pub async fn get_with_author<T: DeserializeOwned>(
+        &self,
+    ) -> Result<Versioned<Authored<T>>, Error> {
         let current = self.current().await?;
-        let value = current.value().map(|it| self.0.decode(it)).transpose()?;
         Ok(Versioned {
-            value,
+            value: self.0.value_of(&current)?,
             version: current.id.version(),
         })
     }

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::tuple::Field;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -14,6 +13,7 @@ use super::group::{Changes, KeyGroup};
 use crate::error::Error;
 use crate::space::Space;
 use crate::stream::ResultStream;
+use crate::template::Authored;
 
 /// Number of values that a reader requests at the same time.
 const READ_AHEAD: usize = 32;
@@ -71,12 +71,12 @@ impl Log {
         let mut len = self.known_len.load(Ordering::Relaxed);
         // An exponential search. It does not follow appends after it has passed the end, so writers cannot starve it.
         let mut step = 1;
-        while self.value(len + step - 1).await?.is_some() {
+        while self.has_index(len + step - 1).await? {
             (len, step) = (len + step, step * 2);
         }
         while step > 1 {
             step /= 2;
-            if self.value(len + step - 1).await?.is_some() {
+            if self.has_index(len + step - 1).await? {
                 len += step;
             }
         }
@@ -85,16 +85,29 @@ impl Log {
     }
 
     /// Returns a stream of the values from this index to the current end of the log, each with its index.
-    pub fn read_from<T: DeserializeOwned>(&self, index: u64) -> ResultStream<(u64, T)> {
-        let log = self.clone();
-        self.read(stream::once(
-            async move { Ok((index, log.next_index().await?)) },
-        ))
+    pub fn read_from<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
+        without_authors(self.read_with_authors(index, false))
     }
 
     /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. It never leaves out a value.
-    pub fn follow<T: DeserializeOwned>(&self, index: u64) -> ResultStream<(u64, T)> {
-        let state = (self.clone(), self.keys.changes(), index);
+    pub fn follow<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
+        without_authors(self.read_with_authors(index, true))
+    }
+
+    /// Returns a stream like [`read_from`](Self::read_from), or like [`follow`](Self::follow), with the client that appended
+    /// each value.
+    pub fn read_with_authors<T: DeserializeOwned>(
+        &self,
+        index: u64,
+        follow: bool,
+    ) -> ResultStream<(u64, Authored<T>)> {
+        let log = self.clone();
+        if !follow {
+            return self.read(stream::once(
+                async move { Ok((index, log.next_index().await?)) },
+            ));
+        }
+        let state = (log, self.keys.changes(), index);
         self.read(stream::try_unfold(
             state,
             |(log, mut changes, first)| async move {
@@ -118,7 +131,7 @@ impl Log {
     fn read<T: DeserializeOwned>(
         &self,
         ranges: impl Stream<Item = Result<(u64, u64), Error>> + Send + 'static,
-    ) -> ResultStream<(u64, T)> {
+    ) -> ResultStream<(u64, Authored<T>)> {
         let (log, keys) = (self.clone(), self.keys.clone());
         let indexes = ranges
             .map_ok(|(first, end)| stream::iter(first..end).map(Ok))
@@ -127,26 +140,26 @@ impl Log {
             let log = log.clone();
             async move {
                 let index = index?;
-                Ok::<_, Error>((index, log.value(index).await?))
+                Ok::<_, Error>((index, log.keys.get(log.keys.log_id(index)).await?))
             }
         });
         ResultStream::new(values.buffered(READ_AHEAD).map(move |item| {
-            let (index, value) = item?;
+            let (index, version) = item?;
             let missing = || {
                 keys.bad_value(format!(
                     "index {index} is missing, so too many replicas are faulty"
                 ))
             };
-            Ok((index, keys.decode(&value.ok_or_else(missing)?)?))
+            Ok((index, keys.value_of(&version)?.ok_or_else(missing)?))
         }))
     }
 
-    async fn value(&self, index: u64) -> Result<Option<Field>, Error> {
-        Ok(self
-            .keys
-            .get(self.keys.log_id(index))
-            .await?
-            .value()
-            .cloned())
+    pub(crate) async fn has_index(&self, index: u64) -> Result<bool, Error> {
+        let version = self.keys.get(self.keys.log_id(index)).await?;
+        Ok(version.value().is_some())
     }
+}
+
+fn without_authors<T: 'static>(values: ResultStream<(u64, Authored<T>)>) -> ResultStream<(u64, T)> {
+    ResultStream::new(values.map_ok(|(index, authored)| (index, authored.value)))
 }

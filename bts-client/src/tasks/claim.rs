@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::{from_field, to_field};
 
-const TOO_LARGE: &str = "the task and its result are larger than a tuple (64 KiB)";
+const TOO_LARGE: &str = "the tuple of the task has no room for a result";
 /// How long a worker waits before it gives back a task that it cannot read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 /// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICE`, so that workers
@@ -56,9 +56,10 @@ impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
     pub(super) async fn claim_by(&self, claimer: &Claimer) -> Result<Claim<T, R>, TaskError> {
         loop {
             let tuple = claimer.next().await?;
-            let (id, task) = (tuple.id.clone(), from_field(&tuple.input));
+            let (id, mut input) = (tuple.id.clone(), [tuple.input.clone()]);
             let held = HeldTask::new(&self.queue, tuple);
-            match task {
+            let downloaded = self.queue.space.download(&mut input).await?;
+            match downloaded.and_then(|()| from_field(&input[0])) {
                 Ok(task) => {
                     let completion = Completion {
                         held,
@@ -105,7 +106,7 @@ impl<T, R: Serialize> Claim<T, R> {
             true => Ok(()),
             false => Err(TaskError::Unstorable {
                 what: "result",
-                reason: TOO_LARGE.into(),
+                reason: "the attempt counts as failed, and the errors of the task say why".into(),
             }),
         }
     }
@@ -134,10 +135,16 @@ pub(super) struct Completion {
 }
 
 impl Completion {
-    /// Delivers a result or an error. Returns whether the task succeeded. A result that is too large counts as a failure.
-    pub(super) async fn end(self, result: Result<Field, String>) -> Result<bool, TaskError> {
+    /// Delivers a result or an error. Returns whether the task succeeded. A result that cannot be stored counts as a failure.
+    pub(super) async fn end(self, mut result: Result<Field, String>) -> Result<bool, TaskError> {
         let (attempts, keeps_result) = (self.attempts, self.keeps_result);
-        let mut is_done = false;
+        let (mut is_done, mut pieces) = (false, None);
+        if keeps_result && let Ok(output) = &mut result {
+            match self.held.store_result(output).await {
+                Ok(stored) => pieces = stored,
+                Err(error) => result = Err(format!("cannot store the result: {error}")),
+            }
+        }
         let step = |tuple: TaskTuple| match result {
             Ok(_) if !keeps_result => {
                 is_done = true;
@@ -150,8 +157,11 @@ impl Completion {
             }
             Err(error) => Some(tuple.failed(&error, attempts)),
         };
-        self.held.end(step).await?;
-        Ok(is_done)
+        let ended = self.held.end(step).await;
+        if let (Err(TaskError::ClaimLost { .. }), Some(pieces)) = (&ended, pieces) {
+            pieces.discard().await;
+        }
+        ended.map(|()| is_done)
     }
 }
 

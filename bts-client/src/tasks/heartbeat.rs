@@ -20,6 +20,8 @@ use super::find;
 use super::queue::{Queue, now_ms};
 use super::task_tuple::{Notes, State, TaskTuple};
 use crate::error::Error;
+use crate::large::Attached;
+use crate::tuple::Field;
 
 /// Number of heartbeats within one heartbeat timeout.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
@@ -78,6 +80,12 @@ impl HeldTask {
 
     pub(crate) fn channels(&self) -> TaskChannels {
         self.channels.clone()
+    }
+
+    /// Moves a large result into pieces. The heartbeats continue meanwhile.
+    pub(crate) async fn store_result(&self, result: &mut Field) -> Result<Option<Attached>, Error> {
+        let task = self.tuple.lock().await.clone();
+        self.queue.store_result(&task, result).await
     }
 
     /// Replaces the task by what `step` returns, or removes it, and ends the claim. Fails if the claim is already lost.

@@ -20,7 +20,7 @@ const CANCEL_TRIES: u32 = 16;
 #[non_exhaustive]
 pub struct TaskInfo {
     pub id: String,
-    /// The task itself. A value that cannot be a field of a tuple is JSON text.
+    /// The task itself. A value that cannot be a field of a tuple is JSON text. A large task is shown as a reference.
     pub task: Field,
     pub state: TaskState,
     /// The errors of the attempts so far.

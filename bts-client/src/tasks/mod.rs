@@ -59,6 +59,7 @@ mod depend;
 mod error;
 mod find;
 mod heartbeat;
+mod large;
 mod manage;
 mod push;
 mod queue;
@@ -90,8 +91,7 @@ const ATTEMPTS: u32 = 3;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
-/// Text, numbers and bytes are stored as such, everything else as JSON. A task may be up to about 55 KiB, and a task
-/// and its result together about 63 KiB.
+/// Text, numbers and bytes are stored as such, everything else as JSON. Tasks and results may have any size.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
     /// The queue for workers and readers. It has no deadline, because a claim may still take effect after a timeout.

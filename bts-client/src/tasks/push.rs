@@ -9,7 +9,7 @@ use super::error::TaskError;
 use super::queue::Queue;
 use super::task_tuple::{State, TaskTuple};
 use crate::error::Error;
-use crate::space::Space;
+use crate::tuple::Field;
 use crate::value::to_field;
 
 /// Number of tasks that `push_all` writes at the same time.
@@ -95,7 +95,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         for task in tasks {
             let tuple = self.new_tuple(&task, options.clone())?;
             ids.push(tuple.id.clone());
-            writing.spawn(write(self.queue_with_deadline(), self.space.clone(), tuple));
+            writing.spawn(write(self.queue_with_deadline(), tuple));
             if writing.len() >= CONCURRENT {
                 blocked.extend(joined(writing.join_next().await)?);
             }
@@ -118,15 +118,16 @@ impl<T: Serialize, R> Tasks<T, R> {
         };
         let input = to_field(task).map_err(refused)?;
         let (id, priority) = (Uuid::now_v7().to_string(), options.priority as i64);
-        let mut tuple = TaskTuple::new(&self.queue.name, id, priority, input);
+        // Reserves 256 bytes for the input, which is enough for a reference.
+        let mut tuple = TaskTuple::new(&self.queue.name, id, priority, Field::Bytes(vec![0; 256]));
         tuple.notes.after = options.after;
-        match tuple.has_room_for_notes() {
-            true => Ok(tuple),
-            false => Err(refused(
-                "it is too large: about 55 KiB fit, with the ids of the tasks that it waits for"
-                    .into(),
-            )),
+        if !tuple.has_room_for_notes() {
+            return Err(refused(
+                "it waits for too many tasks: about 1400 ids fit".into(),
+            ));
         }
+        tuple.input = input;
+        Ok(tuple)
     }
 }
 
@@ -136,16 +137,12 @@ fn is_task_id(text: &str) -> bool {
 }
 
 /// Writes a task. Returns the task if a dependency blocks it.
-async fn write(
-    queue: Queue,
-    space: Space,
-    mut tuple: TaskTuple,
-) -> Result<Option<TaskTuple>, Error> {
+async fn write(queue: Queue, mut tuple: TaskTuple) -> Result<Option<TaskTuple>, Error> {
     if !tuple.notes.after.is_empty() {
         tuple = queue.resolve(tuple).await?;
         tuple.version = 0;
     }
-    space.out(tuple.to_row()).await?;
+    let tuple = queue.write(tuple).await?;
     Ok(Some(tuple).filter(|tuple| tuple.state == State::Blocked))
 }
 

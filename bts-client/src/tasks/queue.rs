@@ -17,14 +17,15 @@ const CLOSED: &str = "tasks are closed";
 /// A queue in a space.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
-    space: Space,
+    /// A raw handle, so that heartbeats and listings do not transfer large values.
+    pub(super) space: Space,
     pub(crate) name: Arc<str>,
 }
 
 impl Queue {
     pub(crate) fn new(space: &Space, name: &str) -> Self {
         Self {
-            space: space.clone(),
+            space: space.raw(),
             name: name.into(),
         }
     }

@@ -21,6 +21,7 @@ use super::task_tuple::{State, TaskTuple};
 use super::work::until_done;
 use super::{Order, Tasks};
 use crate::error::Error;
+use crate::tuple::Field;
 use crate::value::from_field;
 
 /// Number of results that a reader claims at the same time.
@@ -50,11 +51,20 @@ pub struct Failed {
 /// stream**; otherwise the last result is delivered again, as after a crash.
 #[derive(Debug)]
 pub struct Results<T, R> {
-    claimed: mpsc::Receiver<Result<(TaskTuple, HeldTask), TaskError>>,
+    claimed: mpsc::Receiver<Result<Claimed, TaskError>>,
     used: mpsc::UnboundedSender<Used>,
     /// The result that the caller uses.
     current: Option<HeldTask>,
     types: PhantomData<fn(T) -> R>,
+}
+
+/// A result that the reader has claimed.
+#[derive(Debug)]
+struct Claimed {
+    tuple: TaskTuple,
+    held: HeldTask,
+    /// The task and its result, with their large values, or the reason why these cannot be read.
+    values: Result<[Field; 2], String>,
 }
 
 /// A result that the caller has confirmed, or could not decode. In the second case, the error says why.
@@ -120,16 +130,18 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
         }
     }
 
-    fn read(&mut self, tuple: TaskTuple, held: HeldTask) -> Result<Finished<T, R>, TaskError> {
-        self.current = Some(held);
-        let id = tuple.id;
-        let result = match tuple.notes.has_failed {
-            true => Ok(Err(Failed {
-                errors: tuple.notes.errors,
-            })),
-            false => from_field(&tuple.output).map(Ok),
-        };
-        let read = from_field(&tuple.input).and_then(|task| Ok((task, result?)));
+    fn read(&mut self, claimed: Claimed) -> Result<Finished<T, R>, TaskError> {
+        self.current = Some(claimed.held);
+        let TaskTuple { id, notes, .. } = claimed.tuple;
+        let read = claimed.values.and_then(|[input, output]| {
+            let result = match notes.has_failed {
+                true => Err(Failed {
+                    errors: notes.errors,
+                }),
+                false => Ok(from_field(&output)?),
+            };
+            Ok((from_field(&input)?, result))
+        });
         match read {
             Ok((task, result)) => Ok(Finished { id, task, result }),
             Err(reason) => {
@@ -156,10 +168,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Stream for Results<T, R> {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.use_current(Ok(()));
         let claimed = std::task::ready!(self.claimed.poll_recv(context));
-        Poll::Ready(claimed.map(|claimed| {
-            let (tuple, held) = claimed?;
-            self.read(tuple, held)
-        }))
+        Poll::Ready(claimed.map(|claimed| self.read(claimed?)))
     }
 }
 
@@ -168,7 +177,7 @@ struct Reader {
     name: String,
     queue: Queue,
     claimer: Arc<Claimer>,
-    claims: mpsc::Sender<Result<(TaskTuple, HeldTask), TaskError>>,
+    claims: mpsc::Sender<Result<Claimed, TaskError>>,
 }
 
 impl Reader {
@@ -209,22 +218,29 @@ impl Reader {
 async fn claim_all(
     queue: Queue,
     claimer: Arc<Claimer>,
-    claims: mpsc::Sender<Result<(TaskTuple, HeldTask), TaskError>>,
+    claims: mpsc::Sender<Result<Claimed, TaskError>>,
 ) -> Result<Infallible, Error> {
     loop {
         let tuple = claimer.next().await?;
         let held = HeldTask::new(&queue, tuple.clone());
-        if claims.send(Ok((tuple, held))).await.is_err() {
+        let mut values = [tuple.input.clone(), tuple.output.clone()];
+        let values = queue.space.download(&mut values).await?.map(|()| values);
+        if claims
+            .send(Ok(Claimed {
+                tuple,
+                held,
+                values,
+            }))
+            .await
+            .is_err()
+        {
             // The stream was dropped, so `Reader::run` is about to abort this future.
             std::future::pending::<()>().await;
         }
     }
 }
 
-async fn remove(
-    (held, result): Used,
-    errors: mpsc::Sender<Result<(TaskTuple, HeldTask), TaskError>>,
-) {
+async fn remove((held, result): Used, errors: mpsc::Sender<Result<Claimed, TaskError>>) {
     let ended = held.end(|tuple| match result {
         Ok(()) => tuple.used(),
         Err(error) => Some(tuple.unreadable(&error)),

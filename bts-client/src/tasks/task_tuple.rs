@@ -173,6 +173,11 @@ impl TaskTuple {
         self.bytes() + NOTES_BYTES <= TUPLE_BYTES_MAX
     }
 
+    /// Returns whether this result fits into the tuple, and leaves room for the notes of readers.
+    pub(crate) fn has_room_for(&self, result: &Field) -> bool {
+        self.bytes() + codec::encoded_len(result) + NOTES_BYTES / 2 <= TUPLE_BYTES_MAX
+    }
+
     /// Reads a task from its tuple. Returns `None` if the tuple contains no task. Notes that cannot be read are ignored, so that
     /// a malicious tuple cannot stop a worker.
     pub(crate) fn from_row(row: Row) -> Option<Self> {
@@ -213,7 +218,6 @@ impl TaskTuple {
     }
 
     fn bytes(&self) -> usize {
-        // `to_tuple` refuses a tuple that is too long.
         to_tuple(&self.to_row()).map_or(usize::MAX, |tuple| codec::encoded_len(&tuple))
     }
 

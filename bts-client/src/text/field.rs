@@ -55,7 +55,7 @@ pub(super) fn tuple(places: Vec<TextField>) -> Result<Tuple, ParseError> {
         TextField::Typed(_) | TextField::Any | TextField::Taken(_) => None,
     });
     let tuple: Tuple = fields.collect();
-    tuple.check()?;
+    tuple.check_arity()?;
     Ok(tuple)
 }
 

@@ -1,19 +1,13 @@
 //! The parser of the plain syntax, such as `("task", 17, _)`. It needs one pass and no recursion, and stops at the maximum number
 //! of fields.
 
-use bts_core::limits::{FIELDS_MAX, TUPLE_BYTES_MAX};
+use bts_core::limits::FIELDS_MAX;
 
 use super::ParseError;
 use super::field::{Role, TextField, type_named};
 use crate::tuple::{Field, Int, IntOutOfRange, TupleError};
 
-/// Maximum length of a text. An escape sequence needs up to ten bytes of text for one byte of the tuple.
-const TEXT_BYTES_MAX: usize = 10 * TUPLE_BYTES_MAX;
-
 pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(TupleError::TooLong { bytes: text.len() }.into());
-    }
     let mut scanner = Scanner { text, at: 0 };
     scanner.skip_space();
     scanner.expect('(', "a tuple starts with (")?;
@@ -317,14 +311,6 @@ mod tests {
             (
                 &format!("({})", "1,".repeat(65)),
                 "too large: it has 65 fields, but at most 64 are allowed",
-            ),
-            (
-                &format!("(x\"{}\")", "0".repeat(800_000)),
-                "too large: it has 800005 bytes",
-            ),
-            (
-                &format!("(x\"{}\")", "0".repeat(140_000)),
-                "too large: it has 700",
             ),
         ] {
             let found = parse_tuple(text).expect_err(text).to_string();

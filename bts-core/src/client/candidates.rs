@@ -3,19 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::contents::UnverifiedContent;
 use super::entry_view::EntryView;
 use super::prefetch::ReadyEntry;
 use super::step::Step;
 use super::timer::Wake;
 use crate::codec;
-use crate::content::Attributes;
-use crate::hash::id_hash;
-use crate::ids::{ContentHash, EntryId, ReplicaSet, RequestId, SpaceName};
+use crate::hash::{Digest, id_hash};
+use crate::ids::{EntryId, ReplicaSet, RequestId, SpaceName};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
-use crate::tuple::Tuple;
 
 /// Maximum number of dropped entries that an operation remembers.
 const DROPPED_MAX: usize = 1024;
@@ -45,24 +42,6 @@ pub(super) enum Dropped {
     Refused,
 }
 
-/// An entry that can be returned or taken.
-#[derive(Clone, Debug)]
-pub(super) struct ChosenEntry {
-    pub(super) id: EntryId,
-    pub(super) hash: ContentHash,
-    pub(super) tuple: Tuple,
-    pub(super) attributes: Option<Attributes>,
-}
-
-impl ChosenEntry {
-    pub(super) fn found(&self) -> FoundEntry {
-        FoundEntry {
-            id: self.id.clone(),
-            tuple: self.tuple.clone(),
-        }
-    }
-}
-
 impl Candidates {
     pub(super) fn new(space: SpaceName, template: Template, is_take: bool) -> Self {
         Self {
@@ -86,13 +65,19 @@ impl Candidates {
         views.filter_map(|view| view.into_ready(step)).collect()
     }
 
-    /// Drops entries that too few of the finished replicas report. Keeps the replacements of swaps. Otherwise a listing
-    /// during a swap would often miss both the old and the new tuple.
-    pub(super) fn keep_listed(&mut self, step: &mut Step<'_>, finished: ReplicaSet) {
+    /// Drops entries outside the range of a listing, and those that too few of the finished replicas report. Keeps the
+    /// replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    pub(super) fn keep_listed(
+        &mut self,
+        step: &mut Step<'_>,
+        finished: ReplicaSet,
+        is_in_range: impl Fn(Digest) -> bool,
+    ) {
         let needed = step.size().listed_by(finished.len());
         for (id, mut view) in std::mem::take(&mut self.views) {
             let reports = view.reports.keys().filter(|r| finished.contains(**r));
-            if id.version() > 0 || reports.count() >= needed {
+            let is_listed = id.version() > 0 || reports.count() >= needed;
+            if is_listed && is_in_range(id_hash(&codec::encode(&id))) {
                 self.views.insert(id, view);
             } else {
                 view.close_requests(step);
@@ -131,14 +116,14 @@ impl Candidates {
         self.choices(step, wake)
             .into_iter()
             .min_by_key(|(_, place)| *place)
-            .map(|(choice, _)| choice.found())
+            .map(|(choice, _)| choice)
     }
 
     /// Returns all entries that may be returned (R-4.2a).
     pub(super) fn all_present(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<FoundEntry> {
         self.choices(step, wake)
             .into_iter()
-            .map(|(choice, _)| choice.found())
+            .map(|(choice, _)| choice)
             .collect()
     }
 
@@ -149,7 +134,7 @@ impl Candidates {
         step: &mut Step<'_>,
         refused: &BTreeMap<EntryId, Refused>,
         wake: &mut Wake,
-    ) -> Option<ChosenEntry> {
+    ) -> Option<FoundEntry> {
         self.drop_taken(step);
         let mut choices = Vec::new();
         for (choice, place) in self.choices(step, wake) {
@@ -273,7 +258,7 @@ impl Candidates {
     }
 
     /// Returns the entries that may be returned (R-4.2a), with their distance from the start in hash order.
-    fn choices(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<(ChosenEntry, u64)> {
+    fn choices(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<(FoundEntry, u64)> {
         let size = step.size();
         let mut present = Vec::new();
         for view in self.views.values_mut() {
@@ -283,18 +268,16 @@ impl Candidates {
             if !view.is_present(size, hash) {
                 continue;
             }
-            let Some(UnverifiedContent {
-                tuple, attributes, ..
-            }) = view.contents.get(&hash)
-            else {
+            let Some(content) = view.contents.get(&hash) else {
                 view.fetch_content(step, hash, wake);
                 continue;
             };
-            let choice = ChosenEntry {
+            let choice = FoundEntry {
                 id: view.id.clone(),
                 hash,
-                tuple: tuple.clone(),
-                attributes: attributes.clone(),
+                author: content.author,
+                tuple: content.tuple.clone(),
+                attributes: content.attributes.clone(),
             };
             let place = id_hash(&codec::encode(&view.id))
                 .head()

@@ -8,7 +8,7 @@ use crate::content::{
     Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload,
 };
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
 use crate::invalid::InvalidMessage;
 use crate::tuple::Tuple;
 use crate::verified::Verifier;
@@ -16,6 +16,7 @@ use crate::verified::Verifier;
 /// A content that matches its hash. Its proof may be invalid.
 #[derive(Clone, Debug)]
 pub(super) struct UnverifiedContent {
+    pub(super) author: PublicKey,
     pub(super) tuple: Tuple,
     pub(super) attributes: Option<Attributes>,
     /// The replica that sent it. Only this replica is at fault if the proof is invalid, because the hash covers neither the
@@ -36,11 +37,12 @@ impl UnverifiedContent {
         from: ReplicaId,
         content: Content,
     ) -> Option<(ContentHash, Self)> {
-        let (hash, tuple, attributes) = match &content {
+        let (hash, author, tuple, attributes) = match &content {
             Content::Signed(signed) => entry(context, id, signed)?,
             Content::Replacement(decision) => replacement(context, id, decision)?,
         };
         let content = Self {
+            author,
             tuple,
             attributes,
             from,
@@ -52,8 +54,9 @@ impl UnverifiedContent {
     }
 
     /// Returns the replacement of this client's own swap.
-    pub(super) fn of_replacement(replacement: &NewTuple) -> Self {
+    pub(super) fn of_replacement(author: PublicKey, replacement: &NewTuple) -> Self {
         Self {
+            author,
             tuple: replacement.tuple.clone(),
             attributes: replacement.attributes.clone(),
             from: ReplicaId::default(),
@@ -101,12 +104,17 @@ impl UnverifiedContent {
     }
 }
 
-type Parts = (ContentHash, Tuple, Option<Attributes>);
+type Parts = (ContentHash, PublicKey, Tuple, Option<Attributes>);
 
 fn entry(context: &SigningContext, id: &EntryId, signed: &SignedBytes) -> Option<Parts> {
     let leaf = context.leaf(Kind::Entry, &signed.signer, &signed.payload);
     let payload: EntryPayload = codec::decode_payload(&signed.payload).ok()?;
-    (payload.id == *id).then_some((ContentHash(leaf), payload.tuple, payload.attributes))
+    (payload.id == *id).then_some((
+        ContentHash(leaf),
+        signed.signer,
+        payload.tuple,
+        payload.attributes,
+    ))
 }
 
 fn replacement(context: &SigningContext, id: &EntryId, decision: &Decision) -> Option<Parts> {
@@ -114,5 +122,10 @@ fn replacement(context: &SigningContext, id: &EntryId, decision: &Decision) -> O
     let hash = context.leaf(Kind::Take, &signed.signer, &signed.payload);
     let take: TakePayload = codec::decode_payload(&signed.payload).ok()?;
     let replacement = take.replacement.filter(|_| take.id.next() == *id)?;
-    Some((ContentHash(hash), replacement.tuple, replacement.attributes))
+    Some((
+        ContentHash(hash),
+        take.client,
+        replacement.tuple,
+        replacement.attributes,
+    ))
 }

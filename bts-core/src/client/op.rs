@@ -3,20 +3,21 @@
 use std::fmt;
 
 use crate::content::{Attributes, NewTuple};
-use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
+use crate::hash::Digest;
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
 use crate::key;
 use crate::message::{FoundEntry, Refused, Report, TupleChange};
 use crate::template::Template;
-use crate::tuple::{Field, Tuple};
+use crate::tuple::Field;
 
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
-pub type Replace = Box<dyn FnMut(&Tuple) -> Option<NewTuple> + Send>;
+pub type Replace = Box<dyn FnMut(&FoundEntry) -> Option<NewTuple> + Send>;
 
 /// A function that sees a tuple before it is taken. It may be called several times, once per attempt.
 /// If it declines the tuple, the operation ends with [`Outcome::Declined`] and takes nothing.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
-    Check(Box<dyn FnMut(&Tuple) -> bool + Send>),
+    Check(Box<dyn FnMut(&FoundEntry) -> bool + Send>),
     /// Makes the operation a swap.
     Swap(Replace),
 }
@@ -47,10 +48,12 @@ pub enum Op {
         /// The function that sees the tuple first.
         with: Option<TakeCallback>,
     },
-    /// Lists all matching tuples. The list is not a snapshot.
+    /// Lists the next part of the matching tuples. The parts together are not a snapshot.
     List {
         space: SpaceName,
         template: Template,
+        /// Where the previous part ended, or `None` for the first part.
+        after: Option<Digest>,
     },
     /// Requests a report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
@@ -81,8 +84,8 @@ pub enum Op {
 
 impl Op {
     /// Returns the operation that writes a taken tuple again, because its caller no longer waits for it.
-    pub fn put_back(taken: FoundEntry, attributes: Option<Attributes>) -> Self {
-        let (space, tuple) = (taken.id.space().clone(), taken.tuple);
+    pub fn put_back(taken: FoundEntry) -> Self {
+        let (space, tuple, attributes) = (taken.id.space().clone(), taken.tuple, taken.attributes);
         let new = NewTuple { tuple, attributes };
         Self::Out { space, new }
     }
@@ -143,16 +146,16 @@ pub enum Outcome {
     Written(EntryId, ContentHash),
     /// The tuple that was read.
     Found(FoundEntry),
-    /// The tuple that `in` or `inp` has taken, with the attributes that [`Op::put_back`] needs.
-    Taken(FoundEntry, Option<Attributes>),
+    /// The tuple that `in` or `inp` has taken.
+    Taken(FoundEntry),
     /// The tuple that a swap has replaced.
     Swapped(FoundEntry),
     /// The tuple that the function of a take or swap has declined. It was present at some instant during the operation.
     Declined(FoundEntry),
     /// Nothing matched at some instant during the operation.
     None,
-    /// The entries that match.
-    Listed(Vec<FoundEntry>),
+    /// One part of the entries that match, and where this part ends. `None` means that it is the last part.
+    Listed(Vec<FoundEntry>, Option<Digest>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
     /// A compare-and-swap has won. Its replacement has this hash.
@@ -177,6 +180,8 @@ pub enum Outcome {
 pub struct KeyVersion {
     pub id: EntryId,
     pub hash: ContentHash,
+    /// The client that wrote this version, or `None` for version 0.
+    pub author: Option<PublicKey>,
     /// The content, or `None` for version 0.
     pub content: Option<NewTuple>,
 }
@@ -187,6 +192,7 @@ impl KeyVersion {
         Self {
             id: id.at(0),
             hash: key::UNWRITTEN,
+            author: None,
             content: None,
         }
     }

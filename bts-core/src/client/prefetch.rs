@@ -12,7 +12,7 @@ use super::contents::UnverifiedContent;
 use super::replies::EntryReport;
 use super::taken_entries::TakenEntries;
 use crate::content::NewTuple;
-use crate::ids::{ContentHash, EntryId, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
 use crate::limits::CANDIDATES_MAX;
 use crate::template::Template;
 use crate::time::{Span, Time};
@@ -69,6 +69,7 @@ struct Prefetched {
 impl ReadyEntry {
     /// Returns the replacement of this client's own swap. Each replica holds it as soon as it has applied the swap.
     pub(super) fn of_replacement(
+        author: PublicKey,
         replacement: &NewTuple,
         id: EntryId,
         hash: ContentHash,
@@ -82,7 +83,7 @@ impl ReadyEntry {
         Self {
             id,
             hash,
-            content: UnverifiedContent::of_replacement(replacement),
+            content: UnverifiedContent::of_replacement(author, replacement),
             reports: replicas.map(|to| (to, report.clone())).collect(),
         }
     }

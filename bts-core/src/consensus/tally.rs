@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::acceptor::Acceptor;
-use super::certificate::{SealedVote, ValidCertificate, VerifiedVote, VoteKind};
+use super::certificate::{Certificate, SealedVote, ValidCertificate, VerifiedVote, VoteKind};
 use crate::ids::{Ballot, ReplicaId};
 use crate::quorum::ClusterSize;
 
@@ -29,6 +29,29 @@ impl Votes {
             *earlier = vote;
         }
         None
+    }
+
+    /// Returns the votes of a certificate that conflict with counted votes, each with the counted one. A faulty replica that sends
+    /// different votes to different peers is noticed only this way.
+    pub fn rivals_in(&self, valid: &ValidCertificate) -> Vec<[SealedVote; 2]> {
+        let Certificate {
+            kind,
+            payload,
+            votes,
+            ..
+        } = valid.certificate();
+        let rivals = votes.iter().filter_map(|(replica, seal)| {
+            let counted = self.latest.get(&(*kind, *replica))?;
+            let shown = || SealedVote {
+                kind: *kind,
+                payload: payload.clone(),
+                replica: *replica,
+                seal: seal.clone(),
+            };
+            let is_rival = counted.statement().is_rival_of(valid.statement());
+            is_rival.then(|| [counted.sealed().clone(), shown()])
+        });
+        rivals.collect()
     }
 
     /// Returns whether a prepare or commit vote has arrived. Such a vote shows that its sender no longer waits for first votes.

@@ -3,7 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::AntiEntropyProgress;
-use crate::ids::{PublicKey, ReplicaId, SpaceName};
+use crate::codec;
+use crate::evidence::Evidence;
+use crate::ids::{ClientRef, PublicKey, ReplicaId, SpaceName};
+use crate::limits::{REPLICAS_MAX, REPORTED_BLOCKED_MAX};
+use crate::template::Template;
 
 /// The state of a replica, as far as the receiving client may know it. Counters begin at the start of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +23,9 @@ pub struct Report {
     pub kept_decisions: u64,
     /// Blocked operations.
     pub waiters: u64,
+    /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other clients.
+    #[serde(deserialize_with = "codec::at_most::<REPORTED_BLOCKED_MAX, _, _>")]
+    pub blocked: Vec<Blocked>,
     /// Connected client sessions.
     pub sessions: u64,
     /// Connected peers.
@@ -28,6 +35,9 @@ pub struct Report {
     pub forged: Vec<(PublicKey, u64)>,
     /// Pairs of conflicting signed statements, by the public key of the signer.
     pub equivocations: Vec<(PublicKey, u64)>,
+    /// The first pair of conflicting statements of each accused replica, for at most `max(f, 1)` replicas.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub evidence: Vec<Evidence>,
     /// Verified Ed25519 signatures.
     pub signatures_checked: u64,
     /// Further counters, by name.
@@ -36,4 +46,15 @@ pub struct Report {
     pub trouble: Option<String>,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,
+}
+
+/// An `rd` or `in` that waits for a tuple.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Blocked {
+    pub client: ClientRef,
+    pub space: SpaceName,
+    /// Whether the operation will take the tuple.
+    pub is_take: bool,
+    /// The template, or `None` if it is too long for a report.
+    pub template: Option<Template>,
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::ids::{EntryId, Lsn, SpaceName};
+use crate::ids::{EntryId, Lsn, PublicKey, SpaceName};
 use crate::limits::PAGE_ENTRIES_MAX;
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -84,6 +84,8 @@ pub struct JournalPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TupleChange {
     pub id: EntryId,
+    /// The client that wrote the tuple.
+    pub author: PublicKey,
     pub tuple: Tuple,
     /// Whether the tuple was taken, replaced or has expired. Otherwise it was written.
     pub is_taken: bool,

@@ -67,6 +67,8 @@ impl Replica {
         if !self.are_forgotten(&current, id) {
             return Applied::Lacks(current);
         }
+        self.instances
+            .find_rival_votes(&mut self.ctx, decided.certificate());
         self.readers.announce_removal(&self.ctx, &current);
         self.ctx.log(Change::Decided(Arc::clone(decided)));
         self.ctx.count(counters::DECIDED);
@@ -96,6 +98,7 @@ impl Replica {
     pub(super) fn end_instance(&mut self, id: &EntryId) {
         self.readers.end_offers(id);
         self.expiries.remove(id);
+        self.start_timers_of_orphans(id);
         self.ctx.agreed_expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
@@ -115,7 +118,7 @@ impl Replica {
     /// Notifies the replica's components that an `out` or a swap has stored a content.
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.announce(&mut self.ctx, content);
-        self.start_expiry_timer(content);
+        self.track_expiry(content);
         self.ctx.deferred_for_entry.wake(&content.id);
     }
 

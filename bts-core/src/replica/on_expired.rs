@@ -18,31 +18,55 @@ const BATCH_MAX: usize = 128;
 const BATCH_PAUSE: Span = Span::from_millis(20);
 
 impl Replica {
-    /// Starts the timer of a content that has become present, if the content expires.
-    pub(super) fn start_expiry_timer(&mut self, content: &HeldContent) {
-        let Some(expiry) = content
-            .attributes
-            .as_ref()
-            .and_then(|attributes| attributes.expiry)
-        else {
+    /// Notes a content that has become present. If it expires, starts its timer, unless its parent is not gone yet.
+    pub(super) fn track_expiry(&mut self, content: &HeldContent) {
+        let attributes = content.attributes.as_ref();
+        let Some(expiry) = attributes.and_then(|it| it.expiry.as_ref()) else {
             return;
         };
-        let ctx = &mut self.ctx;
-        let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
-        let due = match ctx.state.has_announced_expiry(&content.id, &content.hash) {
-            true => ctx.now,
-            false => ctx.now + expiry.remaining(wall_clock),
-        };
-        let author = content.author();
-        self.expiries.insert(&content.id, content.hash, author, due);
-        ctx.effects.arm(Timer::Expiry(author), due);
+        let (id, hash) = (&content.id, content.hash);
+        self.expiries.insert(content, expiry.clone());
+        if self.ctx.state.has_announced_expiry(id, &hash) {
+            self.schedule_expiry(id, hash, self.ctx.now);
+        }
+        match &expiry.parent {
+            Some(parent) => self.start_timers_of_orphans(parent),
+            None => self.start_expiry_timer(id, hash),
+        }
+    }
+
+    /// Starts the timers of the contents whose parents are removed versions of this entry.
+    pub(super) fn start_timers_of_orphans(&mut self, of: &EntryId) {
+        let is_removed = |parent: &EntryId| self.ctx.state.is_removed(parent);
+        for (id, hash) in self.expiries.take_orphans(of, is_removed) {
+            self.start_expiry_timer(&id, hash);
+        }
+    }
+
+    /// Starts the timer of a content, unless the timer is running.
+    fn start_expiry_timer(&mut self, id: &EntryId, hash: ContentHash) {
+        let now = self.ctx.now;
+        let wall_clock = self.ctx.options.started_at.plus(now.since(Time::ZERO));
+        let stopped = self
+            .expiries
+            .get_mut(id, hash)
+            .filter(|it| it.due.is_none());
+        if let Some(remaining) = stopped.map(|it| it.expiry.remaining(wall_clock)) {
+            self.schedule_expiry(id, hash, now + remaining);
+        }
+    }
+
+    fn schedule_expiry(&mut self, id: &EntryId, hash: ContentHash, due: Time) {
+        if let Some(author) = self.expiries.reschedule(id, hash, due) {
+            self.ctx.effects.arm(Timer::Expiry(author), due);
+        }
     }
 
     /// Starts all timers again after a restart. A logged expiry Take proves that the replicas had agreed on the expiry.
     pub(super) fn restart_expiry_timers(&mut self) {
         for (id, hash) in self.ctx.state.expiring() {
             if let Some(content) = self.ctx.state.content(&id, &hash) {
-                self.start_expiry_timer(&content);
+                self.track_expiry(&content);
             }
             let state = self.ctx.state.acceptor_state(&id);
             let is_logged = state.is_some_and(|state| {
@@ -91,10 +115,7 @@ impl Replica {
         if !self.ctx.state.has_announced_expiry(id, &hash) {
             self.ctx.log(Change::Expired(id.clone(), hash));
         }
-        let again = self.ctx.now + REPEAT_AFTER;
-        if let Some(author) = self.expiries.reschedule(id, hash, again) {
-            self.ctx.effects.arm(Timer::Expiry(author), again);
-        }
+        self.schedule_expiry(id, hash, self.ctx.now + REPEAT_AFTER);
         let message = PeerMessage::Expired(id.clone(), hash);
         self.ctx.send_peers(&self.ctx.peers(), &message);
         self.on_expired(self.ctx.options.id, id, hash);

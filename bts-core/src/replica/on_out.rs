@@ -6,11 +6,10 @@ use super::quota::Quota;
 use super::record::Change;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
-use crate::crypto::sign::SignedBytes;
+use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
 use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
-use crate::misbehavior::Evidence;
 use crate::verified::Verified;
 
 impl Replica {
@@ -197,10 +196,8 @@ impl Replica {
             && let (ContentProof::Entry(one), ContentProof::Entry(two)) =
                 (&other.proof, &content.proof)
         {
-            let (one, other) = (one.signed().clone(), two.signed().clone());
-            let writer = two.signer();
             self.ctx
-                .report_evidence(Evidence::TwoContents { writer, one, other });
+                .report_conflict(Kind::Entry, [one.signed(), two.signed()]);
         }
         self.ctx.log(Change::Entry(content.clone(), copied_for));
         self.on_present(&content);

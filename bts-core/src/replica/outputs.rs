@@ -8,10 +8,10 @@ use super::timers::{Timer, Timers};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{Statement, VerifiedVote, VoteBatch, VoteKind};
 use crate::crypto::sign::Signer;
+use crate::evidence::Evidence;
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
 use crate::invalid::InvalidMessage;
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
-use crate::misbehavior::Evidence;
 use crate::time::Time;
 
 /// The results of one or more inputs. The driver handles them, and empties the lists.

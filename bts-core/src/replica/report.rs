@@ -41,6 +41,8 @@ impl Replica {
             .counters
             .iter()
             .map(|(name, count)| ((*name).to_owned(), *count));
+        // Evidence against `f` replicas fits into a reply.
+        let evidence = self.ctx.rejections.evidence.values().cloned();
         Report {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_us: self.ctx.now.as_micros(),
@@ -51,11 +53,17 @@ impl Replica {
                 .collect(),
             kept_decisions: self.ctx.state.removed(),
             waiters: self.readers.blocked() as u64,
+            blocked: self
+                .readers
+                .list_blocked((!is_operator).then_some(to.key), |space| {
+                    policy.may_read(&to.key, space, None)
+                }),
             sessions: self.ctx.clients.len() as u64,
             peers: self.ctx.connected.iter().collect(),
             refused: self.ctx.rejections.refused,
             forged: accusations(&self.ctx.rejections.forged),
             equivocations: accusations(&self.ctx.rejections.equivocations),
+            evidence: evidence.take(self.ctx.size.faults().max(1)).collect(),
             signatures_checked: self.ctx.verifier.checks(),
             counters: counters.collect(),
             trouble: self.ctx.room.trouble().cloned(),

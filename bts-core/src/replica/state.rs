@@ -299,7 +299,7 @@ impl DurableState {
     pub(super) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
         Some(
             self.quotas
-                .quota_of(self.present.find(id, hash)?.charged_key(), hash),
+                .quota_of(self.present.find(id, hash)?.author(), hash),
         )
     }
 
@@ -347,7 +347,7 @@ impl DurableState {
 
     fn on_present(&mut self, held: Arc<PresentContent>, copied_for: Option<PublicKey>) {
         self.quotas
-            .add(held.charged_key(), &held.hash(), held.charge(), copied_for);
+            .add(held.author(), &held.hash(), held.charge(), copied_for);
         self.journal.on_written(held);
     }
 
@@ -405,9 +405,9 @@ impl DurableState {
         );
         for held in self.present.remove(&present) {
             let charge = held.charge();
-            self.quotas.remove(held.charged_key(), &held.hash(), charge);
+            self.quotas.remove(held.author(), &held.hash(), charge);
             if held.is_replacement() {
-                self.quotas.replacement_removed(held.charged_key(), charge);
+                self.quotas.replacement_removed(held.author(), charge);
             } else {
                 self.obsolete.push(held.written_at);
             }

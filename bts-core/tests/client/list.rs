@@ -1,8 +1,11 @@
 //! Tests of listings.
 
+use std::collections::BTreeSet;
+
 use bts_core::client::{Op, Outcome};
+use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::hash::Digest;
+use bts_core::hash::{Digest, Domain, Hasher};
 use bts_core::ids::{ContentHash, EntryId, RequestId};
 use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
 
@@ -11,6 +14,7 @@ use crate::reports::{by_hash, contested, given, in_full, removed};
 
 fn list(harness: &mut Harness) -> Vec<(u16, RequestId)> {
     harness.invoke(Op::List {
+        after: None,
         space: space(),
         template: any(),
     });
@@ -36,29 +40,69 @@ fn page(candidates: Vec<Candidate>, next: Option<u8>) -> ReplyBody {
 
 fn listed(outcome: Outcome) -> Vec<EntryId> {
     match outcome {
-        Outcome::Listed(found) => found.into_iter().map(|found| found.id).collect(),
+        Outcome::Listed(found, _) => found.into_iter().map(|found| found.id).collect(),
         other => panic!("{other:?}"),
     }
 }
 
+/// Returns entries in the order in which replicas list them, each with the hash of its id.
+fn in_order<const N: usize>(harness: &mut Harness) -> [(Digest, Candidate); N] {
+    let mut all: [_; N] = std::array::from_fn(|number| {
+        let entry = harness.entry(number as u64);
+        let hash = Hasher::new(Domain::IdHash).part(&codec::encode(&entry.id));
+        (hash.finish(), in_full(&entry))
+    });
+    all.sort_by_key(|(hash, _)| *hash);
+    all
+}
+
+fn page_of(entries: &[(Digest, Candidate)], next: Option<Digest>) -> ReplyBody {
+    let candidates = entries.iter().map(|(_, it)| it.clone()).collect();
+    ReplyBody::Page { candidates, next }
+}
+
+/// the first pages end at three different points. The part ends at the middle one.
 #[test]
-fn list_contains_entries_of_all_pages_of_q_replicas() {
+fn list_part_ends_where_a_correct_replica_has_got() {
     let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
-    assert_eq!(asked.len(), 4);
-    let (one, other) = (harness.entry(1), harness.entry(2));
-    for (replica, request) in &asked[..3] {
-        harness.reply(*replica, *request, page(vec![in_full(&one)], Some(5)));
+    let all = in_order::<3>(&mut harness);
+    for (replica, request) in &list(&mut harness)[..3] {
+        let last = usize::from(*replica);
+        harness.reply(
+            *replica,
+            *request,
+            page_of(&all[..=last], Some(all[last].0)),
+        );
     }
-    let more = pages(&mut harness);
-    assert_eq!(more.len(), 3);
-    for (replica, request, after) in more {
-        harness.assert_pending();
-        assert_eq!(after, Some(Digest([5; 32])));
-        harness.reply(replica, request, page(vec![in_full(&other)], None));
-        harness.pass_ms(25);
+    let [(0, request, after)] = pages(&mut harness)[..] else {
+        panic!("only the first replica is behind");
+    };
+    assert_eq!(after, Some(all[0].0));
+    harness.reply(0, request, page_of(&all[1..], None));
+    harness.pass_ms(25);
+    let outcome = harness.outcome();
+    assert!(matches!(outcome, Outcome::Listed(_, end) if end == Some(all[1].0)));
+    let expected = BTreeSet::from([all[0].1.id.clone(), all[1].1.id.clone()]);
+    assert_eq!(BTreeSet::from_iter(listed(outcome)), expected);
+}
+
+/// a faulty replica repeats an entry of an earlier part.
+#[test]
+fn list_entry_of_an_earlier_part_is_ignored() {
+    let mut harness = Harness::new(4, 1);
+    let all = in_order::<2>(&mut harness);
+    harness.invoke(Op::List {
+        space: space(),
+        template: any(),
+        after: Some(all[0].0),
+    });
+    for (replica, request, _) in pages(&mut harness).into_iter().skip(1) {
+        let first = usize::from(replica != 3);
+        harness.reply(replica, request, page_of(&all[first..], None));
     }
-    assert_eq!(listed(harness.outcome()), [one.id, other.id]);
+    harness.pass_ms(25);
+    assert!(harness.write_backs().is_empty());
+    assert_eq!(listed(harness.outcome()), [all[1].1.id.clone()]);
 }
 
 #[test]
@@ -167,15 +211,15 @@ fn list_ends_although_one_replica_always_has_another_page() {
 fn list_next_pages_are_requested_when_q_replicas_have_answered() {
     let mut harness = Harness::new(4, 1);
     let asked = list(&mut harness);
-    for replica in [3, 0] {
-        let named = page(Vec::new(), Some(5));
+    for (replica, next) in [(3, 4), (0, 5)] {
+        let named = page(Vec::new(), Some(next));
         harness.reply(replica, asked[usize::from(replica)].1, named);
         assert!(pages(&mut harness).is_empty());
     }
     harness.reply(1, asked[1].1, page(Vec::new(), None));
     let more = pages(&mut harness);
     let to: Vec<_> = more.iter().map(|(to, _, _)| *to).collect();
-    assert_eq!(to, [0, 3]);
+    assert_eq!(to, [3]);
 }
 
 /// a faulty replica names many entries that a malicious client has signed but never written. The client must not write

@@ -16,7 +16,7 @@ fn take_r43c_prefetched_entry_is_taken_in_one_round_trip() {
     let (request, take, _) = harness.take_request();
     assert_eq!(take.id, next.id, "no question comes before the Take");
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == next.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == next.id));
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn take_r43_operations_of_one_client_do_not_compete() {
     let takes = harness.sent_of(|body| matches!(body, ClientBody::Take(_)).then_some(()));
     assert_eq!(takes, []);
     harness.replies(0..4, sent_take, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == one.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == one.id));
     // A replica that does not know this yet names the entry again. The client does not try it again.
     let named_both = || named(vec![in_full(&one), in_full(&two)]);
     harness.sent();
@@ -268,7 +268,7 @@ fn loops(harness: &mut Harness) -> Entry {
     let (request, ahead) = second_take(harness);
     harness.replies(0..4, ahead, &named(vec![in_full(&third)]));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == second.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == second.id));
     harness.sent();
     third
 }

@@ -23,7 +23,7 @@ fn swap_r43c_takes_its_own_replacement_next() {
     assert_eq!(take.id, entry.id.next());
     assert!(sent.iter().all(|take| take.content.is_none()));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.tuple == tuple(2)));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.tuple == tuple(2)));
 }
 
 /// If not all replicas voted for the swap, others want the entry too. They get their turn.

@@ -52,7 +52,7 @@ fn take_is_won_with_f_votes_and_not_with_one_less() {
     harness.replies([0, 1, 2, 2], request, &ReplyBody::Voted);
     harness.assert_pending();
     harness.reply(3, request, ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
     assert!(harness.sent().is_empty());
     assert!(harness.client.is_idle());
 }
@@ -66,7 +66,7 @@ fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
     harness.replies([3, 3], request, &ReplyBody::Won);
     harness.assert_pending();
     harness.reply(0, request, ReplyBody::Won);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
 }
 
 /// One replica may lie, and replies about other entries do not count.
@@ -121,7 +121,7 @@ fn take_a9_content_is_sent_to_replicas_that_lost_it() {
         "it is not the entry to be taken"
     );
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
 }
 
 /// The Take may win without the client knowing, so the client never gives up. It repeats the Take to all replicas, also to
@@ -277,7 +277,7 @@ fn take_does_not_wait_for_a_swap_without_room() {
     let (request, take, _) = harness.take_request();
     assert_eq!(take.replacement, None);
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
 }
 
 /// A swap waits for room for longer than replicas keep a silent session. The client was connected, so its session has not ended.

@@ -150,7 +150,7 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     assert!(sent[2].content.is_some(), "s2 does not report it");
     assert!(sent[0].content.is_none());
     harness.replies(0..4, take, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found, _) if found.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
     assert_eq!(cancels(&mut harness, request), 4);
 }
 

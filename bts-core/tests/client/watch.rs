@@ -86,6 +86,7 @@ impl Fixture {
 
 fn written(number: u64) -> TupleChange {
     TupleChange {
+        author: PublicKey([5; 32]),
         id: EntryId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
         is_taken: false,

@@ -24,6 +24,7 @@ const EXPIRING: Attributes = Attributes {
     expiry: Some(Expiry {
         ttl_ms: 5_000,
         written_at_ms: 1_700_000_000_000,
+        parent: None,
     }),
 };
 const CURSOR: Cursor = Cursor {
@@ -69,6 +70,7 @@ impl Samples {
         let content = self.key_content();
         let current = ReplyBody::Current(Some((1, Disclosed(content.to_wire()))));
         let change = TupleChange {
+            author: bts_core::ids::PublicKey([5; 32]),
             id: content.id,
             tuple: content.tuple,
             is_taken: true,

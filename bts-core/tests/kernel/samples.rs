@@ -377,6 +377,15 @@ impl Samples {
             uptime_us: 1 << 40,
             entries: 3,
             spaces: vec![(self.id().space().clone(), 3)],
+            blocked: vec![bts_core::message::Blocked {
+                client: bts_core::ids::ClientRef {
+                    key: self.cluster.key(3),
+                    session: Session(5),
+                },
+                space: self.id().space().clone(),
+                is_take: true,
+                template: Some(Default::default()),
+            }],
             peers: vec![ReplicaId(1), ReplicaId(2)],
             forged: vec![(self.cluster.key(3), 9)],
             counters: vec![("syncs".to_owned(), 12)],

@@ -5,6 +5,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
+use bts_core::ids::EntryId;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use bts_core::time::Span;
 use bts_core::{codec, key};
@@ -19,6 +20,7 @@ use crate::support::{Plan, World};
 
 fn ttl(ttl_ms: u64) -> Option<Attributes> {
     let expiry = Some(Expiry {
+        parent: None,
         ttl_ms,
         written_at_ms: 0,
     });
@@ -90,6 +92,57 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     world.restart(0);
     world.pass(Span::from_millis(1));
     assert_eq!(said(&world), (3, 2));
+}
+
+/// Writes an entry to replica 0 that expires 500 ms after its parent is gone.
+fn write_child(world: &mut World, client: &Client, parent: EntryId) {
+    let mut attributes = ttl(500).expect("a TTL");
+    attributes.expiry.as_mut().expect("a TTL").parent = Some(Box::new(parent));
+    let child = client
+        .key
+        .entry_with(client.id_in("pieces", 9), task(9), Some(attributes));
+    let child = world.target(child);
+    world.ask(client, 0, child.write_back());
+}
+
+fn expires_after_500_ms(world: &mut World) -> bool {
+    world.pass(Span::from_millis(499));
+    assert_eq!(said(world).0, 0);
+    world.pass(Span::from_millis(1));
+    said(world).0 > 0
+}
+
+#[test]
+fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_gone() {
+    for last in [0, 1, u64::MAX] {
+        let (mut world, client, parent) = World::with_entry(&[0]);
+        write_child(&mut world, &client, parent.id.at(last));
+        assert!(!expires_after_500_ms(&mut world));
+        world.restart(0);
+        assert!(!expires_after_500_ms(&mut world));
+        let swap = world.decision(&client.take_and_replace(&parent, 1, task(2)));
+        world.decide(&[0], &swap);
+        assert_eq!(expires_after_500_ms(&mut world), last == 0);
+        if last > 0 {
+            let take = world.decision(&client.take(&world.replacement_of(&swap), 2));
+            world.decide(&[0], &take);
+            assert!(expires_after_500_ms(&mut world));
+        }
+    }
+}
+
+#[test]
+fn expiry_r88_child_of_a_removed_parent_expires_also_after_a_restart() {
+    for restarts in [false, true] {
+        let (mut world, client, parent) = World::with_entry(&[0]);
+        let take = world.decision(&client.take(&parent, 1));
+        world.decide(&[0], &take);
+        write_child(&mut world, &client, parent.id.at(u64::MAX));
+        if restarts {
+            world.restart(0);
+        }
+        assert!(expires_after_500_ms(&mut world));
+    }
 }
 
 #[test]

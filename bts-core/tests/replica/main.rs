@@ -6,6 +6,7 @@ mod crowds;
 mod durability;
 mod ends;
 mod ends_carried;
+mod evidence;
 mod expiry;
 mod forget;
 mod index;

@@ -3,10 +3,9 @@
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Decision;
-use bts_core::crypto::sign::SignedBytes;
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::{ClientBody, FetchReply, PeerMessage};
-use bts_core::misbehavior::Evidence;
 use bts_core::replica::{Event, Input, Principal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
@@ -102,7 +101,8 @@ fn recover_contradicting_promises_are_evidence() {
         ..one.clone()
     };
     let reported = |world: &World| {
-        let promises = |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if matches!(**e, Evidence::ContradictingPromises { .. }));
+        let promises =
+            |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if e.kind == Kind::Promise);
         world.events.iter().any(promises)
     };
     for (promise, guilty) in [(&one, false), (&one, false), (&two, true)] {

@@ -291,3 +291,45 @@ fn secrets_report_is_complete_for_operators_only() {
     ];
     assert_eq!(reports, expected);
 }
+
+/// Templates contain data. So a client sees only its own, and an operator only those in spaces that it may read.
+#[test]
+fn secrets_report_shows_blocked_operations_only_to_their_owner_and_to_operators() {
+    let mut world = World::with_real(&[0]);
+    let [alice, bob, reader, outsider] = [1, 2, 3, 4].map(|seed| world.client(seed).at.key);
+    let rights = SpacePolicy {
+        read: Allow::Keys([alice, bob, reader].into()),
+        ..SpacePolicy::default()
+    };
+    let mut world = World::new(Plan {
+        real: vec![0],
+        policy: Policy {
+            spaces: [(SpaceName::new("jobs").expect("a good name"), rights)].into(),
+            operators: [reader, outsider].into(),
+            ..Policy::default()
+        },
+        ..Plan::default()
+    });
+    let clients = [1, 2, 3, 4].map(|seed| world.client(seed));
+    // Alice's many operations must neither hide Bob's, nor make the report long.
+    for _ in 0..200 {
+        world.ask(&clients[0], 0, read(any(&"long".repeat(100)), ReadMode::Rd));
+    }
+    world.ask(&clients[1], 0, read(any("task"), ReadMode::In));
+    let seen = clients.map(|client| {
+        let blocked = world.report(&client, 0).blocked;
+        let count = |key, is_take, template: Option<Template>| {
+            let wanted = (key, is_take, &template);
+            let found = blocked
+                .iter()
+                .filter(|it| (it.client.key, it.is_take, &it.template) == wanted);
+            found.count()
+        };
+        (
+            blocked.len(),
+            count(alice, false, None),
+            count(bob, true, Some(any("task"))),
+        )
+    });
+    assert_eq!(seen, [(32, 32, 0), (1, 0, 1), (33, 32, 1), (0, 0, 0)]);
+}

@@ -3,13 +3,12 @@
 use bts_core::configuration::{Allow, Policy};
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::Content;
-use bts_core::crypto::sign::SignedBytes;
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::Ballot;
 use bts_core::limits::UNSETTLED_TAKES_MAX;
 use bts_core::message::{
     ClientBody, FetchKey, FetchReply, PeerMessage, ReadMode, Refused, ReplyBody, TakeRequest,
 };
-use bts_core::misbehavior::Evidence;
 use bts_core::replica::Event;
 use bts_core::time::Span;
 use bts_test_signing::statement;
@@ -43,7 +42,8 @@ fn votes_a2_two_contents_have_one_instance() {
     let one = world.out(&client, 1, task(1), &[0]);
     let other = world.out(&client, 1, task(2), &[0]);
     assert_eq!(one.id, other.id);
-    let reported = |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if matches!(**e, Evidence::TwoContents { .. }));
+    let reported =
+        |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if e.kind == Kind::Entry);
     assert!(
         world.events.iter().any(reported),
         "the replica reports its writer"
@@ -409,7 +409,7 @@ fn votes_contradicting_votes_are_evidence() {
         let said = statement(&target.id, 0, world.hash(&take));
         world.votes(&[3], 0, VoteKind::First, &said);
     }
-    let is_proof = |(_, event): &(u16, Event)| matches!(event, Event::Equivocation(proof) if matches!(**proof, Evidence::ContradictingVotes { .. }));
+    let is_proof = |(_, event): &(u16, Event)| matches!(event, Event::Equivocation(proof) if proof.kind == Kind::First);
     assert!(world.events.iter().any(is_proof), "{:?}", world.events);
 }
 

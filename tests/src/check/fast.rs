@@ -23,9 +23,8 @@ mod evidence;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::EntryId;
-use bts_core::message::FoundEntry;
 
-use super::history::{Answer, DisplayEntry, Moment, Operation};
+use super::history::{Answer, DisplayEntry, Moment, Operation, TupleVersion};
 use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
 
 /// Returns the violations of a history, with the operations that they concern.
@@ -91,7 +90,7 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let tell = |id: &EntryId| {
         let takes = |operation: &&Operation| {
             let sure = operation.taken().is_some_and(|taken| taken.id == *id);
-            let puts = |replacement: &FoundEntry| replacement.id.previous().as_ref() == Some(id);
+            let puts = |replacement: &TupleVersion| replacement.id.previous().as_ref() == Some(id);
             sure || operation.seen().iter().any(puts)
         };
         let takers = evidence.history.iter().filter(takes);

@@ -4,9 +4,24 @@
 use std::fmt;
 
 use bts_core::ids::{EntryId, SpaceName};
+
 use bts_core::message::FoundEntry;
 use bts_core::template::Template;
 use bts_core::tuple::{Field, Tuple};
+
+/// One version of an entry, as histories record it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TupleVersion {
+    pub id: EntryId,
+    pub tuple: Tuple,
+}
+
+impl From<&FoundEntry> for TupleVersion {
+    fn from(found: &FoundEntry) -> Self {
+        let (id, tuple) = (found.id.clone(), found.tuple.clone());
+        Self { id, tuple }
+    }
+}
 
 /// A position in the total order of all observable events.
 pub type Moment = u64;
@@ -26,7 +41,7 @@ pub struct Operation {
     pub ended: Option<Moment>,
     pub answer: Answer,
     /// Matching entries that the client may not read or, for a take or a swap, not take. "Nothing matches" does not concern them.
-    pub hidden: Vec<FoundEntry>,
+    pub hidden: Vec<TupleVersion>,
 }
 
 /// A request. A blocking operation takes effect once, when it succeeds.
@@ -51,15 +66,15 @@ pub enum Answer {
     /// The entry of an `out` is written.
     Written(EntryId),
     /// A read or a take found this.
-    Found(FoundEntry),
+    Found(TupleVersion),
     /// A swap took one entry and put others in its place.
-    Swapped(FoundEntry, Vec<FoundEntry>),
+    Swapped(TupleVersion, Vec<TupleVersion>),
     /// The swap's function declined this entry.
-    Declined(FoundEntry),
+    Declined(TupleVersion),
     /// Nothing matched.
     None,
     /// Each of these was present at some moment.
-    Listed(Vec<FoundEntry>),
+    Listed(Vec<TupleVersion>),
     /// The effect is unknown: at most one of these, at any time after the start.
     Open(Vec<Effect>),
     /// The operation had no effect, and proves nothing.
@@ -69,9 +84,9 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// An entry appears.
-    Write(FoundEntry),
+    Write(TupleVersion),
     /// An entry is replaced by others.
-    Replace(FoundEntry, Vec<FoundEntry>),
+    Replace(TupleVersion, Vec<TupleVersion>),
 }
 
 impl Operation {
@@ -82,7 +97,7 @@ impl Operation {
 
     /// Returns whether the answer is wrong in every order: it does not match the request, or a blocking operation found nothing.
     pub fn is_nonsense(&self) -> bool {
-        let fits = |content: &FoundEntry| {
+        let fits = |content: &TupleVersion| {
             let matches = self.template().is_none_or(|t| t.matches(&content.tuple));
             matches && *content.id.space() == self.space
         };
@@ -98,15 +113,15 @@ impl Operation {
     }
 
     /// Returns whether the operation must find this content, or another one, while this one is present.
-    pub fn finds(&self, content: &FoundEntry) -> bool {
+    pub fn finds(&self, content: &TupleVersion) -> bool {
         let matches = self.template().is_some_and(|t| t.matches(&content.tuple));
         matches && *content.id.space() == self.space && !self.hidden.contains(content)
     }
 
     /// Returns the entries that the operation surely wrote.
-    pub fn written(&self) -> Vec<FoundEntry> {
+    pub fn written(&self) -> Vec<TupleVersion> {
         match (&self.call, &self.answer) {
-            (Call::Out(tuple), Answer::Written(id)) => vec![FoundEntry {
+            (Call::Out(tuple), Answer::Written(id)) => vec![TupleVersion {
                 id: id.clone(),
                 tuple: tuple.clone(),
             }],
@@ -116,7 +131,7 @@ impl Operation {
     }
 
     /// Returns the entry that the operation surely took.
-    pub fn taken(&self) -> Option<&FoundEntry> {
+    pub fn taken(&self) -> Option<&TupleVersion> {
         match (&self.call, &self.answer) {
             (Call::Take(_), Answer::Found(found)) | (_, Answer::Swapped(found, _)) => Some(found),
             _ => None,
@@ -130,7 +145,7 @@ impl Operation {
     }
 
     /// Returns the entries that the operation saw, also if it took them.
-    pub fn seen(&self) -> &[FoundEntry] {
+    pub fn seen(&self) -> &[TupleVersion] {
         match &self.answer {
             Answer::Found(found) | Answer::Swapped(found, _) | Answer::Declined(found) => {
                 std::slice::from_ref(found)
@@ -214,7 +229,7 @@ impl fmt::Display for Effect {
 }
 
 #[derive(Debug)]
-pub struct DisplayEntry<'a>(pub &'a FoundEntry);
+pub struct DisplayEntry<'a>(pub &'a TupleVersion);
 
 impl fmt::Display for DisplayEntry<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -7,9 +7,8 @@ use bts_client::history::{
     Argument, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, PossibleEffect,
 };
 use bts_core::ids::SpaceName;
-use bts_core::message::FoundEntry;
 
-use super::history::{self, Answer, Call, Operation};
+use super::history::{self, Answer, Call, Operation, TupleVersion};
 
 /// A history with its name.
 pub type NamedHistory = (String, Vec<Operation>);
@@ -72,7 +71,7 @@ fn line(operation: &Operation) -> OperationLine {
         Answer::Swapped(_, puts) => Some(puts.as_slice()),
         _ => None,
     };
-    let tuples = |puts: &[FoundEntry]| {
+    let tuples = |puts: &[TupleVersion]| {
         puts.iter()
             .map(|replacement| replacement.tuple.clone())
             .collect()
@@ -123,7 +122,7 @@ fn op(operation: &Operation) -> Op {
     }
 }
 
-fn entry(found: &FoundEntry) -> Entry {
+fn entry(found: &TupleVersion) -> Entry {
     Entry {
         id: found.id.clone(),
         tuple: found.tuple.clone(),
@@ -170,7 +169,7 @@ fn call(op: Op, arg: Argument) -> Result<Call, String> {
 
 fn answer(line: &OperationLine) -> Result<Answer, String> {
     let found = line.id.clone().zip(line.tuple.clone());
-    let found = found.map(|(id, tuple)| FoundEntry { id, tuple });
+    let found = found.map(|(id, tuple)| TupleVersion { id, tuple });
     let answer = match (line.outcome, line.op) {
         (Outcome::None, _) => Answer::None,
         (Outcome::Refused, _) => Answer::Nothing,
@@ -187,7 +186,7 @@ fn answer(line: &OperationLine) -> Result<Answer, String> {
                 (Op::Swap | Op::Swapp, None) => Answer::Declined(found),
                 (Op::Swap | Op::Swapp, Some(puts)) => {
                     let puts = line.new_ids.iter().cloned().zip(puts.iter().cloned());
-                    let puts = puts.map(|(id, tuple)| FoundEntry { id, tuple });
+                    let puts = puts.map(|(id, tuple)| TupleVersion { id, tuple });
                     Answer::Swapped(found, puts.collect())
                 }
                 _ => Answer::Found(found),
@@ -206,8 +205,8 @@ fn possible(effect: &PossibleEffect) -> Result<history::Effect, String> {
     }
 }
 
-fn content(entry: &Entry) -> FoundEntry {
-    FoundEntry {
+fn content(entry: &Entry) -> TupleVersion {
+    TupleVersion {
         id: entry.id.clone(),
         tuple: entry.tuple.clone(),
     }

@@ -7,11 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::EntryId;
-use bts_core::message::FoundEntry;
 use bts_core::tuple::Tuple;
 
 use super::bits::Bits;
-use super::history::{Answer, Call, Effect, Operation};
+use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 
 /// One possible effect of an operation. The numbers are those of [`Contents`].
 #[derive(Clone, Debug)]
@@ -58,7 +57,7 @@ pub(super) struct AllowedSteps {
 /// Then none of the contents can be written any more.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
-    all: Vec<FoundEntry>,
+    all: Vec<TupleVersion>,
     numbers: BTreeMap<(EntryId, Tuple), usize>,
     taken_marks: BTreeMap<EntryId, usize>,
 }
@@ -90,7 +89,7 @@ impl Contents {
         self.all.len() + self.taken_marks.len()
     }
 
-    pub(super) fn content(&self, number: usize) -> Option<&FoundEntry> {
+    pub(super) fn content(&self, number: usize) -> Option<&TupleVersion> {
         self.all.get(number)
     }
 
@@ -127,7 +126,7 @@ impl Contents {
         }
     }
 
-    fn add(&mut self, content: &FoundEntry) {
+    fn add(&mut self, content: &TupleVersion) {
         let key = (content.id.clone(), content.tuple.clone());
         let next = self.all.len();
         if *self.numbers.entry(key).or_insert(next) == next {
@@ -167,7 +166,7 @@ impl Contents {
         self.taken_marks = ids.into_iter().zip(self.all.len()..).collect();
     }
 
-    fn number(&self, content: &FoundEntry) -> usize {
+    fn number(&self, content: &TupleVersion) -> usize {
         self.numbers[&(content.id.clone(), content.tuple.clone())]
     }
 
@@ -175,11 +174,11 @@ impl Contents {
         Bits::new(self.len())
     }
 
-    fn only(&self, content: &FoundEntry) -> Bits {
+    fn only(&self, content: &TupleVersion) -> Bits {
         Bits::of(self.len(), [self.number(content)])
     }
 
-    fn write(&self, content: &FoundEntry) -> Step {
+    fn write(&self, content: &TupleVersion) -> Step {
         let taken_mark = self.taken_marks.get(&content.id).copied();
         Step {
             present: self.nothing(),
@@ -189,7 +188,7 @@ impl Contents {
         }
     }
 
-    fn read(&self, content: &FoundEntry) -> Step {
+    fn read(&self, content: &TupleVersion) -> Step {
         Step {
             present: self.only(content),
             absent: self.nothing(),
@@ -214,7 +213,7 @@ impl Contents {
     }
 
     /// Returns the step that takes an entry with all its contents, and adds the replacements.
-    fn replace(&self, taken: &FoundEntry, puts: &[FoundEntry]) -> Step {
+    fn replace(&self, taken: &TupleVersion, puts: &[TupleVersion]) -> Step {
         let of_id = (0..self.all.len()).filter(|number| self.all[*number].id == taken.id);
         let taken_mark = self.taken_marks.get(&taken.id).copied();
         let puts = puts.iter().map(|replacement| self.number(replacement));

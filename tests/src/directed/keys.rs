@@ -157,6 +157,7 @@ fn expiring_tuple() -> (Cluster, usize) {
     let mut c = Cluster::new(4, 1, &[3]);
     let client = c.client();
     let expiry = Some(Expiry {
+        parent: None,
         ttl_ms: TTL_MS,
         written_at_ms: 0,
     });

@@ -56,6 +56,7 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
         &|| take(old(), false),
         &|| take(old(), true),
         &|| Op::List {
+            after: None,
             space: space(),
             template: old(),
         },

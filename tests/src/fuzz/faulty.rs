@@ -88,6 +88,7 @@ impl Faulty {
             kind @ (3 | 4) => take(random.template(), kind == 4),
             5 => swap(random.template(), false, random.tuple()),
             6 => Op::List {
+                after: None,
                 space: random.space(),
                 template: random.template(),
             },

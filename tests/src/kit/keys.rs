@@ -30,5 +30,11 @@ pub fn draw_expiry(rng: &mut Rng) -> Expiry {
     Expiry {
         ttl_ms: ttls[rng.index(ttls.len())],
         written_at_ms: rng.below(WALL_CLOCK_MAX_MS),
+        parent: rng.chance(300).then(|| Box::new(draw_parent(rng))),
     }
+}
+
+/// Draws an early version of a key, which the workload may replace.
+fn draw_parent(rng: &mut Rng) -> EntryId {
+    id(NAMES[rng.index(NAMES.len())], 0).at(rng.below(3))
 }

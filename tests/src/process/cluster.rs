@@ -6,9 +6,11 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
+use bts_client::{Client, Config};
 use bts_core::configuration::Member;
 use bts_core::ids::ReplicaId;
 
+use super::TIMEOUT;
 use super::deployment::Deployment;
 use super::lab::Lab;
 use super::node::{Node, Role};
@@ -70,6 +72,16 @@ impl Cluster {
             cluster.wait_ready(replica.0).await;
         }
         cluster
+    }
+
+    /// Connects the client of this number.
+    pub async fn client(&self, number: usize) -> Client {
+        let config = Config::new(
+            self.deployment.cluster().clone(),
+            self.deployment.client(number),
+        );
+        let config = config.expect("a client").with_deadline(Some(TIMEOUT));
+        Client::connect(config).await.expect("a quorum")
     }
 
     pub fn deployment(&self) -> &Deployment {

@@ -8,10 +8,9 @@ use std::time::Instant;
 use std::{env, fs, process};
 
 use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
-use bts_core::message::FoundEntry;
 use bts_core::tuple::{Field, Tuple};
 
-use crate::check::history::{Answer, Call, Effect, Moment, Operation};
+use crate::check::history::{Answer, Call, Effect, Moment, Operation, TupleVersion};
 use crate::check::{self, CheckResult, lines};
 
 /// The operations of all clients of a test.
@@ -152,7 +151,7 @@ impl HistoryRecorder {
     fn history(&self) -> Vec<Operation> {
         let lines = self.lines();
         let taken = lines.surely_taken();
-        let found = |tuple: &Tuple| FoundEntry {
+        let found = |tuple: &Tuple| TupleVersion {
             id: self.id_of(&lines, number_of(tuple)),
             tuple: tuple.clone(),
         };

@@ -329,7 +329,7 @@ fn field(word: &str) -> Field {
 
 fn found(outcome: Outcome) -> Option<FoundEntry> {
     match outcome {
-        Outcome::Found(found) | Outcome::Taken(found, _) => Some(found),
+        Outcome::Found(found) | Outcome::Taken(found) => Some(found),
         Outcome::None => None,
         other => panic!("a read or take ended with {other:?}"),
     }

@@ -1,12 +1,12 @@
 //! The contents that correct replicas have stored and removed, according to their logs. Checks that no content expires before its
-//! TTL is over.
+//! TTL is over.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
 use bts_core::content::{EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{ContentHash, EntryId};
+use bts_core::ids::{ContentHash, EntryId, PublicKey};
 use bts_core::replica::Record;
 
 #[derive(Debug)]
@@ -14,6 +14,8 @@ pub(super) struct Contents {
     pub(super) stored: BTreeMap<ContentHash, Stored>,
     /// For each removed version: the content that the Take names, and when the first replica applied the decision.
     pub(super) removed: BTreeMap<EntryId, (ContentHash, u64)>,
+    /// The removed versions that have no replacement.
+    ended: BTreeSet<EntryId>,
     context: SigningContext,
     /// How much clocks may run fast, in thousandths.
     skew_per_mille: u64,
@@ -22,15 +24,10 @@ pub(super) struct Contents {
 #[derive(Debug)]
 pub(super) struct Stored {
     pub(super) id: EntryId,
+    pub(super) author: PublicKey,
     pub(super) new: NewTuple,
     /// When the first replica stored the content.
     pub(super) at_us: u64,
-}
-
-impl Stored {
-    pub(super) fn ttl_ms(&self) -> Option<u64> {
-        Some(self.new.attributes.as_ref()?.expiry?.ttl_ms)
-    }
 }
 
 impl Contents {
@@ -38,6 +35,7 @@ impl Contents {
         Self {
             stored: BTreeMap::new(),
             removed: BTreeMap::new(),
+            ended: BTreeSet::new(),
             context,
             skew_per_mille,
         }
@@ -57,7 +55,7 @@ impl Contents {
                 }
                 self.store(
                     now_us,
-                    (Kind::Entry, signed),
+                    (Kind::Entry, signed, signed.signer),
                     id,
                     NewTuple { tuple, attributes },
                 );
@@ -65,7 +63,14 @@ impl Contents {
             Record::Decided(decision) => {
                 let take = self.check_take(now_us, &decision.take)?;
                 if let Some(new) = take.replacement {
-                    self.store(now_us, (Kind::Take, &decision.take), take.id.next(), new);
+                    self.store(
+                        now_us,
+                        (Kind::Take, &decision.take, take.client),
+                        take.id.next(),
+                        new,
+                    );
+                } else {
+                    self.ended.insert(take.id.clone());
                 }
                 self.removed
                     .entry(take.id)
@@ -77,20 +82,47 @@ impl Contents {
         Ok(())
     }
 
-    fn store(&mut self, at_us: u64, (kind, by): (Kind, &SignedBytes), id: EntryId, new: NewTuple) {
+    /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if its
+    /// parent is not gone.
+    pub(super) fn ttl_of(&self, stored: &Stored) -> Option<(u64, u64)> {
+        let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
+        let Some(parent) = &expiry.parent else {
+            return Some((stored.at_us, expiry.ttl_ms));
+        };
+        let removals = self.removed.range(parent.at(0)..=parent.at(u64::MAX));
+        let ends = removals.filter(|(id, _)| **id >= **parent || self.ended.contains(id));
+        let gone_us = ends.map(|(_, (_, at_us))| *at_us).min()?;
+        Some((gone_us.max(stored.at_us), expiry.ttl_ms))
+    }
+
+    fn store(
+        &mut self,
+        at_us: u64,
+        (kind, by, author): (Kind, &SignedBytes, PublicKey),
+        id: EntryId,
+        new: NewTuple,
+    ) {
         let hash = ContentHash(self.context.leaf(kind, &by.signer, &by.payload));
-        self.stored.entry(hash).or_insert(Stored { id, new, at_us });
+        self.stored.entry(hash).or_insert(Stored {
+            id,
+            author,
+            new,
+            at_us,
+        });
     }
 
     /// Decodes a Take. Fails if the Take is an expiry, and the TTL is not over even by the fastest clock.
     fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakePayload, String> {
         let take: TakePayload = codec::decode_payload(&signed.payload).expect("a logged Take");
-        let is_over = |stored: &Stored| {
-            let age_ms = (now_us + 1 - stored.at_us) * (1000 + self.skew_per_mille) / 1_000_000;
-            stored.ttl_ms().is_some_and(|ttl_ms| ttl_ms <= age_ms)
+        let is_over = |(began_us, ttl_ms): (u64, u64)| {
+            ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000
         };
+        let ttl = self
+            .stored
+            .get(&take.content)
+            .and_then(|it| self.ttl_of(it));
         let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
-        match is_expiry && !self.stored.get(&take.content).is_some_and(is_over) {
+        match is_expiry && !ttl.is_some_and(is_over) {
             true => Err(format!("lets {} expire before its TTL is over", take.id)),
             false => Ok(take),
         }

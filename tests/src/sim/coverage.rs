@@ -120,6 +120,7 @@ pub const DEMANDED: &[&str] = &[
     "gap after a restart",
     "gap in a full journal",
     "key expired",
+    "listing in parts",
     "log grows",
     "renewed before its expiry",
     "tuple expired",
@@ -129,6 +130,7 @@ pub const DEMANDED: &[&str] = &[
     "watch sees an existing tuple",
     "written key read",
     "expiry recovered",
+    "expired after its parent",
 ];
 
 impl Coverage {
@@ -251,7 +253,11 @@ impl Coverage {
     ) {
         let expires =
             |attributes: Option<&Attributes>| attributes.is_some_and(|it| it.expiry.is_some());
+        let has_parent = attributes
+            .and_then(|it| it.expiry.as_ref()?.parent.as_ref())
+            .is_some();
         self.mark(match (take.is_expiry(), take.id.is_key()) {
+            (true, _) if has_parent => "expired after its parent",
             (true, _) if ballot > Ballot::ZERO => "expiry recovered",
             (true, true) => "key expired",
             (true, false) => "tuple expired",

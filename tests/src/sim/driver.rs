@@ -58,7 +58,8 @@ impl World {
             return;
         };
         if node.correct {
-            self.observer.on_replica_events(id, &out.events, &members);
+            self.observer
+                .on_replica_events(id, &out.events, &own, &members);
             self.observer.on_records(self.moment, id, &out.records);
         }
         let writes = !out.records.is_empty();

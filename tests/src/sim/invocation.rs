@@ -11,7 +11,7 @@ use bts_core::message::FoundEntry;
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 
-use crate::check::history::{Answer, Call, Moment};
+use crate::check::history::{Answer, Call, Moment, TupleVersion};
 
 /// An operation of a correct client.
 #[derive(Debug)]
@@ -28,6 +28,8 @@ pub struct Invocation {
     pub ended: Option<(Moment, Outcome)>,
     /// The entry that the client sent for an `out`.
     pub(super) entry: Option<EntryId>,
+    /// The parts that a listing has returned so far.
+    pub(super) listed: Vec<FoundEntry>,
     pub(super) offers: Offers,
     pub(super) key: Option<KeyCall>,
 }
@@ -64,12 +66,12 @@ impl Invocation {
     }
 
     /// Derives the taken entry from what the swap put. The observer may never have seen the entry of a malicious client.
-    pub(super) fn offered(&self, take: &TakePayload) -> Option<FoundEntry> {
+    pub(super) fn offered(&self, take: &TakePayload) -> Option<TupleVersion> {
         let offers = self.offers.lock().expect("nobody panics while holding it");
         let mut tuples = offers
             .iter()
             .filter(|(_, replacement)| **replacement == take.replacement);
-        tuples.next().map(|(tuple, _)| FoundEntry {
+        tuples.next().map(|(tuple, _)| TupleVersion {
             id: take.id.clone(),
             tuple: tuple.clone(),
         })
@@ -84,19 +86,19 @@ impl Invocation {
     pub(super) fn answer(&self, outcome: &Outcome) -> Answer {
         match outcome {
             Outcome::Written(id, _) => Answer::Written(id.clone()),
-            Outcome::Found(found) | Outcome::Taken(found, _) => Answer::Found(found.clone()),
+            Outcome::Found(found) | Outcome::Taken(found) => Answer::Found(found.into()),
             Outcome::Swapped(taken) => {
                 let replacement =
                     self.replacement_for(&taken.tuple)
-                        .map(|replacement| FoundEntry {
+                        .map(|replacement| TupleVersion {
                             id: taken.id.next(),
                             tuple: replacement.tuple,
                         });
-                Answer::Swapped(taken.clone(), replacement.into_iter().collect())
+                Answer::Swapped(taken.into(), replacement.into_iter().collect())
             }
-            Outcome::Declined(found) => Answer::Declined(found.clone()),
+            Outcome::Declined(found) => Answer::Declined(found.into()),
             Outcome::None => Answer::None,
-            Outcome::Listed(all) => Answer::Listed(all.clone()),
+            Outcome::Listed(all, _) => Answer::Listed(all.iter().map(Into::into).collect()),
             Outcome::Unknown | Outcome::Refused(_) => Answer::Open(Vec::new()),
             Outcome::Current(_)
             | Outcome::Replaced(_)
@@ -163,6 +165,7 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
         Op::List {
             ref space,
             ref template,
+            ..
         } => (space.clone(), Call::List(template.clone()), false, op),
         Op::Get { .. }
         | Op::CompareAndSwap { .. }
@@ -182,10 +185,10 @@ fn overheard(with: TakeCallback, offers: &Offers) -> TakeCallback {
         return with;
     };
     let offers = Arc::clone(offers);
-    TakeCallback::Swap(Box::new(move |tuple: &Tuple| {
-        let replacement = swap(tuple);
+    TakeCallback::Swap(Box::new(move |found: &FoundEntry| {
+        let replacement = swap(found);
         let mut offers = offers.lock().expect("nobody panics while holding it");
-        offers.insert(tuple.clone(), replacement.clone());
+        offers.insert(found.tuple.clone(), replacement.clone());
         replacement
     }))
 }

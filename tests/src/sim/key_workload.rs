@@ -59,7 +59,12 @@ impl Run {
     pub(super) fn end_keys(&mut self, reader: usize) {
         let core = self.core();
         let stored = self.world.contents.stored.iter();
-        let expiring = stored.filter(|(_, it)| it.ttl_ms().is_some_and(|ttl| ttl < LONG_TTL_MS));
+        let expiring = stored.filter(|(_, it)| {
+            self.world
+                .contents
+                .ttl_of(it)
+                .is_some_and(|(_, ttl)| ttl < LONG_TTL_MS)
+        });
         let expiring: Vec<_> = expiring.map(|(hash, it)| (it.id.clone(), *hash)).collect();
         for content in expiring {
             // The check of convergence shows later that the other replicas remove the content too.

@@ -15,15 +15,13 @@ use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Attributes, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, TakeHash};
-use bts_core::message::FoundEntry;
-use bts_core::misbehavior::Evidence;
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Event, Principal, Record};
 use bts_core::tuple::Tuple;
 
 use super::coverage::Coverage;
 use super::secrets::Secrets;
-use crate::check::history::{Moment, Operation};
+use crate::check::history::{Moment, Operation, TupleVersion};
 use crate::kit::node::{Flight, Node};
 use crate::kit::parts::{self, Mark, Part};
 
@@ -177,7 +175,7 @@ impl Observer {
     }
 
     /// Returns the entries that match, but that an operation of this client must not find.
-    pub fn hidden_from(&self, client: &PublicKey, operation: &Operation) -> Vec<FoundEntry> {
+    pub fn hidden_from(&self, client: &PublicKey, operation: &Operation) -> Vec<TupleVersion> {
         self.secrets.hidden_from(client, operation)
     }
 
@@ -240,13 +238,24 @@ impl Observer {
         &mut self,
         replica: ReplicaId,
         events: &[Event],
+        configuration: &Configuration,
         members: &[ReplicaId],
     ) {
         for event in events {
             self.coverage.note_event(event);
             let accused = match event {
                 Event::Forged { by, .. } => self.is_trusted(by, members),
-                Event::Equivocation(evidence) => self.is_wrong(evidence, members),
+                Event::Equivocation(evidence) => {
+                    let accused = evidence.accused();
+                    if let Err(invalid) = evidence.verify(configuration.signing_context().cluster) {
+                        self.objections
+                            .push(format!("{replica} has invalid evidence: {invalid}"));
+                    }
+                    match configuration.replica_of(&accused) {
+                        Some(place) => self.trusts_place(place, members),
+                        None => self.trusts(&accused),
+                    }
+                }
                 Event::Refused { .. } => false,
             };
             if accused {
@@ -282,14 +291,6 @@ impl Observer {
         match principal {
             Principal::Client(client) => self.trusts(&client.key),
             Principal::Replica(place) => self.trusts_place(*place, members),
-        }
-    }
-
-    fn is_wrong(&self, evidence: &Evidence, members: &[ReplicaId]) -> bool {
-        match evidence {
-            Evidence::ContradictingPromises { replica, .. }
-            | Evidence::ContradictingVotes { replica, .. } => self.trusts_place(*replica, members),
-            Evidence::TwoContents { writer, .. } => self.trusts(writer),
         }
     }
 

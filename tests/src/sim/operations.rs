@@ -3,12 +3,11 @@
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakePayload;
 use bts_core::ids::{ClientRef, EntryId};
-use bts_core::message::FoundEntry;
 
 use super::invocation::{Invocation, KeyCall, Offers, describe};
 use super::watch_check::WatchCheck;
 use super::world::World;
-use crate::check::history::{Answer, Call, Effect, Moment, Operation};
+use crate::check::history::{Answer, Call, Effect, Moment, Operation, TupleVersion};
 use crate::kit::node::Node;
 
 impl World {
@@ -37,6 +36,7 @@ impl World {
             started_us: self.now_us(),
             ended: None,
             entry: None,
+            listed: Vec::new(),
             offers,
             key: KeyCall::of(&op),
         });
@@ -100,6 +100,10 @@ impl World {
             format!("c{client} ends {} {outcome:?}", handle.0)
         });
         self.check_outcome(client, &outcome);
+        self.check_authors(client, &outcome);
+        let Some(outcome) = self.join_parts(handle, outcome) else {
+            return;
+        };
         let invocation = self.invocations.get_mut(handle.0 as usize);
         let invocation = invocation.filter(|invocation| invocation.client == client);
         match invocation {
@@ -112,6 +116,54 @@ impl World {
             _ => self.violation(format!(
                 "c{client} ends {handle:?} twice or unasked: {outcome:?}"
             )),
+        }
+    }
+
+    /// Continues a listing with its next part. Returns the outcome of the whole operation when there is one.
+    fn join_parts(&mut self, handle: Handle, outcome: Outcome) -> Option<Outcome> {
+        let Outcome::Listed(part, after) = outcome else {
+            return Some(outcome);
+        };
+        let invocation = &mut self.invocations[handle.0 as usize];
+        invocation.listed.extend(part);
+        if after.is_none() {
+            return Some(Outcome::Listed(
+                std::mem::take(&mut invocation.listed),
+                None,
+            ));
+        }
+        let (client, space) = (invocation.client, invocation.space.clone());
+        let template = invocation.call_template().expect("a listing").clone();
+        self.observer.coverage.mark("listing in parts");
+        self.after(0, move |world| {
+            if world.is_alive(Node::Client(client)) {
+                let op = Op::List {
+                    space,
+                    template,
+                    after,
+                };
+                world.drive_client(client, client::Input::Invoke(handle, op));
+            }
+        });
+        None
+    }
+
+    /// Checks that an outcome names the authors that signed its tuples.
+    fn check_authors(&mut self, client: usize, outcome: &Outcome) {
+        let found = match outcome {
+            Outcome::Found(it)
+            | Outcome::Taken(it)
+            | Outcome::Swapped(it)
+            | Outcome::Declined(it) => std::slice::from_ref(it),
+            Outcome::Listed(all, _) => all,
+            _ => &[],
+        };
+        for found in found {
+            // A swap is known to its client before any replica has stored it.
+            let stored = self.contents.stored.get(&found.hash);
+            if stored.is_some_and(|it| (&it.id, it.author) != (&found.id, found.author)) {
+                self.violation(format!("c{client} gets a wrong author: {found:?}"));
+            }
         }
     }
 
@@ -163,7 +215,7 @@ impl World {
             is_its && !self.is_acknowledged(&entry.id)
         });
         let written = written.map(|entry| {
-            Effect::Write(FoundEntry {
+            Effect::Write(TupleVersion {
                 id: entry.id.clone(),
                 tuple: entry.tuple.clone(),
             })
@@ -196,7 +248,7 @@ impl World {
         let own = self.observer.sent_entries().iter();
         own.filter(|entry| !known.contains(&entry.id))
             .map(|entry| {
-                let content = FoundEntry {
+                let content = TupleVersion {
                     id: entry.id.clone(),
                     tuple: entry.tuple.clone(),
                 };
@@ -217,7 +269,7 @@ impl World {
             Effect::Replace(taken, _) => Some(taken),
             Effect::Write(_) => None,
         });
-        let mut foreign: Vec<&FoundEntry> = Vec::new();
+        let mut foreign: Vec<&TupleVersion> = Vec::new();
         for content in history.iter().flat_map(Operation::seen).chain(taken) {
             let is_foreign =
                 content.id.version() == 0 && !self.observer.trusts(content.id.origin());
@@ -226,7 +278,7 @@ impl World {
             }
         }
         let write =
-            |content: &FoundEntry| ghost("evil", &content.id, 0, Effect::Write(content.clone()));
+            |content: &TupleVersion| ghost("evil", &content.id, 0, Effect::Write(content.clone()));
         foreign.into_iter().map(write).collect()
     }
 
@@ -246,7 +298,7 @@ impl World {
     }
 
     /// Returns the entry that a Take names, if its tuple is known.
-    fn content_of(&self, take: &TakePayload) -> Option<FoundEntry> {
+    fn content_of(&self, take: &TakePayload) -> Option<TupleVersion> {
         let tuple = match take.id.previous() {
             None => self.observer.tuple_of(&take.content).cloned(),
             Some(previous) => {
@@ -257,7 +309,7 @@ impl World {
                     .map(|replacement| replacement.tuple.clone())
             }
         };
-        tuple.map(|tuple| FoundEntry {
+        tuple.map(|tuple| TupleVersion {
             id: take.id.clone(),
             tuple,
         })
@@ -276,8 +328,8 @@ fn all_written(operation: &Operation) -> Vec<EntryId> {
     written.chain(possible).collect()
 }
 
-fn replace(take: &TakePayload, taken: FoundEntry) -> Effect {
-    let replacement = take.replacement.as_ref().map(|replacement| FoundEntry {
+fn replace(take: &TakePayload, taken: TupleVersion) -> Effect {
+    let replacement = take.replacement.as_ref().map(|replacement| TupleVersion {
         id: take.id.next(),
         tuple: replacement.tuple.clone(),
     });

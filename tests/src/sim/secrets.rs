@@ -8,10 +8,10 @@ use bts_core::codec;
 use bts_core::configuration::Policy;
 use bts_core::content::{Attributes, EntryPayload, TakePayload};
 use bts_core::ids::{EntryId, PublicKey, SpaceName};
-use bts_core::message::{FoundEntry, ReplyBody, TupleChange};
+use bts_core::message::{ReplyBody, TupleChange};
 use bts_core::tuple::Tuple;
 
-use crate::check::history::{Call, Operation, short};
+use crate::check::history::{Call, Operation, TupleVersion, short};
 use crate::kit::node::Message;
 use crate::kit::parts::{self, Part};
 
@@ -55,7 +55,11 @@ impl Secrets {
     }
 
     /// Returns the entries that match, and that an operation of this client must not find.
-    pub(super) fn hidden_from(&self, client: &PublicKey, operation: &Operation) -> Vec<FoundEntry> {
+    pub(super) fn hidden_from(
+        &self,
+        client: &PublicKey,
+        operation: &Operation,
+    ) -> Vec<TupleVersion> {
         let takes = matches!(operation.call, Call::Take(_) | Call::Swap(_));
         let is_hidden = |(id, lists): (&EntryId, &Vec<Option<Attributes>>)| {
             let may = |attributes: &Option<Attributes>| {
@@ -68,7 +72,7 @@ impl Secrets {
             .lists
             .iter()
             .filter(|((id, _), lists)| is_hidden((id, lists)));
-        let hidden = hidden.map(|((id, tuple), _)| FoundEntry {
+        let hidden = hidden.map(|((id, tuple), _)| TupleVersion {
             id: id.clone(),
             tuple: tuple.clone(),
         });

@@ -159,6 +159,7 @@ impl WatchCheck {
             let removed_us = removed.map(|(_, at_us)| *at_us);
             let change = |is_taken| TupleChange {
                 id: stored.id.clone(),
+                author: stored.author,
                 tuple: stored.new.tuple.clone(),
                 is_taken,
             };
@@ -182,8 +183,11 @@ impl WatchCheck {
     /// Checks that the watch may deliver a change. Returns when the tuple was first stored.
     fn check_change(&self, change: &TupleChange, contents: &Contents) -> Result<u64, &'static str> {
         // A faulty writer can sign several contents with the same tuple.
-        let is_equal =
-            |it: &&Stored| it.id == change.id && it.new.tuple == change.tuple && self.sees(it);
+        let is_equal = |it: &&Stored| {
+            (&it.id, it.author) == (&change.id, change.author)
+                && it.new.tuple == change.tuple
+                && self.sees(it)
+        };
         let equal = contents.stored.values().filter(is_equal);
         let stored_us = equal.clone().map(|it| it.at_us).min();
         let stored_us =

@@ -128,7 +128,11 @@ impl Workload {
                 template,
                 wait,
             },
-            drawn if drawn < read + list => Op::List { space, template },
+            drawn if drawn < read + list => Op::List {
+                space,
+                template,
+                after: None,
+            },
             drawn => Op::Take {
                 space,
                 template,
@@ -156,7 +160,7 @@ impl Workload {
             };
         }
         let with = TakeCallback::Swap(Box::new(move |old| {
-            let here = old.fields().first() == Some(&place(0));
+            let here = old.tuple.fields().first() == Some(&place(0));
             Some(tuple(place(u64::from(here)), number, fields).into())
         }));
         Op::Take {
@@ -239,8 +243,8 @@ impl Workload {
         let declines = rng.chance(150);
         let attributes = self.attributes(rng);
         let new = NewTuple { tuple, attributes };
-        TakeCallback::Swap(Box::new(move |tuple| {
-            let odd = matches!(tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);
+        TakeCallback::Swap(Box::new(move |old| {
+            let odd = matches!(old.tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);
             (!(declines && odd)).then(|| new.clone())
         }))
     }

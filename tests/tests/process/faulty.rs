@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use bts_client::evidence::Proof;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::Report;
 use bts_tests::faulty::Behavior;
@@ -48,8 +49,33 @@ async fn faulty_altered_entries_are_survived_and_reported() {
 }
 
 #[tokio::test]
-async fn faulty_two_votes_are_survived() {
-    survives(Behavior::TwoVotes).await;
+async fn faulty_two_votes_are_survived_and_proven() {
+    let cluster = survives(Behavior::TwoVotes).await;
+    let client = cluster.client(0).await;
+    let collect = async || {
+        client
+            .evidence(NOTICED_WITHIN)
+            .await
+            .expect("replicas answer")
+    };
+    let space = client.space("evidence").expect("a name");
+    noticed(async || {
+        // The replica lies at random, so it gets further occasions.
+        space.out(("job",)).await.expect("a quorum");
+        space
+            .take(bts_client::template!["job"])
+            .await
+            .expect("a quorum");
+        collect().await.len() as u64
+    })
+    .await;
+    let text: String = collect().await.iter().map(Proof::to_text).collect();
+    let proofs = Proof::check(&text, cluster.deployment().cluster()).expect("it is valid");
+    assert_eq!(
+        proofs.iter().map(Proof::replica).collect::<Vec<_>>(),
+        ["replica-1"]
+    );
+    assert!(Proof::check(&text, Deployment::new(4, 1, 1).cluster()).is_err());
 }
 
 #[tokio::test]

@@ -11,10 +11,12 @@ mod faulty;
 mod join;
 mod keys;
 mod killed;
+mod large;
 mod logged;
 mod malicious_clients;
 mod namespaces;
 mod network;
 mod room;
+mod sealed;
 
 const NODE: &str = env!("CARGO_BIN_EXE_bts-node");

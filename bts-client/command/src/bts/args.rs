@@ -1,5 +1,6 @@
 //! The command line. The parser also checks tuples and templates, so `bts` reports mistakes before it connects.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -11,9 +12,12 @@ use bts_client::{Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
+use crate::authors::ShowAuthors;
+use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
+use crate::seal::{self, SealCommand};
 use crate::tasks;
 use crate::value::Ttl;
 
@@ -30,11 +34,13 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
 Exit codes:
   0  success; status: all replicas answer, and none is full or faulty
   1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
-     not match; status: degraded, but with a quorum
+     not match; status: degraded, but with a quorum; evidence: none was found, or the
+     file proves nothing
   2  mistake in the arguments, the settings or a file
   3  timeout; if a limit was reached, the message names it
-  4  refused: by the policy, by a closed queue, by a permanent or held key, or
-     because of the certificate, the cluster file or too many connected sessions
+  4  refused: by the policy, by a closed queue, by a permanent or held key, by a
+     sealed space, or because of the certificate, the cluster file or too many
+     connected sessions
   5  no quorum: too few replicas answer
   6  another failure
   130  interrupted; a tuple that was being taken is written again
@@ -61,6 +67,15 @@ pub(crate) struct Args {
     /// settings applies, and the wait for a match is unlimited
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
+    /// Seal and open tuples with the key that the client FOUNDER has created (see `bts seal`)
+    #[arg(long, global = true, value_name = "FOUNDER")]
+    pub(crate) sealed: Option<String>,
+    /// See tuples as replicas store them: sealed, and with references instead of large values
+    #[arg(long, global = true, conflicts_with = "sealed")]
+    pub(crate) raw: bool,
+    /// Maximum size of the large values in a tuple or task that this client reads, and of the results of `tasks work`
+    #[arg(long, global = true, value_name = "BYTES", default_value_t = bts_client::SIZE_LIMIT)]
+    pub(crate) size_limit: u64,
     /// Print JSON
     #[arg(long, global = true)]
     pub(crate) json: bool,
@@ -73,50 +88,11 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Write tuples
-    Out {
-        #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
-        tuples: Vec<Tuple>,
-        #[command(flatten)]
-        ttl: Ttl,
-    },
-    /// Wait for a matching tuple, and print it
-    Rd {
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Print a matching tuple, if there is one
-    Rdp {
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Wait for a matching tuple, take it, and print it
-    In {
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Take a matching tuple and print it, if there is one
-    Inp {
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Wait for a matching tuple, replace it in one step, and print the old one
-    Swap(Swap),
-    /// Replace a matching tuple, if there is one, and print the old one
-    Swapp(Swap),
-    /// Write the tuples of a file (- is stdin): a JSON list of lists, or a tuple on each line
-    Load { file: PathBuf },
-    /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that are written, taken or swapped
-    /// meanwhile may be missing
-    Dump {
-        #[arg(value_parser = template)]
-        template: Option<Template>,
-    },
+    #[command(flatten)]
+    Tuples(TupleCommand),
     /// Add tasks to a queue, run a program for each of them, and read the results
     #[command(subcommand)]
     Tasks(tasks::Command),
-    /// Print matching tuples as clients write them
-    Watch(Watch),
     /// Read, write and watch named values
     #[command(subcommand)]
     Key(KeyCommand),
@@ -156,6 +132,11 @@ pub(crate) enum Command {
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         parties: u32,
     },
+    /// Share a key that hides the tuples of a space from the replicas
+    #[command(subcommand, after_help = seal::EXAMPLE)]
+    Seal(SealCommand),
+    /// Save the conflicting signed statements of replicas that have lied, or check saved ones
+    Evidence(Evidence),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     Status,
     /// Measure the speed of a temporary cluster on this machine, or of a running one
@@ -170,6 +151,81 @@ pub(crate) enum Command {
     Completions { shell: clap_complete::Shell },
     /// Write the manual pages into a directory, such as ~/.local/share/man/man1
     Man { directory: PathBuf },
+}
+
+/// The commands that also work in a sealed space.
+#[derive(Debug, Subcommand)]
+pub(crate) enum TupleCommand {
+    /// Write tuples
+    Out {
+        #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
+        tuples: Vec<Tuple>,
+        /// Append the bytes of a file of any size to each tuple, as its last field (- is stdin)
+        #[arg(long)]
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        ttl: Ttl,
+    },
+    /// Wait for a matching tuple, and print it
+    Rd(Read),
+    /// Print a matching tuple, if there is one
+    Rdp {
+        #[command(flatten)]
+        read: Read,
+        /// Print all matching tuples as they arrive, unsorted
+        #[arg(long, conflicts_with = "field")]
+        all: bool,
+    },
+    /// Wait for a matching tuple, take it, and print it
+    In(Read),
+    /// Take a matching tuple and print it, if there is one
+    Inp {
+        #[command(flatten)]
+        read: Read,
+        /// Take up to this many matching tuples
+        #[arg(
+            long,
+            value_name = "COUNT",
+            default_value = "1",
+            conflicts_with = "field"
+        )]
+        up_to: NonZeroUsize,
+    },
+    /// Wait for a matching tuple, replace it in one step, and print the old one
+    Swap(Swap),
+    /// Replace a matching tuple, if there is one, and print the old one
+    Swapp(Swap),
+    /// Print the number of matching tuples
+    Count {
+        #[arg(value_parser = template)]
+        template: Template,
+    },
+    /// Remove the matching tuples that have missing pieces or invalid seals, and print their number
+    Purge {
+        #[arg(value_parser = template)]
+        template: Template,
+    },
+    /// Write the tuples of a file (- is stdin), many at a time: a JSON list of lists, or a tuple on each line
+    Load { file: PathBuf },
+    /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that are written, taken or
+    /// swapped meanwhile may be missing
+    Dump {
+        #[arg(value_parser = template)]
+        template: Option<Template>,
+    },
+    /// Print matching tuples as clients write them
+    Watch(Watch),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Read {
+    #[arg(value_parser = template)]
+    pub(crate) template: Template,
+    #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
+    /// Print only this field, counted from 0. Text and bytes are written as they are, so `> FILE` saves a large value
+    #[arg(long, value_name = "POSITION", conflicts_with = "author")]
+    pub(crate) field: Option<usize>,
 }
 
 impl Command {
@@ -189,6 +245,8 @@ impl Command {
 pub(crate) struct Watch {
     #[arg(value_parser = template)]
     pub(crate) template: Template,
+    #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
     /// First print the tuples that already exist
     #[arg(long)]
     pub(crate) existing: bool,
@@ -226,6 +284,8 @@ pub(crate) struct Swap {
     #[arg(value_name = "TUPLE", value_parser = replacement)]
     pub(crate) replacement: SwapTuple,
     #[command(flatten)]
+    pub(crate) authors: ShowAuthors,
+    #[command(flatten)]
     pub(crate) ttl: Ttl,
 }
 
@@ -245,6 +305,18 @@ impl Args {
                 .with_connect_deadline(timeout),
             Some(Timeout::Never) => config.with_deadline(None),
             None => config,
+        }
+    }
+
+    /// Refuses `--sealed` for commands that would write their data unencrypted.
+    pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
+        let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
+        match self.sealed.is_none() || can_seal {
+            true => Ok(()),
+            false => Err(Failure::new(
+                Exit::Usage,
+                "--sealed works only for tuples: tasks, keys, logs and locks cannot be sealed",
+            )),
         }
     }
 

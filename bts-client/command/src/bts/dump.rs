@@ -1,9 +1,9 @@
 //! `bts dump`: prints all tuples of a space, or all that match. `bts load` can read the output.
 
 use bts_client::template::Pattern;
-use bts_client::{Space, Template, Tuple};
+use bts_client::{Error, Mode, Space, Template, Tuple};
 use bts_core::limits::FIELDS_MAX;
-use tokio::task::JoinSet;
+use futures_util::{StreamExt, stream};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -11,45 +11,62 @@ use crate::output::Output;
 /// Maximum number of concurrent listings.
 const CONCURRENT: usize = 8;
 
-pub(crate) async fn run(
-    space: &Space,
+pub(crate) async fn run<M: Mode>(
+    space: &Space<M>,
     template: Option<&Template>,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let mut tuples = match template {
-        Some(template) => space.rd_all(template).await?,
-        None => all(space).await?,
-    };
-    tuples.sort_unstable();
-    print(&tuples, output)?;
-    Ok(Exit::Done)
-}
-
-/// Lists all tuples. A template matches tuples of one length only, so there is one listing for each length.
-async fn all(space: &Space) -> Result<Vec<Tuple>, Failure> {
-    let (mut tuples, mut listing) = (Vec::new(), JoinSet::new());
-    let mut lengths = 0..=FIELDS_MAX;
-    loop {
-        while listing.len() < CONCURRENT
-            && let Some(length) = lengths.next()
-        {
-            let (space, template) = (space.clone(), Template(vec![Pattern::Any; length]));
-            listing.spawn(async move { space.rd_all(template).await });
-        }
-        match listing.join_next().await {
-            Some(Ok(listed)) => tuples.extend(listed?),
-            Some(Err(error)) => return Err(Failure::new(Exit::Failed, error)),
-            None => return Ok(tuples),
+    // A template matches tuples of one length only, so there is one listing for each length.
+    let all = (0..=FIELDS_MAX).map(|length| Template(vec![Pattern::Any; length]));
+    let templates: Vec<_> = template.map_or_else(|| all.collect(), |it| vec![it.clone()]);
+    let mut listed =
+        stream::iter(templates).flat_map_unordered(CONCURRENT, |it| space.rd_all_stream(it));
+    let mut list = List { output, last: None };
+    let (mut tuples, mut exit) = (Vec::new(), Exit::Done);
+    while let Some(found) = listed.next().await {
+        match found {
+            // Large tuples are not sorted, because they could fill the memory.
+            Ok(tuple) if tuple.check().is_err() => list.add(&tuple)?,
+            Ok(tuple) => tuples.push(tuple),
+            // One malicious writer must not prevent a backup.
+            Err(error @ Error::Undecodable { .. }) => {
+                output.message(&error.to_string());
+                exit = Exit::Failed;
+            }
+            // Sealed tuples cannot have that many fields.
+            Err(Error::Malformed(_)) if template.is_none() => {}
+            Err(error) => return Err(error.into()),
         }
     }
+    tuples.sort_unstable();
+    tuples.iter().try_for_each(|tuple| list.add(tuple))?;
+    list.end()?;
+    Ok(exit)
 }
 
-fn print(tuples: &[Tuple], output: &Output) -> Result<(), Failure> {
-    let lines: Vec<String> = tuples.iter().map(|tuple| output.show(tuple)).collect();
-    match (output.json, lines.is_empty()) {
-        (true, true) => output.line("[]"),
-        (true, false) => output.line(&format!("[\n{}\n]", lines.join(",\n"))),
-        (false, true) => Ok(()),
-        (false, false) => output.line(&lines.join("\n")),
+/// Prints tuples as lines, or as a JSON list.
+struct List<'a> {
+    output: &'a Output,
+    /// The last line. It is printed when it is known whether it needs a comma.
+    last: Option<String>,
+}
+
+impl List<'_> {
+    fn add(&mut self, tuple: &Tuple) -> Result<(), Failure> {
+        match (self.last.replace(self.output.show(tuple)), self.output.json) {
+            (None, true) => self.output.line("["),
+            (None, false) => Ok(()),
+            (Some(line), true) => self.output.line(&(line + ",")),
+            (Some(line), false) => self.output.line(&line),
+        }
+    }
+
+    fn end(self) -> Result<(), Failure> {
+        match (self.last, self.output.json) {
+            (None, true) => self.output.line("[]"),
+            (None, false) => Ok(()),
+            (Some(line), true) => self.output.line(&(line + "\n]")),
+            (Some(line), false) => self.output.line(&line),
+        }
     }
 }

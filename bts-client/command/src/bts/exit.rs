@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use bts_bench::BenchError;
 use bts_client::admin::AdminError;
+use bts_client::seal::SpaceKeyError;
 use bts_client::{ConfigError, ConnectError, Error};
 use bts_core::reconfiguration::InvalidChange;
 
@@ -120,10 +121,22 @@ impl From<Error> for Failure {
             Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
                 Exit::Timeout
             }
+            Error::SpaceKey(SpaceKeyError::InvalidMember(_) | SpaceKeyError::UnknownMember(_)) => {
+                Exit::Usage
+            }
             Error::Refused { .. }
+            | Error::SpaceKey(_)
             | Error::Excluded
             | Error::Permanent { .. }
             | Error::WriteProtected { .. } => Exit::Refused,
+            Error::Undecodable { .. } => {
+                return Self::new(
+                    Exit::Failed,
+                    format!(
+                        "{error}\n`bts purge` removes damaged tuples, and --size-limit raises the limit"
+                    ),
+                );
+            }
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Exit::Usage,
             _ => Exit::Failed,
         };

@@ -1,9 +1,10 @@
 //! `bts key`, `bts counter`, `bts log` and `bts leader`.
 
 use bts_client::keys::Versioned;
-use bts_client::{Field, Space};
+use bts_client::{Authored, Client, Field, Space};
 use clap::Subcommand;
 
+use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::value::{self, Ttl};
@@ -13,7 +14,11 @@ const VALUES: &str = r#"Values are written like the fields of tuples: 17, 0.5, t
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
     /// Print the value. With --json, also print the version
-    Get { name: String },
+    Get {
+        name: String,
+        #[command(flatten)]
+        authors: ShowAuthors,
+    },
     /// Set the value
     Set {
         #[command(flatten)]
@@ -57,6 +62,8 @@ pub(crate) enum LogCommand {
         /// Wait for further values
         #[arg(long, short)]
         follow: bool,
+        #[command(flatten)]
+        authors: ShowAuthors,
     },
 }
 
@@ -68,17 +75,24 @@ pub(crate) struct NamedValue {
 }
 
 pub(crate) async fn key(
+    client: &Client,
     space: &Space,
     command: &KeyCommand,
     output: &Output,
 ) -> Result<Exit, Failure> {
     match command {
-        KeyCommand::Get { name } => {
-            let Versioned { value, version } = space.key(name).get::<Field>().await?;
-            if !output.json {
-                return output.value(value);
-            }
-            output.line(&numbered(output, "version", version, value.as_ref()))?;
+        KeyCommand::Get { name, authors } => {
+            let Versioned { value, version } = space.key(name).get_with_author::<Field>().await?;
+            let (author, value) = value.map(|it| (it.author, it.value)).unzip();
+            let line = match (output.json, authors.is_wanted() && value.is_some()) {
+                (true, _) => numbered(output, "version", version, value.as_ref()),
+                (false, true) => output.show_value(value.as_ref()),
+                (false, false) => return output.value(value),
+            };
+            output.line(&match author {
+                Some(author) => authors.add(client, output, line, author),
+                None => line,
+            })?;
             Ok(Exit::found(value.is_some()))
         }
         KeyCommand::Set {
@@ -130,6 +144,7 @@ pub(crate) async fn counter(
 }
 
 pub(crate) async fn log(
+    client: &Client,
     space: &Space,
     command: &LogCommand,
     output: &Output,
@@ -138,18 +153,22 @@ pub(crate) async fn log(
         LogCommand::Append(new) => {
             output.value(Some(space.log(&new.name).append(&new.value).await?.into()))
         }
-        LogCommand::Read { name, from, follow } => {
-            let log = space.log(name);
-            let values = if *follow {
-                log.follow(*from)
-            } else {
-                log.read_from(*from)
+        LogCommand::Read {
+            name,
+            from,
+            follow,
+            authors,
+        } => {
+            let values = space.log(name).read_with_authors(*from, *follow);
+            let line = |(index, Authored { author, value })| {
+                authors.add(
+                    client,
+                    output,
+                    numbered(output, "index", index, Some(&value)),
+                    author,
+                )
             };
-            output
-                .stream(values, |(index, value)| {
-                    numbered(output, "index", index, Some(&value))
-                })
-                .await
+            output.stream(values, line).await
         }
     }
 }

@@ -4,26 +4,30 @@ use std::io::{Read, stdin};
 use std::path::Path;
 
 use bts_client::text::{parse_tuple, parse_tuples};
-use bts_client::{Space, Tuple};
+use bts_client::{Mode, Space, Tuple};
 use indicatif::{ProgressBar, ProgressStyle};
-use tokio::task::JoinSet;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Maximum number of concurrent writes.
-const CONCURRENT: usize = 64;
+/// Number of tuples between two updates of the progress bar.
+const BATCH: usize = 1024;
 
-pub(crate) async fn run(space: &Space, file: &Path, output: &Output) -> Result<Exit, Failure> {
-    let text = read(file)?;
-    let tuples = parse(&text)
+pub(crate) async fn run<M: Mode>(
+    space: &Space<M>,
+    file: &Path,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let text = String::from_utf8(read(file)?).map_err(|_| "it is not UTF-8 text".to_owned());
+    let tuples = text
+        .and_then(|text| parse(&text))
         .map_err(|error| Failure::new(Exit::Usage, format!("{}: {error}", file.display())))?;
     let total = tuples.len();
     let mut loaded = 0;
     let written = write(space, tuples, &mut loaded).await;
     written.map_err(|failure| {
         let message = format!(
-            "{}\n{loaded} of {total} tuples were loaded",
+            "{}\n{loaded} of {total} tuples were loaded, and perhaps some more",
             failure.message
         );
         Failure::new(failure.exit, message)
@@ -35,14 +39,15 @@ pub(crate) async fn run(space: &Space, file: &Path, output: &Output) -> Result<E
     Ok(Exit::Done)
 }
 
-fn read(file: &Path) -> Result<String, Failure> {
-    let text = if file == Path::new("-") {
-        let mut text = String::new();
-        stdin().read_to_string(&mut text).map(|_| text)
+/// Reads a file, or stdin if the name is `-`.
+pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        stdin().read_to_end(&mut bytes).map(|_| bytes)
     } else {
-        std::fs::read_to_string(file)
+        std::fs::read(file)
     };
-    text.map_err(|error| {
+    bytes.map_err(|error| {
         Failure::new(
             Exit::Usage,
             format!("cannot read {}: {error}", file.display()),
@@ -62,26 +67,17 @@ fn parse(text: &str) -> Result<Vec<Tuple>, String> {
     lines.map(tuple).collect()
 }
 
-async fn write(space: &Space, tuples: Vec<Tuple>, loaded: &mut usize) -> Result<(), Failure> {
+async fn write<M: Mode>(
+    space: &Space<M>,
+    tuples: Vec<Tuple>,
+    loaded: &mut usize,
+) -> Result<(), Failure> {
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tuples, {per_sec}, {eta} left");
     let bar = ProgressBar::new(tuples.len() as u64)
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    let mut writing = JoinSet::new();
-    let mut tuples = tuples.into_iter();
-    loop {
-        while writing.len() < CONCURRENT
-            && let Some(tuple) = tuples.next()
-        {
-            let space = space.clone();
-            writing.spawn(async move { space.out(&tuple).await });
-        }
-        match writing.join_next().await {
-            Some(Ok(written)) => written?,
-            Some(Err(error)) => return Err(Failure::new(Exit::Failed, error)),
-            None => break,
-        };
-        *loaded += 1;
-        bar.inc(1);
+    for batch in tuples.chunks(BATCH) {
+        *loaded += space.out_all(batch).await?.len();
+        bar.set_position(*loaded as u64);
     }
     bar.finish_and_clear();
     Ok(())

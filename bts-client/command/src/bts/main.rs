@@ -3,20 +3,22 @@
 
 mod admin;
 mod args;
+mod authors;
 mod dump;
+mod evidence;
 mod exit;
 mod hold;
 mod keys;
 mod load;
 mod manual;
-mod out;
 mod output;
 mod pipe;
 mod process_tree;
 mod progress;
+mod seal;
 mod status;
-mod swap;
 mod tasks;
+mod tuples;
 mod value;
 mod watch;
 
@@ -32,9 +34,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use args::{Args, Command, HeldValue, Hold};
+use evidence::Evidence;
 use exit::{Exit, Failure};
 use output::{Output, Stderr};
-use swap::replacement;
 
 /// Messages cost many small allocations, which are cheaper with mimalloc.
 #[global_allocator]
@@ -60,7 +62,11 @@ fn main() -> ExitCode {
 }
 
 fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    args.check_sealed()?;
     match &args.command {
+        Command::Evidence(Evidence {
+            check: Some(check), ..
+        }) => return evidence::check(check, &args.config, output),
         Command::Busy => {
             bts_bench::busy::run();
             return Ok(Exit::Done);
@@ -94,7 +100,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             };
         }
         let client = match args.command {
-            Command::Status => Client::start(config)?,
+            Command::Status | Command::Evidence(_) => Client::start(config)?,
             _ => Client::connect(config).await?,
         };
         let done = tokio::select! {
@@ -112,28 +118,29 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
     let space = client.space(args.space());
     let space = space.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let space = space.with_size_limit(args.size_limit);
     match &args.command {
-        Command::Out { tuples, ttl } => out::run(&ttl.apply(&space), tuples).await,
-        Command::Rd { template } => output.found(Some(space.rd(template).await?)),
-        Command::Rdp { template } => output.found(space.rdp(template).await?),
-        Command::In { template } => output.found(Some(space.take(template).await?)),
-        Command::Inp { template } => output.found(space.inp(template).await?),
-        Command::Swap(swap) => {
-            let space = swap.ttl.apply(&space);
-            let old = space.swap(&swap.template, replacement(swap)?).await?;
-            output.found(Some(old))
+        Command::Tuples(command) => match &args.sealed {
+            Some(founder) => {
+                let key = space.open_key(authors::resolve(client, founder)?).await?;
+                tuples::run(client, &space.sealed(&key), command, output).await
+            }
+            None if args.raw => tuples::run(client, &space.raw(), command, output).await,
+            None => {
+                tuples::check_not_sealed(&space, command).await?;
+                tuples::run(client, &space, command, output).await
+            }
+        },
+        Command::Seal(command) => {
+            seal::run(client, &space, args.sealed.as_deref(), command, output).await
         }
-        Command::Swapp(swap) => {
-            let space = swap.ttl.apply(&space);
-            output.found(space.swapp(&swap.template, replacement(swap)?).await?)
+        Command::Evidence(options) => {
+            evidence::save(client, options, args.status_timeout(), output).await
         }
-        Command::Load { file } => load::run(&space, file, output).await,
-        Command::Dump { template } => dump::run(&space, template.as_ref(), output).await,
         Command::Tasks(command) => tasks::run(&space, command, output).await,
-        Command::Watch(watch) => watch::run(&space, watch, output).await,
-        Command::Key(command) => keys::key(&space, command, output).await,
+        Command::Key(command) => keys::key(client, &space, command, output).await,
         Command::Counter(command) => keys::counter(&space, command, output).await,
-        Command::Log(command) => keys::log(&space, command, output).await,
+        Command::Log(command) => keys::log(client, &space, command, output).await,
         Command::Lock(lock) => lock.run(&space).await,
         Command::Semaphore {
             name,

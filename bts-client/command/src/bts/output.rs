@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind, Write};
 
 use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
-use bts_client::{Field, ResultStream, Tuple};
+use bts_client::{Error, Field, ResultStream, Tuple};
 
 use crate::exit::{Exit, Failure};
 use crate::{pipe, value};
@@ -14,15 +14,6 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// Prints the result of an operation, and returns the exit code for it.
-    pub(crate) fn found(&self, tuple: Option<Tuple>) -> Result<Exit, Failure> {
-        let Some(tuple) = tuple else {
-            return Ok(Exit::NotFound);
-        };
-        self.line(&self.show(&tuple))?;
-        Ok(Exit::Done)
-    }
-
     /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
     pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
         match &value {
@@ -42,7 +33,14 @@ impl Output {
         loop {
             let item = tokio::select! {
                 biased;
-                item = items.next() => item.transpose()?,
+                item = items.next() => match item {
+                    // One malicious writer must not end the stream.
+                    Some(Err(error @ Error::Undecodable { .. })) => {
+                        self.message(&error.to_string());
+                        continue;
+                    }
+                    item => item.transpose()?,
+                },
                 () = pipe::closed() => None,
             };
             if !item.map_or(Ok(false), |item| self.try_line(&line(item)))? {

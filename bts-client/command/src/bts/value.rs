@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bts_client::text::{parse_tuple, show_tuple, show_tuple_as_json};
-use bts_client::{Field, Space, Tuple};
+use bts_client::{Field, Mode, Space, Tuple};
 
 /// The option that lets written tuples and values expire.
 #[derive(Debug, clap::Args)]
@@ -14,7 +14,7 @@ pub(crate) struct Ttl {
 }
 
 impl Ttl {
-    pub(crate) fn apply(&self, space: &Space) -> Space {
+    pub(crate) fn apply<M: Mode>(&self, space: &Space<M>) -> Space<M> {
         self.ttl
             .map_or_else(|| space.clone(), |ttl| space.with_ttl(ttl))
     }

@@ -1,30 +1,39 @@
 //! `bts watch`: prints the tuples that clients write and take.
 
-use bts_client::{Event, Space, WatchOptions};
+use bts_client::{Authored, Client, Event, Mode, Query, Space, WatchOptions};
 
 use crate::args::Watch;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-pub(crate) async fn run(space: &Space, watch: &Watch, output: &Output) -> Result<Exit, Failure> {
+pub(crate) async fn run<M: Mode>(
+    client: &Client,
+    space: &Space<M>,
+    watch: &Watch,
+    output: &Output,
+) -> Result<Exit, Failure> {
     let options = WatchOptions {
         existing: watch.existing,
         taken: watch.taken,
     };
-    let events = space.watch_with(watch.template.clone(), options).await?;
+    let events = space
+        .watch_with(watch.template.clone().with_author(), options)
+        .await?;
     let line = |event| {
-        let (kind, tuple) = match event {
-            Event::Written(tuple) => ("written", output.show(&tuple)),
-            Event::Taken(tuple) => ("taken", output.show(&tuple)),
+        let (kind, Authored { author, value }) = match event {
+            Event::Written(tuple) => ("written", tuple),
+            Event::Taken(tuple) => ("taken", tuple),
             Event::Missed if output.json => return r#"{"event":"missed"}"#.into(),
             Event::Missed => {
                 return "missed: some events may be missing".into();
             }
         };
-        match output.json {
+        let tuple = output.show(&value);
+        let line = match output.json {
             true => format!(r#"{{"event":"{kind}","tuple":{tuple}}}"#),
             false => format!("{kind} {tuple}"),
-        }
+        };
+        watch.authors.add(client, output, line, author)
     };
     output.stream(events, line).await
 }

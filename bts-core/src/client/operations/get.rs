@@ -78,11 +78,17 @@ impl Get {
                 verified.is_some_and(|verified| step.checked(from, verified).is_some())
             };
             if is_valid {
+                let author = Some(content.author);
                 let content = Some(NewTuple {
                     tuple: content.tuple,
                     attributes: content.attributes,
                 });
-                return KeyVersion { id, hash, content };
+                return KeyVersion {
+                    id,
+                    hash,
+                    author,
+                    content,
+                };
             }
         }
         KeyVersion::unwritten(&self.id)

@@ -1,7 +1,8 @@
-//! Lists all entries that match: those that were present throughout, and some that came or went meanwhile.
+//! Lists one part of the entries that match: those that were present throughout, and some that came or went meanwhile.
+//! A part is a range of the hashes of ids, and is about as long as one page of a correct replica.
 //!
-//! The client requests pages in rounds, until `q` replicas have sent their last page. Otherwise a faulty replica that always has
-//! another page could keep the client busy forever.
+//! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
+//! always has another page could keep the client busy forever.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use crate::client::rtt::straggler_wait;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::Digest;
-use crate::ids::{ReplicaId, RequestId, SpaceName};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName};
 use crate::limits::PAGE_ENTRIES_MAX;
 use crate::message::{Candidate, ClientBody, Refused, Reply, ReplyBody};
 use crate::template::Template;
@@ -22,6 +23,10 @@ use crate::time::Time;
 pub(in crate::client) struct List {
     space: SpaceName,
     template: Template,
+    /// Where the previous part ended.
+    after: Option<Digest>,
+    /// Where this part ends. `None` until `q` replicas have sent their first page.
+    end: Option<End>,
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, Page>,
@@ -36,32 +41,55 @@ pub(in crate::client) struct List {
 enum Page {
     /// The client has requested the page after this hash.
     Asked(RequestId, Option<Digest>),
-    /// The replica has sent all entries up to this hash. The client requests the next page in the next round.
-    Upto(Digest),
-    /// The replica has sent its last page.
-    Done,
+    /// The replica has sent all entries up to this point.
+    Sent(End),
+}
+
+/// The end of a page or of a part.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    /// More entries may follow after this hash.
+    At(Digest),
+    /// No entries follow.
+    Last,
+}
+
+impl End {
+    fn hash(self) -> Option<Digest> {
+        match self {
+            Self::At(hash) => Some(hash),
+            Self::Last => None,
+        }
+    }
 }
 
 impl List {
     /// Asks all replicas for their first page.
-    pub(super) fn begin(step: &mut Step<'_>, space: SpaceName, template: Template) -> Self {
+    pub(super) fn begin(
+        step: &mut Step<'_>,
+        space: SpaceName,
+        template: Template,
+        after: Option<Digest>,
+    ) -> Self {
         let mut list = Self {
             candidates: Candidates::new(space.clone(), template.clone(), false),
             space,
             template,
+            after,
+            end: None,
             pages: BTreeMap::new(),
             refusals: Refusals::default(),
             began: step.now,
             wait_until: None,
         };
         for replica in step.everyone() {
-            list.ask(step, replica, None);
+            list.ask(step, replica, after);
         }
         list
     }
 
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        *self = Self::begin(step, self.space.clone(), self.template.clone());
+        *self = Self::begin(step, self.space.clone(), self.template.clone(), self.after);
     }
 
     pub(super) fn on_reply(
@@ -91,8 +119,8 @@ impl List {
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let wait_until = self.wait_until?;
         if !self.pages.is_empty() {
-            let missing = self.pages.iter().filter(|(_, page)| **page != Page::Done);
-            let mut missing = missing.map(|(replica, _)| *replica);
+            let finished = self.finished();
+            let mut missing = step.everyone().filter(|r| !finished.contains(*r));
             let rtt = &step.shared.rtt;
             if step.now < wait_until && !missing.all(|r| rtt.is_slow(r, step.now)) {
                 wake.at(wait_until);
@@ -104,19 +132,38 @@ impl List {
         if self.candidates.has_unresolved(step) {
             return None;
         }
-        Some(Outcome::Listed(self.candidates.all_present(step, wake)))
+        let found = self.candidates.all_present(step, wake);
+        Some(Outcome::Listed(found, self.end?.hash()))
     }
 
     /// Ignores further pages, and drops entries that were not present throughout.
     fn end_pages(&mut self, step: &mut Step<'_>) {
-        let done = self.pages.iter().filter(|(_, page)| **page == Page::Done);
-        let finished = done.map(|(replica, _)| *replica).collect();
+        let finished = self.finished();
         for page in std::mem::take(&mut self.pages).into_values() {
             if let Page::Asked(request, _) = page {
                 step.close(request);
             }
         }
-        self.candidates.keep_listed(step, finished);
+        // A faulty replica may report entries of other parts, which the client would then return twice.
+        let is_in_range = |hash| self.after < Some(hash) && Some(End::At(hash)) <= self.end;
+        self.candidates.keep_listed(step, finished, is_in_range);
+    }
+
+    /// Returns the replicas that have answered the last request, and how far each has got.
+    fn sent(&self) -> impl Iterator<Item = (ReplicaId, End)> {
+        self.pages.iter().filter_map(|(replica, page)| match page {
+            Page::Sent(end) => Some((*replica, *end)),
+            Page::Asked(..) => None,
+        })
+    }
+
+    /// Returns the replicas that have sent all entries of this part.
+    fn finished(&self) -> ReplicaSet {
+        let has_finished = |(_, sent): &(ReplicaId, End)| self.end.is_some_and(|end| *sent >= end);
+        self.sent()
+            .filter(has_finished)
+            .map(|(replica, _)| replica)
+            .collect()
     }
 
     fn ask(&mut self, step: &mut Step<'_>, replica: ReplicaId, after: Option<Digest>) {
@@ -147,27 +194,26 @@ impl List {
         {
             return;
         }
-        let page = next.map_or(Page::Done, Page::Upto);
-        self.pages.insert(from, page);
-        let done = self.pages.values().filter(|page| **page == Page::Done);
-        if done.count() >= step.size().quorum() && self.wait_until.is_none() {
+        self.pages
+            .insert(from, Page::Sent(next.map_or(End::Last, End::At)));
+        self.begin_round(step);
+        if self.finished().len() >= step.size().quorum() && self.wait_until.is_none() {
             self.wait_until = Some(step.now + straggler_wait(step.now.since(self.began)));
         }
-        self.begin_round(step);
     }
 
     /// Requests the next pages once `q` replicas have answered. So a faulty replica cannot send many more entries than the
     /// correct ones.
     fn begin_round(&mut self, step: &mut Step<'_>) {
-        let pages = self.pages.values();
-        let answered = pages.filter(|page| !matches!(page, Page::Asked(..)));
-        if answered.count() < step.size().quorum() {
+        let mut sent: Vec<_> = self.sent().collect();
+        if sent.len() < step.size().quorum() {
             return;
         }
-        for (replica, page) in self.pages.clone() {
-            if let Page::Upto(place) = page {
-                self.ask(step, replica, Some(place));
-            }
+        // This end lies between those of two correct replicas, so faulty ones can make the part neither tiny nor huge.
+        sent.sort_by_key(|(_, end)| *end);
+        let end = *self.end.get_or_insert(sent[step.size().faults()].1);
+        for (replica, sent) in sent.into_iter().filter(|(_, sent)| *sent < end) {
+            self.ask(step, replica, sent.hash());
         }
     }
 

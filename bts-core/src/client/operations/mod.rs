@@ -81,9 +81,11 @@ impl Operation {
                 wait,
                 with,
             } => Self::Take(Box::new(Take::begin(step, space, template, wait, with))),
-            Op::List { space, template } => {
-                Self::List(Box::new(List::begin(step, space, template)))
-            }
+            Op::List {
+                space,
+                template,
+                after,
+            } => Self::List(Box::new(List::begin(step, space, template, after))),
             Op::Inspect => Self::Inspect(Inspect::begin(step)),
             Op::End { own } => Self::End(EndSessions::begin(step, own)),
             Op::Get { id } => Self::Get(Get::begin(step, id)),

@@ -8,14 +8,13 @@ use super::attempt::{Attempt, AttemptOutcome};
 use super::pending_take::PendingTake;
 use super::read::{Reading, Verdict};
 use super::take_prefetch::TakePrefetch;
-use crate::client::candidates::ChosenEntry;
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::NewTuple;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{EntryId, ReplicaId, SpaceName};
-use crate::message::{ReadMode, Refused, Reply};
+use crate::message::{FoundEntry, ReadMode, Refused, Reply};
 use crate::template::Template;
 
 pub(in crate::client) struct Take {
@@ -34,7 +33,7 @@ enum Stage {
     /// The client looks for an entry.
     Choosing,
     /// The client tries to take this entry.
-    Taking(PendingTake, Box<ChosenEntry>),
+    Taking(PendingTake, Box<FoundEntry>),
     /// The function declined the tuple. The operation checks that the tuple was present.
     Declining(Box<Reading>),
 }
@@ -158,7 +157,7 @@ impl Take {
         matches!(self.with, Some(TakeCallback::Swap(_)))
     }
 
-    fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<ChosenEntry> {
+    fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<FoundEntry> {
         self.reading.candidates.choose(step, &self.refused, wake)
     }
 
@@ -173,14 +172,14 @@ impl Take {
     }
 
     /// Begins to take an entry. Returns an outcome if the operation ends instead.
-    fn try_take(&mut self, step: &mut Step<'_>, choice: ChosenEntry) -> Option<Outcome> {
+    fn try_take(&mut self, step: &mut Step<'_>, choice: FoundEntry) -> Option<Outcome> {
         if let Some(refused) = self.refused.get(&choice.id) {
             return Some(Outcome::Refused(refused.clone()));
         }
         let accepted = match &mut self.with {
             None => Some(None),
-            Some(TakeCallback::Check(accepts)) => accepts(&choice.tuple).then_some(None),
-            Some(TakeCallback::Swap(swap)) => swap(&choice.tuple).map(Some),
+            Some(TakeCallback::Check(accepts)) => accepts(&choice).then_some(None),
+            Some(TakeCallback::Swap(swap)) => swap(&choice).map(Some),
         };
         match accepted {
             Some(replacement) => self.begin_take(step, choice, replacement),
@@ -194,7 +193,7 @@ impl Take {
     fn begin_take(
         &mut self,
         step: &mut Step<'_>,
-        choice: ChosenEntry,
+        choice: FoundEntry,
         replacement: Option<NewTuple>,
     ) -> Option<Outcome> {
         let payload = match step.begin_take(choice.id.clone(), choice.hash, replacement) {
@@ -223,7 +222,7 @@ impl Take {
 
     /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
     /// to the `Read` of a take are only hints (R-4.2a, A9).
-    fn decline(&mut self, step: &mut Step<'_>, choice: &ChosenEntry) {
+    fn decline(&mut self, step: &mut Step<'_>, choice: &FoundEntry) {
         let space = choice.id.space().clone();
         let template = Template::from(choice.tuple.clone());
         let reading = Reading::begin(step, space, template, ReadMode::Rdp);
@@ -262,7 +261,7 @@ impl Take {
         &mut self,
         step: &mut Step<'_>,
         attempt: &Attempt,
-        choice: &ChosenEntry,
+        choice: &FoundEntry,
         at_once: bool,
     ) -> Option<Outcome> {
         if !self.is_cancelled {
@@ -270,13 +269,13 @@ impl Take {
             self.prefetch.on_won(step, rest, attempt, at_once);
         }
         if self.is_swap() {
-            return self.finish(step, Outcome::Swapped(choice.found()));
+            return self.finish(step, Outcome::Swapped(choice.clone()));
         }
         if self.is_cancelled {
-            let out = Op::put_back(choice.found(), choice.attributes.clone());
+            let out = Op::put_back(choice.clone());
             step.shared.background.push(out);
         }
-        let taken = Outcome::Taken(choice.found(), choice.attributes.clone());
+        let taken = Outcome::Taken(choice.clone());
         self.finish(step, taken)
     }
 

@@ -127,7 +127,7 @@ impl TakePrefetch {
         let policy = step.shared.options.configuration.policy();
         let is_usable = template.matches(&replacement.tuple)
             && policy.may_take(me, id.space(), replacement.attributes.as_ref());
-        is_usable.then(|| ReadyEntry::of_replacement(replacement, id, hash, step.everyone()))
+        is_usable.then(|| ReadyEntry::of_replacement(*me, replacement, id, hash, step.everyone()))
     }
 
     /// Offers candidates to all operations of this client.

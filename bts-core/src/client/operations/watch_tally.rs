@@ -16,7 +16,7 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies a change: the hash of its id and tuple, and whether the tuple was taken.
+/// Identifies a change: the hash of its id, author and tuple, and whether the tuple was taken.
 type ChangeId = (Digest, bool);
 
 #[derive(Debug)]
@@ -55,8 +55,8 @@ impl WatchTally {
 
     /// Counts the report of a change.
     pub(super) fn on_change(&mut self, from: ReplicaId, change: TupleChange, now: Time) {
-        let hasher =
-            Hasher::new(Domain::Watched).part(&codec::encode(&(&change.id, &change.tuple)));
+        let written = (&change.id, change.author, &change.tuple);
+        let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
         let id = (hasher.finish(), change.is_taken);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
@@ -206,6 +206,7 @@ mod tests {
         let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
         let change = TupleChange {
+            author: crate::ids::PublicKey([1; 32]),
             id,
             tuple: key::tuple("k", None),
             is_taken: false,

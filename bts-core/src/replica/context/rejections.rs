@@ -4,10 +4,12 @@
 use std::collections::BTreeMap;
 
 use super::Context;
+use crate::consensus::certificate::SealedVote;
+use crate::crypto::sign::{Kind, SignedBytes};
+use crate::evidence::Evidence;
 use crate::ids::{ClientRef, PublicKey, RequestId};
 use crate::invalid::InvalidMessage;
 use crate::message::{Refused, ReplyBody};
-use crate::misbehavior::Evidence;
 use crate::replica::{Event, Principal};
 
 /// Counts of the messages that the replica has rejected since its start.
@@ -19,6 +21,8 @@ pub(in crate::replica) struct Rejections {
     pub(in crate::replica) forged: BTreeMap<PublicKey, u64>,
     /// The number of contradicting statements of each signer.
     pub(in crate::replica) equivocations: BTreeMap<PublicKey, u64>,
+    /// The first evidence against each replica.
+    pub(in crate::replica) evidence: BTreeMap<PublicKey, Evidence>,
 }
 
 impl Context {
@@ -55,16 +59,25 @@ impl Context {
         self.reply(client, request, ReplyBody::Refused(refused));
     }
 
-    /// Counts and reports evidence that a signer is faulty.
-    pub(in crate::replica) fn report_evidence(&mut self, evidence: Evidence) {
-        let accused = match &evidence {
-            Evidence::ContradictingPromises { replica, .. }
-            | Evidence::ContradictingVotes { replica, .. } => {
-                self.options.configuration.key_of(*replica)
-            }
-            Evidence::TwoContents { writer, .. } => Some(*writer),
-        };
-        let Some(accused) = accused else { return };
+    /// Counts and reports two conflicting statements of one signer.
+    pub(in crate::replica) fn report_conflict(&mut self, kind: Kind, signed: [&SignedBytes; 2]) {
+        self.report_evidence(Evidence::new(&self.options.configuration, kind, signed));
+    }
+
+    /// Counts and reports two conflicting votes of one replica.
+    pub(in crate::replica) fn report_rival_votes(&mut self, votes: [SealedVote; 2]) {
+        if let Some(evidence) = Evidence::of_votes(&self.options.configuration, votes) {
+            self.report_evidence(evidence);
+        }
+    }
+
+    fn report_evidence(&mut self, evidence: Evidence) {
+        let accused = evidence.accused();
+        // Reports show evidence to all clients, so the replica keeps none that contains tuples.
+        if evidence.kind != Kind::Entry {
+            let kept = self.rejections.evidence.entry(accused);
+            kept.or_insert_with(|| evidence.clone());
+        }
         *self.rejections.equivocations.entry(accused).or_default() += 1;
         self.effects.report(Event::Equivocation(Box::new(evidence)));
     }

@@ -10,12 +10,11 @@ use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
 use crate::counters;
-use crate::crypto::sign::SignedBytes;
+use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{FetchKey, PeerMessage, Proposal};
-use crate::misbehavior::Evidence;
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
@@ -138,6 +137,9 @@ impl Instances {
                 return false;
             }
         };
+        if let Some(prepared) = promise.prepared() {
+            self.find_rival_votes(ctx, prepared);
+        }
         for take in promise.allowed().values().cloned().collect::<Vec<_>>() {
             let opener = Opener {
                 charged_to: take.client,
@@ -153,12 +155,7 @@ impl Instances {
         let earlier = pending.promises.get(&replica).map(|it| &it.promise);
         match earlier {
             Some(earlier) if earlier.contradicts(&promise) => {
-                let (one, other) = (earlier.signed().clone(), promise.signed().clone());
-                ctx.report_evidence(Evidence::ContradictingPromises {
-                    replica,
-                    one,
-                    other,
-                });
+                ctx.report_conflict(Kind::Promise, [earlier.signed(), promise.signed()]);
             }
             Some(earlier) if earlier.payload().ballot >= promise.payload().ballot => {}
             _ => {

@@ -12,7 +12,6 @@ use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::FetchKey;
-use crate::misbehavior::Evidence;
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::outputs::DurableVote;
@@ -106,12 +105,8 @@ impl Instances {
                 continue;
             };
             let is_in_time = vote.sealed().kind == VoteKind::First && !pending.are_votes_late;
-            if let Some([one, other]) = pending.votes.count(vote) {
-                ctx.report_evidence(Evidence::ContradictingVotes {
-                    replica: from,
-                    one,
-                    other,
-                });
+            if let Some(rivals) = pending.votes.count(vote) {
+                ctx.report_rival_votes(rivals);
             }
             if is_in_time {
                 self.stragglers.on_time(from);
@@ -119,6 +114,14 @@ impl Instances {
             counted.insert(id);
         }
         counted.iter().for_each(|id| self.advance(ctx, id));
+    }
+
+    /// Reports the voters of a certificate that have sent this replica a conflicting vote.
+    pub(in crate::replica) fn find_rival_votes(&self, ctx: &mut Context, shown: &ValidCertificate) {
+        let pending = self.pending.get(&shown.statement().id);
+        for rivals in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
+            ctx.report_rival_votes(rivals);
+        }
     }
 
     /// Notes the Take that the votes decide. Returns false if there is none, or if the Take is not known yet.

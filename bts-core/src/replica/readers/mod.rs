@@ -17,6 +17,7 @@ use crate::limits::{
     ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, SESSIONS_PER_CLIENT_MAX,
     WAITER_OVERHEAD_BYTES,
 };
+use crate::message::Blocked;
 use crate::template::Template;
 use crate::time::{Estimate, Span, Time};
 
@@ -146,6 +147,15 @@ impl Readers {
     /// Returns the number of blocked operations.
     pub(super) fn blocked(&self) -> usize {
         self.waiters.len()
+    }
+
+    /// Lists blocked operations for a report. See [`Waiters::list`].
+    pub(super) fn list_blocked(
+        &self,
+        only: Option<PublicKey>,
+        is_shown: impl Fn(&SpaceName) -> bool,
+    ) -> Vec<Blocked> {
+        self.waiters.list(only, is_shown)
     }
 
     /// Returns the pending pushes to blocked operations.

@@ -143,7 +143,7 @@ impl Readers {
     }
 
     /// Sends one page of all entries that match. If this replica voted for a swap with a matching replacement before the
-    /// request arrived, the first page waits until the swap is decided, because its client may already know that it has won.
+    /// request arrived, the page waits until the swap is decided, because its client may already know that it has won.
     pub(in crate::replica) fn on_list(
         &mut self,
         ctx: &mut Context,
@@ -154,7 +154,7 @@ impl Readers {
     ) {
         let (space, template, after) = (&asked.space, &asked.template, asked.after);
         let swap = undecided_swap(ctx, &from, (space, template, false), asked.arrived);
-        if let Some(id) = swap.filter(|_| after.is_none()) {
+        if let Some(id) = swap {
             return ctx.defer(&id, Deferred::List(from, request, asked), READ_DEFERRED);
         }
         let (entries_max, bytes_max) = {

@@ -10,10 +10,15 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use crate::codec;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
-use crate::limits::{WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
-use crate::message::ReadMode;
+use crate::limits::{REPORTED_BLOCKED_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
+use crate::message::{Blocked, ReadMode};
 use crate::replica::index::{Projections, TemplateIndex};
 use crate::template::Template;
+
+/// A report lists at most this many blocked operations of one client key, so that one key cannot hide the others.
+const REPORTED_PER_KEY_MAX: usize = REPORTED_BLOCKED_MAX / 4;
+/// A report omits longer templates.
+const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
 
 /// Names a blocked operation: its client, and the request that registered it.
 pub(super) type WaiterKey = (ClientRef, RequestId);
@@ -75,6 +80,42 @@ impl Waiters {
 
     pub(super) fn get(&self, key: &WaiterKey) -> Option<&Waiter> {
         self.all.get(key)
+    }
+
+    /// Lists some blocked `rd` and `in` in the spaces that `is_shown` accepts: those of one client key, or of all.
+    pub(super) fn list(
+        &self,
+        only: Option<PublicKey>,
+        is_shown: impl Fn(&SpaceName) -> bool,
+    ) -> Vec<Blocked> {
+        let at = |key, number| {
+            (
+                ClientRef {
+                    key,
+                    session: Session(number),
+                },
+                RequestId(number),
+            )
+        };
+        let [first, last] = [0, u8::MAX].map(|byte| only.unwrap_or(PublicKey([byte; 32])));
+        let mut listed = BTreeMap::<PublicKey, usize>::new();
+        self.all
+            .range(at(first, 0)..=at(last, u64::MAX))
+            .filter(|(_, waiter)| waiter.kind != WaiterKind::Watch && is_shown(&waiter.space))
+            .filter(|((client, _), _)| {
+                let count = listed.entry(client.key).or_default();
+                *count += 1;
+                *count <= REPORTED_PER_KEY_MAX
+            })
+            .take(REPORTED_BLOCKED_MAX)
+            .map(|((client, _), waiter)| Blocked {
+                client: *client,
+                space: waiter.space.clone(),
+                is_take: waiter.kind == WaiterKind::In,
+                template: (codec::encoded_len(&waiter.template) <= REPORTED_TEMPLATE_BYTES_MAX)
+                    .then(|| waiter.template.clone()),
+            })
+            .collect()
     }
 
     /// Returns whether the limit on template shapes lets a client key also wait with this template.

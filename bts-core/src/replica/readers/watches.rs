@@ -98,9 +98,9 @@ fn read_journal(
         if watch.template.matches(&tuple)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
-            let id = item.held.id();
             page.changes.push(TupleChange {
-                id,
+                id: item.held.id(),
+                author: item.held.author(),
                 tuple,
                 is_taken,
             });

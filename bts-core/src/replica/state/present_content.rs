@@ -88,8 +88,8 @@ impl PresentContent {
         }
     }
 
-    /// Returns the client key to which its bytes are charged: its writer, or the client of the swap that wrote it.
-    pub(super) fn charged_key(&self) -> PublicKey {
+    /// Returns the client that wrote the content, by `out` or by a swap. Its bytes are charged to this client.
+    pub(in crate::replica) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().writer,
             Packed::Replacement(_, swap) => swap.take().client,

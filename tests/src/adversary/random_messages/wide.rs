@@ -226,6 +226,7 @@ impl RandomMessages<'_> {
             2 => return keys::replacement(NAME, self.rng),
             _ => Some(Attributes {
                 expiry: Some(Expiry {
+                    parent: self.id().filter(|_| self.rng.once_in(3)).map(Box::new),
                     ttl_ms: self.number(200),
                     written_at_ms: self.number(200),
                 }),
@@ -288,8 +289,10 @@ impl RandomMessages<'_> {
     /// Returns a page that answers a request with the cursor `from`.
     pub(super) fn journal(&mut self, from: Option<Cursor>) -> ReplyBody {
         let changes = self.one_or_several(|random| {
+            let id = random.id()?;
             Some(TupleChange {
-                id: random.id()?,
+                author: *id.origin(),
+                id,
                 tuple: random.tuple(),
                 is_taken: random.rng.once_in(2),
             })

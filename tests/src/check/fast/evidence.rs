@@ -7,10 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::EntryId;
-use bts_core::message::FoundEntry;
 use bts_core::tuple::Tuple;
 
-use super::super::history::{Answer, Effect, Moment, Operation};
+use super::super::history::{Answer, Effect, Moment, Operation, TupleVersion};
 
 /// Never, or not known.
 pub(super) const NEVER: Moment = Moment::MAX;
@@ -23,14 +22,14 @@ pub(super) struct Change<'a> {
     pub(super) operation: &'a Operation,
     /// Whether the answer proves the change.
     pub(super) sure: bool,
-    pub(super) taken: Option<FoundEntry>,
-    pub(super) puts: Vec<FoundEntry>,
+    pub(super) taken: Option<TupleVersion>,
+    pub(super) puts: Vec<TupleVersion>,
 }
 
 /// A content and the evidence about it.
 #[derive(Debug)]
 pub(super) struct Content<'a> {
-    pub(super) found: FoundEntry,
+    pub(super) found: TupleVersion,
     /// The changes that can have written it.
     pub(super) writers: BTreeSet<usize>,
     pub(super) observers: Vec<&'a Operation>,
@@ -78,7 +77,7 @@ impl<'a> Evidence<'a> {
         evidence
     }
 
-    pub(super) fn content(&self, found: &FoundEntry) -> &Content<'a> {
+    pub(super) fn content(&self, found: &TupleVersion) -> &Content<'a> {
         &self.contents[&key(found)]
     }
 
@@ -290,12 +289,12 @@ pub(super) fn is_blind(operation: &Operation) -> bool {
     matches!(operation.answer, Answer::None | Answer::Listed(_))
 }
 
-fn key(found: &FoundEntry) -> (EntryId, Tuple) {
+fn key(found: &TupleVersion) -> (EntryId, Tuple) {
     (found.id.clone(), found.tuple.clone())
 }
 
 fn changes((number, operation): (usize, &Operation)) -> Vec<Change<'_>> {
-    let change = |sure, taken: Option<&FoundEntry>, puts: &[FoundEntry]| Change {
+    let change = |sure, taken: Option<&TupleVersion>, puts: &[TupleVersion]| Change {
         number,
         operation,
         sure,

@@ -5,10 +5,8 @@ mod planted;
 mod right;
 mod twin;
 
-use bts_core::message::FoundEntry;
-
 use super::fast;
-use super::history::{Answer, Call, Effect, Operation};
+use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use super::linearize::{self, Verdict};
 use crate::kit::rng::Rng;
 use planted::{FAULTS, shake};
@@ -240,7 +238,7 @@ fn check_half_a_swap_is_a_violation() {
 #[test]
 fn check_contents_of_one_id_are_removed_together() {
     let (one, other) = (found(1, "a"), found(1, "b"));
-    let ghost = |content: &FoundEntry| {
+    let ghost = |content: &TupleVersion| {
         op(
             0,
             None,

@@ -3,9 +3,7 @@
 
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
 
-use bts_core::message::FoundEntry;
-
-use super::super::history::{Answer, Call, Effect, Operation};
+use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use super::right::{all, found, op, tuple};
 use crate::kit::rng::Rng;
 
@@ -74,7 +72,7 @@ fn some<T>(
     Some(all.swap_remove(chosen))
 }
 
-fn written(operation: &Operation) -> Option<FoundEntry> {
+fn written(operation: &Operation) -> Option<TupleVersion> {
     let is_out = matches!(operation.answer, Answer::Written(_));
     is_out.then(|| operation.written().remove(0))
 }
@@ -233,7 +231,7 @@ fn miss_what_is_there(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()>
 fn miss_what_hands_over(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let end = end_of(history) + rng.below(9);
     let [first, second] = [found(901, "a"), found(902, "b")];
-    let write = |at, new: &FoundEntry| {
+    let write = |at, new: &TupleVersion| {
         let out = Answer::Written(new.id.clone());
         op(at, Some(at + 1), Call::Out(new.tuple.clone()), out)
     };
@@ -258,7 +256,7 @@ fn miss_what_hands_over(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<(
 fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let end = end_of(history) + rng.below(9);
     let old = found(901, "old");
-    let new = FoundEntry {
+    let new = TupleVersion {
         tuple: tuple("new"),
         ..child(&old)
     };
@@ -283,7 +281,7 @@ fn leave_out_of_a_listing(rng: &mut Rng, history: &mut Vec<Operation>) -> Option
 }
 
 /// Returns the operation if it took this entry, or may have.
-fn takes<'a>(operation: &'a Operation, content: &FoundEntry) -> Option<&'a Operation> {
+fn takes<'a>(operation: &'a Operation, content: &TupleVersion) -> Option<&'a Operation> {
     let sure = operation
         .taken()
         .is_some_and(|taken| taken.id == content.id);
@@ -295,14 +293,14 @@ fn takes<'a>(operation: &'a Operation, content: &FoundEntry) -> Option<&'a Opera
 }
 
 /// Returns the replacement of a swap of this entry. No other entry in these histories has its tuple.
-fn child(origin: &FoundEntry) -> FoundEntry {
-    FoundEntry {
+fn child(origin: &TupleVersion) -> TupleVersion {
+    TupleVersion {
         id: origin.id.at(origin.id.version() + 7),
         tuple: tuple("child"),
     }
 }
 
-fn text_of(found: &FoundEntry) -> String {
+fn text_of(found: &TupleVersion) -> String {
     match found.tuple.fields() {
         [bts_core::tuple::Field::Text(text)] => text.clone(),
         other => unreachable!("{other:?} is not written here"),

@@ -1,11 +1,10 @@
 //! Histories that are correct by construction. Each operation has an interval around its moment, and some have no answer.
 
 use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
-use bts_core::message::FoundEntry;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 
-use super::super::history::{Answer, Call, Effect, Operation};
+use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use crate::kit::rng::Rng;
 
 #[derive(Clone, Copy)]
@@ -30,7 +29,7 @@ impl HistoryShape {
 }
 
 pub(super) fn right(rng: &mut Rng, style: HistoryShape) -> Vec<Operation> {
-    let mut bag: Vec<FoundEntry> = Vec::new();
+    let mut bag: Vec<TupleVersion> = Vec::new();
     let acts = 1..=style.length;
     acts.map(|at| {
         let hidden = match rng.chance(300) {
@@ -65,11 +64,11 @@ impl Action {
     fn may(&self, rng: &mut Rng) -> Vec<Effect> {
         let mut may: Vec<_> = self.effect.iter().cloned().collect();
         if let (Some(Effect::Replace(taken, puts)), true) = (&self.effect, rng.chance(300)) {
-            let other = FoundEntry {
+            let other = TupleVersion {
                 id: found(rng.below(9), "a").id,
                 tuple: taken.tuple.clone(),
             };
-            let moved = |replacement: &FoundEntry| FoundEntry {
+            let moved = |replacement: &TupleVersion| TupleVersion {
                 id: other.id.at(replacement.id.version()),
                 tuple: replacement.tuple.clone(),
             };
@@ -83,8 +82,8 @@ impl Action {
 }
 
 fn act(
-    bag: &mut Vec<FoundEntry>,
-    hidden: &[FoundEntry],
+    bag: &mut Vec<TupleVersion>,
+    hidden: &[TupleVersion],
     rng: &mut Rng,
     seq: u64,
     lists: bool,
@@ -94,7 +93,7 @@ fn act(
     } else {
         only(key(rng))
     };
-    let finds = |c: &&FoundEntry| template.matches(&c.tuple) && !hidden.contains(c);
+    let finds = |c: &&TupleVersion| template.matches(&c.tuple) && !hidden.contains(c);
     let mut matching = bag.iter().filter(finds);
     let count = matching.clone().count();
     let chosen = matching.nth(rng.index(count.max(1))).cloned();
@@ -124,10 +123,10 @@ fn act(
 
 /// Returns a take, a swap with no, one or two replacements, or a swap that declines the entry.
 fn take(
-    bag: &mut Vec<FoundEntry>,
+    bag: &mut Vec<TupleVersion>,
     rng: &mut Rng,
     template: Template,
-    chosen: Option<FoundEntry>,
+    chosen: Option<TupleVersion>,
 ) -> Action {
     let Some(taken) = chosen else {
         return Action {
@@ -153,7 +152,7 @@ fn take(
         };
     }
     let puts: Vec<_> = (0..rng.below(3))
-        .map(|index| FoundEntry {
+        .map(|index| TupleVersion {
             id: taken.id.at(4 * taken.id.version() + 1 + index),
             tuple: tuple(key(rng)),
         })
@@ -188,15 +187,15 @@ pub(super) fn tuple(key: &str) -> Tuple {
     Tuple(vec![key.into()])
 }
 
-pub(super) fn found(seq: u64, key: &str) -> FoundEntry {
-    FoundEntry {
+pub(super) fn found(seq: u64, key: &str) -> TupleVersion {
+    TupleVersion {
         id: EntryId::written(space(), PublicKey([7; 32]), Session(1), Seq(seq)),
         tuple: tuple(key),
     }
 }
 
-pub(super) fn replacement(seq: u64, key: &str) -> FoundEntry {
-    FoundEntry {
+pub(super) fn replacement(seq: u64, key: &str) -> TupleVersion {
+    TupleVersion {
         id: found(seq, key).id.next(),
         tuple: tuple(key),
     }

@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::EntryId;
-use bts_core::message::FoundEntry;
 
-use super::super::history::{Answer, Call, Effect, Operation};
+use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 
 /// The entries that are present, and the ids that were taken and cannot come back.
 #[derive(Clone, Default)]
 struct SpaceState {
-    there: Vec<FoundEntry>,
+    there: Vec<TupleVersion>,
     gone: BTreeSet<EntryId>,
 }
 
@@ -18,12 +17,12 @@ struct SpaceState {
 enum Item<'a> {
     All(&'a Operation),
     /// Whether a listing contains this content.
-    Listed(&'a Operation, &'a FoundEntry, bool),
+    Listed(&'a Operation, &'a TupleVersion, bool),
 }
 
 /// Returns whether some order explains all answers.
 pub(super) fn any_order(history: &[Operation]) -> bool {
-    let mut contents: Vec<FoundEntry> = Vec::new();
+    let mut contents: Vec<TupleVersion> = Vec::new();
     for operation in history {
         let effects = operation.possible().iter().flat_map(|effect| match effect {
             Effect::Write(new) => vec![new.clone()],
@@ -32,7 +31,7 @@ pub(super) fn any_order(history: &[Operation]) -> bool {
         let seen = operation.seen().iter().cloned();
         contents.extend(operation.written().into_iter().chain(seen).chain(effects));
     }
-    let unique = |(i, c): (usize, &FoundEntry)| (!contents[..i].contains(c)).then(|| c.clone());
+    let unique = |(i, c): (usize, &TupleVersion)| (!contents[..i].contains(c)).then(|| c.clone());
     let contents: Vec<_> = contents.iter().enumerate().filter_map(unique).collect();
     let items: Vec<_> = history.iter().flat_map(|o| items(o, &contents)).collect();
     extend(
@@ -42,14 +41,14 @@ pub(super) fn any_order(history: &[Operation]) -> bool {
     )
 }
 
-fn items<'a>(operation: &'a Operation, contents: &'a [FoundEntry]) -> Vec<Item<'a>> {
+fn items<'a>(operation: &'a Operation, contents: &'a [TupleVersion]) -> Vec<Item<'a>> {
     let Answer::Listed(all) = &operation.answer else {
         return vec![Item::All(operation)];
     };
     let matching = contents
         .iter()
         .filter(|c| operation.finds(c) || all.contains(c));
-    let item = |content: &'a FoundEntry| Item::Listed(operation, content, all.contains(content));
+    let item = |content: &'a TupleVersion| Item::Listed(operation, content, all.contains(content));
     matching.map(item).collect()
 }
 
@@ -97,7 +96,7 @@ fn outcomes(item: Item<'_>, bag: &SpaceState) -> Vec<SpaceState> {
         }
     };
     let template = operation.template();
-    let matches = |content: &FoundEntry| template.is_none_or(|t| t.matches(&content.tuple));
+    let matches = |content: &TupleVersion| template.is_none_or(|t| t.matches(&content.tuple));
     match (&operation.call, &operation.answer) {
         (_, Answer::Written(_)) => bag.write(&operation.written()[0]),
         (Call::Take(_), Answer::Found(taken)) if matches(taken) => bag.replace(taken, &[]),
@@ -121,7 +120,7 @@ fn outcomes(item: Item<'_>, bag: &SpaceState) -> Vec<SpaceState> {
 }
 
 impl SpaceState {
-    fn write(&self, new: &FoundEntry) -> Vec<Self> {
+    fn write(&self, new: &TupleVersion) -> Vec<Self> {
         let mut after = self.clone();
         if self.gone.contains(&new.id) {
             return Vec::new();
@@ -132,7 +131,7 @@ impl SpaceState {
         vec![after]
     }
 
-    fn replace(&self, taken: &FoundEntry, puts: &[FoundEntry]) -> Vec<Self> {
+    fn replace(&self, taken: &TupleVersion, puts: &[TupleVersion]) -> Vec<Self> {
         if !self.there.contains(taken) {
             return Vec::new();
         }

@@ -140,7 +140,7 @@ pub(crate) async fn run(
         Command::Work {
             queue: name,
             options,
-        } => work::run(queue(name), options, output).await,
+        } => work::run(queue(name), options, space.size_limit(), output).await,
         Command::Results { queue: name, count } => results::run(&queue(name), *count, output).await,
         Command::Push {
             queue: name,

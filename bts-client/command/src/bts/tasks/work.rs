@@ -24,14 +24,13 @@ use crate::process_tree::ProcessTree;
 
 /// If a program fails, the error contains this many bytes from the end of its standard error.
 const ERROR_BYTES: usize = 400;
-/// Maximum size of a result. Longer ones do not fit into a tuple.
-const RESULT_BYTES_MAX: usize = 64 * 1024;
 /// How long to keep reading after the program has exited. Daemons that it started may keep its output open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(
     queue: Queue,
     work: &WorkOptions,
+    size_limit: u64,
     output: &Output,
 ) -> Result<Exit, Failure> {
     let program: Arc<[String]> = work.program.clone().into();
@@ -47,7 +46,7 @@ pub(super) async fn run(
         let (program, bar) = (Arc::clone(&program), Arc::clone(&running));
         async move {
             bar.change(&bar.running, 1);
-            let result = execute(&program, task).await;
+            let result = execute(&program, task, size_limit).await;
             bar.change(&bar.running, u64::MAX);
             bar.change(
                 if result.is_ok() {
@@ -108,7 +107,7 @@ fn check(program: &[String]) -> Result<(), Failure> {
 }
 
 /// Runs the program once. The error says how it ended, and what it last wrote to its standard error.
-async fn execute(program: &[String], task: Field) -> Result<Field, String> {
+async fn execute(program: &[String], task: Field, size_limit: u64) -> Result<Field, String> {
     let mut command = Command::new(&program[0]);
     command
         .args(&program[1..])
@@ -123,7 +122,8 @@ async fn execute(program: &[String], task: Field) -> Result<Field, String> {
     let has_exited = watch::Sender::new(false);
     let ended = tokio::try_join!(
         write(input, task),
-        read(output, &has_exited, |bytes| bytes.len() <= RESULT_BYTES_MAX),
+        read(output, &has_exited, |bytes| bytes.len() as u64
+            <= size_limit),
         read(errors, &has_exited, |bytes| {
             let excess = bytes.len().saturating_sub(ERROR_BYTES);
             bytes.drain(..excess);
@@ -139,8 +139,10 @@ async fn execute(program: &[String], task: Field) -> Result<Field, String> {
     );
     let ((), output, errors, status) = ended.map_err(|error| error.to_string())?;
     // Checked before the status: the program usually fails too, because nobody reads the rest of its output.
-    if output.len() > RESULT_BYTES_MAX {
-        return Err("the result is larger than 64 KiB".into());
+    if output.len() as u64 > size_limit {
+        return Err(format!(
+            "the result is larger than {size_limit} bytes: raise --size-limit"
+        ));
     }
     match status.success() {
         true => Ok(field(output)),

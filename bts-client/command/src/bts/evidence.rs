@@ -1,0 +1,100 @@
+//! `bts evidence`: saves evidence against replicas that have lied, and checks it without a connection.
+
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bts_client::evidence::{Cluster, Proof};
+use bts_client::{Client, Config};
+use bts_link::hex;
+use clap::Subcommand;
+
+use crate::exit::{Exit, Failure};
+use crate::load::read;
+use crate::output::Output;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Evidence {
+    /// The file to which the evidence is appended
+    #[arg(long, short, value_name = "FILE", default_value = "evidence.txt")]
+    output: PathBuf,
+    #[command(subcommand)]
+    pub(crate) check: Option<Check>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Check {
+    /// Verify saved evidence. This needs neither a connection nor a certificate
+    Check {
+        /// The file that `bts evidence` has written (- is stdin)
+        file: PathBuf,
+        /// The cluster file, which has the public keys of the replicas [default: that of the client's settings, or cluster.toml]
+        #[arg(long, value_name = "FILE")]
+        cluster: Option<PathBuf>,
+    },
+}
+
+pub(crate) async fn save(
+    client: &Client,
+    options: &Evidence,
+    within: Duration,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let proofs = client.evidence(within).await?;
+    if proofs.is_empty() {
+        output.message("the replicas that answered have no evidence against any replica");
+        return Ok(Exit::NotFound);
+    }
+    let (text, path): (String, _) = (
+        proofs.iter().map(Proof::to_text).collect(),
+        options.output.display(),
+    );
+    // The file may have older evidence, which the replicas have forgotten.
+    let file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .open(&options.output);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(|error| Failure::new(Exit::Usage, format!("cannot write {path}: {error}")))?;
+    print(&proofs, output)?;
+    output.message(&format!(
+        "saved in {path}; anybody can verify it with `bts evidence check {path}`"
+    ));
+    Ok(Exit::Done)
+}
+
+pub(crate) fn check(
+    Check::Check { file, cluster }: &Check,
+    settings: &Path,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let cluster = match (cluster, Config::load(settings)) {
+        (Some(file), _) => Cluster::load(file),
+        (None, Ok(config)) => Ok(config.cluster().clone()),
+        (None, Err(_)) => Cluster::load(Path::new("cluster.toml")),
+    };
+    let cluster = cluster.map_err(|error| {
+        Failure::new(
+            Exit::Usage,
+            format!("{error}\nname the cluster file with --cluster"),
+        )
+    })?;
+    let proofs = Proof::check(&String::from_utf8_lossy(&read(file)?), &cluster);
+    let proofs = proofs
+        .map_err(|error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display())))?;
+    print(&proofs, output)?;
+    Ok(Exit::Done)
+}
+
+fn print(proofs: &[Proof], output: &Output) -> Result<(), Failure> {
+    proofs.iter().try_for_each(|proof| {
+        let (replica, key, proven) = (proof.replica(), hex(&proof.key().0), proof.to_string());
+        output.line(&match output.json {
+            true => {
+                serde_json::json!({ "replica": replica, "key": key, "proven": proven }).to_string()
+            }
+            false => format!("proven: {proven}"),
+        })
+    })
+}

@@ -1,0 +1,124 @@
+//! `bts seal`: creates the key of a sealed space, and changes its members.
+
+use bts_client::seal::{Protection, SpaceKey};
+use bts_client::{Client, PublicKey, Space};
+use bts_link::hex;
+use clap::Subcommand;
+
+use crate::authors::{self, name_of, resolve};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+pub(crate) const EXAMPLE: &str = r#"A client is given by its name in the cluster file, its certificate file, or its public key.
+
+Example, with alice as the founder:
+  bts --space payroll seal create --fields open,matchable,secret bob
+  bts --space payroll --sealed alice out '("salary", "carol", 5200)'
+  bts --space payroll --sealed alice rdp '("salary", "carol", int)'
+  bts --space payroll --sealed alice seal replace --remove bob"#;
+
+const PROTECTIONS: [(&str, Protection); 3] = [
+    ("open", Protection::Open),
+    ("matchable", Protection::Matchable),
+    ("secret", Protection::Secret),
+];
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SealCommand {
+    /// Create a key for the space. This client becomes its founder, and a member
+    Create {
+        /// What replicas see of the first fields: `open` (the value), `matchable` (a keyed hash) or `secret` (only type and
+        /// length). All further fields are secret
+        #[arg(long, required = true, value_delimiter = ',', value_name = "PROTECTION", value_parser = protection)]
+        fields: Vec<Protection>,
+        /// The other members
+        #[arg(value_name = "CLIENT")]
+        members: Vec<String>,
+    },
+    /// Replace the key, and add or remove members. Removed members cannot read the tuples that are written afterwards
+    Replace {
+        /// A new member. It can also read the existing tuples
+        #[arg(long, value_name = "CLIENT")]
+        add: Vec<String>,
+        /// A member that leaves
+        #[arg(long, value_name = "CLIENT")]
+        remove: Vec<String>,
+    },
+    /// Print the protection of the fields, and the members
+    Show,
+}
+
+pub(crate) async fn run(
+    client: &Client,
+    space: &Space,
+    founder: Option<&str>,
+    command: &SealCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let keys = |clients: &[String]| -> Result<Vec<PublicKey>, Failure> {
+        clients.iter().map(|it| resolve(client, it)).collect()
+    };
+    let open = async || {
+        let missing = || {
+            Failure::new(
+                Exit::Usage,
+                "name the client that has created the key with --sealed FOUNDER",
+            )
+        };
+        Ok::<_, Failure>(
+            space
+                .open_key(resolve(client, founder.ok_or_else(missing)?)?)
+                .await?,
+        )
+    };
+    let key = match command {
+        SealCommand::Create { fields, members } => {
+            space.create_key(fields, &keys(members)?).await?
+        }
+        SealCommand::Replace { add, remove } => {
+            let key = open().await?;
+            key.replace(&keys(add)?, &keys(remove)?).await?;
+            key
+        }
+        SealCommand::Show => open().await?,
+    };
+    print(client, &key, output).await
+}
+
+async fn print(client: &Client, key: &SpaceKey, output: &Output) -> Result<Exit, Failure> {
+    let name = |protection| {
+        PROTECTIONS
+            .iter()
+            .find(|(_, it)| *it == protection)
+            .map(|(name, _)| *name)
+    };
+    let fields: Vec<_> = key.layout().into_iter().filter_map(name).collect();
+    let members = key.members().await?.into_iter();
+    if output.json {
+        let members: Vec<_> = members.map(|key| authors::json(client, key)).collect();
+        output.line(&serde_json::json!({ "fields": fields, "members": members }).to_string())?;
+        return Ok(Exit::Done);
+    }
+    let member = |key: PublicKey| {
+        format!(
+            "member {}, key {}",
+            name_of(client, key).unwrap_or_else(|| "without a name".into()),
+            hex(&key.0)
+        )
+    };
+    let mut lines: Vec<_> = members.map(member).collect();
+    lines.sort();
+    output.line(&format!(
+        "fields {}\n{}",
+        fields.join(","),
+        lines.join("\n")
+    ))?;
+    Ok(Exit::Done)
+}
+
+fn protection(text: &str) -> Result<Protection, &'static str> {
+    let found = PROTECTIONS.iter().find(|(name, _)| *name == text);
+    found
+        .map(|(_, protection)| *protection)
+        .ok_or("expected open, matchable or secret")
+}

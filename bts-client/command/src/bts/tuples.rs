@@ -1,0 +1,177 @@
+//! The commands that write, read and take tuples.
+
+use std::io::{IsTerminal, Write, stdout};
+
+use bts_client::{Authored, Client, Error, Field, Mode, Query, Space, Tuple};
+
+use crate::args::{Read, Swap, TupleCommand};
+use crate::authors::ShowAuthors;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::{dump, load, watch};
+
+pub(crate) async fn run<M: Mode>(
+    client: &Client,
+    space: &Space<M>,
+    command: &TupleCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let printer = Printer { client, output };
+    match command {
+        TupleCommand::Out { tuples, file, ttl } => {
+            let (space, last) = (
+                ttl.apply(space),
+                file.as_deref().map(load::read).transpose()?,
+            );
+            for mut tuple in tuples.iter().cloned() {
+                tuple.0.extend(last.clone().map(Field::Bytes));
+                space.out(tuple).await?;
+            }
+            Ok(Exit::Done)
+        }
+        TupleCommand::Rd(read) => printer.found(read, &[space.rd(query(read)?).await?]),
+        TupleCommand::Rdp { read, all: false } => {
+            printer.found(read, space.rdp(query(read)?).await?.as_slice())
+        }
+        TupleCommand::Rdp { read, all: true } => {
+            let is_found = std::cell::Cell::new(false);
+            let line = |found| {
+                is_found.set(true);
+                printer.line(read.authors, &found)
+            };
+            output
+                .stream(space.rd_all_stream(query(read)?), line)
+                .await?;
+            Ok(Exit::found(is_found.get()))
+        }
+        TupleCommand::In(read) => printer.take(space, read, true).await,
+        TupleCommand::Inp { read, up_to } if up_to.get() == 1 => {
+            printer.take(space, read, false).await
+        }
+        // If printing fails, the error message contains the tuples.
+        TupleCommand::Inp { read, up_to } => {
+            printer.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
+        }
+        TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
+            let (space, query) = (swap.ttl.apply(space), (&swap.template).with_author());
+            let old = match command {
+                TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
+                _ => space.swapp(query, replacement(swap)?).await?,
+            };
+            printer.lines(swap.authors, old.as_slice())
+        }
+        TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
+        TupleCommand::Purge { template } => output.value(Some(space.purge(template).await?.into())),
+        TupleCommand::Load { file } => load::run(space, file, output).await,
+        TupleCommand::Dump { template } => dump::run(space, template.as_ref(), output).await,
+        TupleCommand::Watch(options) => watch::run(client, space, options, output).await,
+    }
+}
+
+/// Refuses to write unencrypted tuples into a sealed space, or to make a backup of it that nobody could restore.
+pub(crate) async fn check_not_sealed(space: &Space, command: &TupleCommand) -> Result<(), Failure> {
+    use TupleCommand::{Dump, Load, Out, Swap, Swapp};
+    if !matches!(
+        command,
+        Out { .. } | Load { .. } | Swap(_) | Swapp(_) | Dump { .. }
+    ) {
+        return Ok(());
+    }
+    match space.is_sealed().await {
+        // A client may have the right to write, but not to read.
+        Ok(false) | Err(Error::Refused { .. }) => Ok(()),
+        Ok(true) => {
+            let name = space.name();
+            let message = format!(
+                "the space {name} is sealed: pass --sealed FOUNDER, or --raw to bypass the encryption"
+            );
+            Err(Failure::new(Exit::Usage, message))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+struct Printer<'a> {
+    client: &'a Client,
+    output: &'a Output,
+}
+
+impl Printer<'_> {
+    /// Takes a tuple and prints it.
+    async fn take<M: Mode>(
+        &self,
+        space: &Space<M>,
+        read: &Read,
+        wait: bool,
+    ) -> Result<Exit, Failure> {
+        let print = |found| match self.found(read, &[found]) {
+            // The error message cannot contain a large field, so the tuple goes back.
+            Err(failure) if read.field.is_some() => Err(failure),
+            printed => Ok(printed),
+        };
+        let printed = space.take_and_consume(query(read)?, wait, print).await?;
+        printed.map_or(Ok(Exit::NotFound), |printed| printed?)
+    }
+
+    fn found(&self, read: &Read, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
+        let Some((position, found)) = read.field.zip(found.first()) else {
+            return self.lines(read.authors, found);
+        };
+        let field = &found.value.0[position];
+        let bytes = match field {
+            _ if self.output.json || stdout().is_terminal() => None,
+            Field::Text(text) => Some(text.as_bytes()),
+            Field::Bytes(bytes) => Some(&bytes[..]),
+            Field::Int(_) | Field::Float(_) | Field::Bool(_) => None,
+        };
+        let Some(bytes) = bytes else {
+            return self.output.value(Some(field.clone()));
+        };
+        let written = stdout().write_all(bytes).and_then(|()| stdout().flush());
+        written
+            .map(|()| Exit::Done)
+            .map_err(|error| Failure::new(Exit::Failed, format!("cannot print the field: {error}")))
+    }
+
+    fn lines(&self, authors: ShowAuthors, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
+        let lines: Vec<_> = found.iter().map(|it| self.line(authors, it)).collect();
+        if !lines.is_empty() {
+            self.output.line(&lines.join("\n"))?;
+        }
+        Ok(Exit::found(!lines.is_empty()))
+    }
+
+    fn line(&self, authors: ShowAuthors, found: &Authored<Tuple>) -> String {
+        let line = match self.output.show(&found.value) {
+            tuple if self.output.json && authors.is_wanted() => format!(r#"{{"tuple":{tuple}}}"#),
+            tuple => tuple,
+        };
+        authors.add(self.client, self.output, line, found.author)
+    }
+}
+
+/// Returns the query of a read. Matching tuples are as long as the template, so this can check `--field` before anything is taken.
+fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Failure> {
+    let arity = read.template.arity();
+    if let Some(position) = read.field.filter(|position| *position >= arity) {
+        let message = format!(
+            "there is no field {position}: the template has {arity} fields, counted from 0"
+        );
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    Ok(read.template.clone().with_author())
+}
+
+/// Returns the function that computes the new tuple from the old one. Fails if it refers to fields that the old one does not have.
+fn replacement(
+    swap: &Swap,
+) -> Result<impl FnMut(Authored<Tuple>) -> Tuple + Send + use<>, Failure> {
+    let checked = swap.replacement.check(swap.template.arity());
+    checked.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let replacement = swap.replacement.clone();
+    Ok(move |old: Authored<Tuple>| {
+        replacement
+            .fill(&old.value)
+            .expect("the fields were checked")
+    })
+}

@@ -1,0 +1,231 @@
+//! Operations on many tuples at once.
+
+use std::future::ready;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bts_core::client::{Op, Outcome};
+use bts_core::ids::EntryId;
+use bts_core::message::FoundEntry;
+use futures_util::stream::{self, FuturesUnordered};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use serde::Serialize;
+
+use crate::call::Ended;
+use crate::convert::read;
+use crate::error::Error;
+use crate::large::{large_bytes, placeholder};
+use crate::reference::referenced_bytes;
+use crate::space::{Mode, Space};
+use crate::stream::ResultStream;
+use crate::template::{Query, Template};
+use crate::tuple::to_tuple;
+
+/// Number of tuples that `out_all` writes at the same time. They share signatures and writes to the disks.
+const CONCURRENT_WRITES: usize = 128;
+/// Number of tuples that `take_up_to` takes at the same time.
+const CONCURRENT_TAKES: usize = 16;
+
+impl<M: Mode> Space<M> {
+    /// Writes many tuples, much faster than one after the other. Returns their ids, in the same order.
+    ///
+    /// The tuples appear one by one, in any order. After an error, some of them may be in the space.
+    ///
+    /// ```
+    /// use bts_client::template;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// space.out_all((0..100).map(|number| ("job", number))).await?;
+    /// assert_eq!(space.take_up_to(30, template!["job", ?u64]).await?.len(), 30);
+    /// assert_eq!(space.count(template!["job", _]).await?, 70);
+    /// # Ok(()) }
+    /// ```
+    pub async fn out_all<T: Serialize>(
+        &self,
+        tuples: impl IntoIterator<Item = T>,
+    ) -> Result<Vec<EntryId>, Error> {
+        let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
+        for tuple in tuples {
+            writing.push_back(self.encode_and_write(self.options.apply(to_tuple(&tuple)?)));
+            if writing.len() == CONCURRENT_WRITES {
+                ids.extend(writing.try_next().await?);
+            }
+        }
+        ids.extend(writing.try_collect::<Vec<_>>().await?);
+        Ok(ids)
+    }
+
+    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant, or
+    /// if a take failed, or if the tuples exceed the [size limit](Self::with_size_limit).
+    /// It returns an error only if it has taken nothing, so no error loses a tuple.
+    ///
+    /// Each tuple is taken on its own. If the process crashes during the call, up to `limit` tuples may be lost.
+    pub async fn take_up_to<Q: Query>(
+        &self,
+        limit: usize,
+        query: Q,
+    ) -> Result<Vec<Q::Found>, Error> {
+        let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
+        let (mut wanted, mut size, mut error) = (limit, 0, None);
+        loop {
+            while wanted > 0 && taking.len() < CONCURRENT_TAKES {
+                taking.push(self.take_one::<Q>(query.template(), false));
+                wanted -= 1;
+            }
+            match taking.next().await {
+                Some(Ok(Some(tuple))) => {
+                    size += tuple.large_bytes();
+                    wanted = if size > self.size_limit { 0 } else { wanted };
+                    taken.push(tuple);
+                }
+                Some(Ok(None)) => wanted = 0,
+                Some(Err(failed)) => (wanted, error) = (0, Some(failed)),
+                None => break,
+            }
+        }
+        match error.filter(|_| taken.is_empty()) {
+            Some(error) => Err(error),
+            None => taken.into_iter().map(|it| read::<Q>(it.keep())).collect(),
+        }
+    }
+
+    /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
+    /// taken during the call. If a tuple is swapped meanwhile, it may contain the old and the new one, or neither.
+    pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
+        let (mut all, mut found, mut size) =
+            (pin!(self.list_and_decode(query.template())), Vec::new(), 0);
+        while let Some(next) = all.try_next().await? {
+            size += large_bytes(&next.tuple);
+            if size > self.size_limit {
+                let reason =
+                    "the large tuples together exceed the size limit: read them as a stream".into();
+                return Err(Error::Undecodable {
+                    author: next.author,
+                    reason,
+                });
+            }
+            found.push(next);
+        }
+        found.into_iter().map(read::<Q>).collect()
+    }
+
+    /// Reads the same tuples as [`rd_all`](Self::rd_all), but keeps only a few hundred of them in memory. The client requests
+    /// further tuples while the program reads the stream. The deadline applies to each request.
+    ///
+    /// ```
+    /// use bts_client::template;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// space.out_all((1..=300).map(|number| ("weight", number))).await?;
+    /// let (mut weights, mut sum) = (space.rd_all_stream(template!["weight", ?u64]), 0);
+    /// while let Some((_, weight)) = weights.next().await.transpose()? {
+    ///     sum += weight;
+    /// }
+    /// assert_eq!(sum, 45_150);
+    /// # Ok(()) }
+    /// ```
+    pub fn rd_all_stream<Q: Query + 'static>(&self, query: Q) -> ResultStream<Q::Found> {
+        ResultStream::new(
+            self.list_and_decode(query.template())
+                .map(|found| read::<Q>(found?)),
+        )
+    }
+
+    /// Counts the tuples that [`rd_all`](Self::rd_all) would return, including those that this client cannot convert or decode.
+    /// Faulty replicas cannot change the result, because the client checks each tuple. So the time grows with the count.
+    pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
+        let mut all = pin!(self.list(self.encode_template(&query.template())?));
+        let mut count = 0;
+        while all.try_next().await?.is_some() {
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Removes the matching tuples that cause [`Error::Undecodable`], and returns their number. Leaves tuples that only exceed
+    /// the size limit. This reads all matching tuples.
+    pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
+        let (template, mut removed) = (query.template(), 0);
+        let mut all = pin!(self.list(self.encode_template(&template)?));
+        while let Some(found) = all.try_next().await? {
+            let (id, hash) = (found.id.clone(), found.hash);
+            if referenced_bytes(found.tuple.fields()) > self.size_limit {
+                continue;
+            }
+            match self.decode(found, &template).await {
+                Ok(_) | Err(Error::BadValue { .. }) => {}
+                Err(Error::Undecodable { .. }) => {
+                    self.check_member().await?;
+                    removed += u64::from(self.compare_and_swap(&id, hash, None).await?.is_some());
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(removed)
+    }
+
+    /// Lists tuples as replicas store them.
+    pub(crate) fn list(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
+        let space = self.clone();
+        let parts = stream::try_unfold(Some(None), move |next| {
+            let (space, template) = (space.clone(), template.clone());
+            async move {
+                let Some(after) = next else {
+                    return Ok(None);
+                };
+                let op = Op::List {
+                    space: space.name.clone(),
+                    template,
+                    after,
+                };
+                match space.run(op).await {
+                    Ended::Outcome(Outcome::Listed(mut part, end)) => {
+                        let placeholder = placeholder();
+                        part.retain(|found| found.tuple != placeholder);
+                        Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
+                    }
+                    ended => Err(space.error(ended)),
+                }
+            }
+        });
+        parts.try_flatten()
+    }
+
+    /// Returns any match that the client can decode.
+    pub(crate) async fn first_decodable(
+        &self,
+        template: Template,
+    ) -> Result<Option<FoundEntry>, Error> {
+        let all = self.list_and_decode(template);
+        pin!(all.filter(|found| ready(!matches!(found, Err(Error::Undecodable { .. })))))
+            .try_next()
+            .await
+    }
+
+    fn list_and_decode(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
+        let listed = self
+            .encode_template(&template)
+            .map(|stored| self.list(stored));
+        let shared = Arc::new((self.clone(), template));
+        stream::iter([listed])
+            .try_flatten()
+            .try_filter_map(move |found| {
+                let shared = Arc::clone(&shared);
+                async move {
+                    match shared.0.decode(found, &shared.1).await {
+                        // The tuple does not match after all.
+                        Err(Error::BadValue { .. }) => Ok(None),
+                        decoded => decoded,
+                    }
+                }
+            })
+    }
+}

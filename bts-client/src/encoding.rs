@@ -1,0 +1,142 @@
+//! Converts the tuples of callers to those that replicas store, and back. A writer first seals a tuple, and then moves its long
+//! fields into pieces. A reader does the opposite.
+//!
+//! The futures of these rare steps are boxed. Otherwise those of all operations would be large, and could overflow the stack.
+
+use bts_core::content::NewTuple;
+use bts_core::ids::{EntryId, PublicKey};
+use bts_core::message::FoundEntry;
+
+use crate::error::Error;
+use crate::large::{Upload, next_field_to_move};
+use crate::reference::is_reference;
+use crate::space::{Encoding, Mode, Space};
+use crate::template::Template;
+use crate::tuple::Tuple;
+
+impl Encoding {
+    /// Returns whether this tuple is the same for the caller and for the replicas.
+    pub(crate) fn leaves_unchanged(&self, tuple: &Tuple) -> bool {
+        match self {
+            Self::Raw => true,
+            Self::Plain => tuple.check().is_ok() && !tuple.fields().iter().any(is_reference),
+            Self::Sealed(_) => false,
+        }
+    }
+}
+
+impl<M: Mode> Space<M> {
+    pub(crate) async fn encode_and_write(&self, new: NewTuple) -> Result<EntryId, Error> {
+        let (new, uploads) = self.encode(new).await?;
+        self.write_with_uploads(new, uploads).await
+    }
+
+    pub(crate) async fn find_and_decode(
+        &self,
+        template: Template,
+        wait: bool,
+    ) -> Result<Option<FoundEntry>, Error> {
+        while let Some(found) = self.find(self.encode_template(&template)?, wait).await? {
+            match self.decode(found, &template).await {
+                Ok(None) => {}
+                Err(error @ (Error::Undecodable { .. } | Error::BadValue { .. })) => {
+                    // Otherwise one malicious tuple could hide all others.
+                    return Box::pin(self.first_decodable(template))
+                        .await?
+                        .ok_or(error)
+                        .map(Some);
+                }
+                decoded => return decoded,
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns the tuple that replicas store, and the uploads of the values that it refers to.
+    pub(crate) async fn encode(&self, mut new: NewTuple) -> Result<(NewTuple, Vec<Upload>), Error> {
+        let mut uploads: Vec<Upload> = Vec::new();
+        if self.encoding.leaves_unchanged(&new.tuple) {
+            return Ok((new, uploads));
+        }
+        if let Encoding::Sealed(keyring) = &self.encoding {
+            // A member may have left, and must not be able to read this tuple.
+            Box::pin(self.update_keyring(keyring)).await?;
+            new.tuple = keyring.seal(&self.name, new.tuple)?;
+        }
+        let readers = new.attributes.as_ref().and_then(|it| it.read.clone());
+        let mut moved = Vec::new();
+        while let Some(position) = next_field_to_move(&new.tuple, &moved) {
+            uploads.push(Box::pin(self.upload(&mut new.tuple.0[position], readers.clone())).await?);
+            moved.push(position);
+        }
+        Ok((new, uploads))
+    }
+
+    /// Fails if the space is sealed, and this client lacks its latest key.
+    pub(crate) async fn check_member(&self) -> Result<(), Error> {
+        if let Encoding::Sealed(keyring) = &self.encoding {
+            Box::pin(self.update_keyring(keyring)).await?;
+            keyring.check_member()?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
+        match &self.encoding {
+            Encoding::Raw | Encoding::Plain => Ok(template.clone()),
+            Encoding::Sealed(keyring) => keyring.seal_template(&self.name, template),
+        }
+    }
+
+    /// Returns the caller's form of a match for this template. Returns `None` if the tuple was removed before the client had all
+    /// its pieces.
+    pub(crate) async fn decode(
+        &self,
+        mut found: FoundEntry,
+        template: &Template,
+    ) -> Result<Option<FoundEntry>, Error> {
+        let Some(tuple) = self
+            .decode_tuple(found.tuple, found.author, template)
+            .await?
+        else {
+            return Ok(None);
+        };
+        found.tuple = tuple;
+        Ok(Some(found))
+    }
+
+    pub(crate) async fn decode_tuple(
+        &self,
+        stored: Tuple,
+        author: PublicKey,
+        template: &Template,
+    ) -> Result<Option<Tuple>, Error> {
+        if self.encoding.leaves_unchanged(&stored) {
+            return Ok(Some(stored));
+        }
+        let undecodable = |reason| Error::Undecodable { author, reason };
+        let mut tuple = stored.clone();
+        if let Err(reason) = Box::pin(self.download(&mut tuple.0)).await? {
+            return match self.find(stored.into(), false).await? {
+                Some(_) => Err(undecodable(reason)),
+                None => Ok(None),
+            };
+        }
+        if let Encoding::Sealed(keyring) = &self.encoding {
+            if keyring.lacks_key_of(&tuple) {
+                Box::pin(self.update_keyring(keyring)).await?;
+            }
+            tuple = keyring
+                .open(&self.name, tuple, author)
+                .map_err(undecodable)?;
+        }
+        // Replicas cannot check hidden fields, or those in pieces.
+        match template.matches(&tuple) {
+            true => Ok(Some(tuple)),
+            false => Err(Error::BadValue {
+                name: "a hidden or large field".into(),
+                reason: "it does not match the template, which replicas cannot check: use a wildcard for this field".into(),
+            }),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Evidence against replicas that have lied: two conflicting statements with the signature of one replica.
+//!
+//! ```
+//! use std::time::Duration;
+//! use bts_client::evidence::Proof;
+//!
+//! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let lab = bts_examples::cluster::Cluster::start(4, &["alice"])?;
+//! # let client = bts_client::Client::connect(bts_client::Config::load(lab.settings("alice"))?).await?;
+//! for proof in client.evidence(Duration::from_secs(5)).await? {
+//!     let saved = proof.to_text();
+//!     // Anybody who has the cluster file can check the text, without a connection.
+//!     println!("{}", Proof::check(&saved, &client.cluster())?[0]);
+//! }
+//! # Ok(()) }
+//! ```
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use bts_core::codec;
+use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::evidence::{Equivocation, Evidence, InvalidEvidence};
+use bts_core::ids::PublicKey;
+pub use bts_link::cluster::Cluster;
+use data_encoding::HEXLOWER;
+
+use crate::call::Ended;
+use crate::client::Client;
+use crate::error::{Effect, Error};
+
+/// Verified evidence that a replica has lied. It is displayed as one sentence.
+#[derive(Clone, Debug)]
+pub struct Proof {
+    replica: String,
+    equivocation: Equivocation,
+    evidence: Evidence,
+}
+
+/// The reason why a text proves nothing.
+#[allow(missing_docs)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum ProofError {
+    /// The text has only comments and empty lines.
+    #[error("it contains no evidence")]
+    Empty,
+    /// A line cannot be decoded.
+    #[error("line {line} is not evidence, or is damaged")]
+    Malformed { line: usize },
+    /// The statements were signed for another version of the protocol.
+    #[error(
+        "line {line} is evidence for protocol version {version}: check it with that version of BTS"
+    )]
+    OtherVersion { line: usize, version: u16 },
+    /// A signature is invalid, or the statements do not conflict.
+    #[error("line {line} proves nothing: {reason}")]
+    Invalid {
+        line: usize,
+        reason: InvalidEvidence,
+    },
+    /// The signer is not in the cluster file.
+    #[error(
+        "line {line} accuses the key {signer}, which is not that of a replica: if the replica was removed, use an older cluster file"
+    )]
+    NotAReplica { line: usize, signer: PublicKey },
+}
+
+impl Client {
+    /// Asks all replicas for their evidence, for at most the time `within`. Returns one proof for each accused replica.
+    /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
+    ///
+    /// Replicas keep evidence only until they restart, or until the cluster changes. Fails if no replica answers.
+    pub async fn evidence(&self, within: Duration) -> Result<Vec<Proof>, Error> {
+        let reports = self
+            .inspect(within)
+            .await?
+            .into_iter()
+            .filter_map(|it| it.report);
+        let (reports, cluster): (Vec<_>, _) = (reports.collect(), self.cluster());
+        if reports.is_empty() {
+            let (effect, answered) = (Effect::None, BTreeMap::new());
+            return Err(self.shared.error_of(Ended::Expired {
+                after: within,
+                effect,
+                answered,
+            }));
+        }
+        let all = reports.into_iter().flat_map(|report| report.evidence);
+        let valid = all.filter_map(|evidence| Proof::verify(evidence, &cluster, 0).ok());
+        let by_key: BTreeMap<_, _> = valid.map(|proof| (proof.key(), proof)).collect();
+        Ok(by_key.into_values().collect())
+    }
+}
+
+impl Proof {
+    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Comments are not verified, and are ignored.
+    pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, ProofError> {
+        let lines = (1..).zip(text.lines().map(str::trim));
+        let lines = lines.filter(|(_, hex)| !hex.is_empty() && !hex.starts_with('#'));
+        let proofs = lines.map(|(line, hex)| {
+            let (version, hex) = hex.split_once(':').ok_or(ProofError::Malformed { line })?;
+            let version = version.parse().or(Err(ProofError::Malformed { line }))?;
+            if version != PROTOCOL_VERSION {
+                return Err(ProofError::OtherVersion { line, version });
+            }
+            let bytes = HEXLOWER.decode(hex.as_bytes()).ok();
+            let evidence = bytes.and_then(|bytes| codec::decode_payload(&bytes).ok());
+            Self::verify(
+                evidence.ok_or(ProofError::Malformed { line })?,
+                cluster,
+                line,
+            )
+        });
+        let proofs: Vec<_> = proofs.collect::<Result<_, _>>()?;
+        match proofs.is_empty() {
+            true => Err(ProofError::Empty),
+            false => Ok(proofs),
+        }
+    }
+
+    /// Returns a comment that describes the proof, and a line with the protocol version and both signed statements.
+    pub fn to_text(&self) -> String {
+        let hex = HEXLOWER.encode(&codec::encode(&self.evidence));
+        format!(
+            "# {}\n{PROTOCOL_VERSION}:{hex}\n",
+            self.to_string().replace('\n', " ")
+        )
+    }
+
+    /// Returns the name of the replica in the cluster file.
+    pub fn replica(&self) -> &str {
+        &self.replica
+    }
+
+    /// Returns the public key of the replica.
+    pub fn key(&self) -> PublicKey {
+        self.equivocation.signer
+    }
+
+    fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, ProofError> {
+        let equivocation = evidence.verify(cluster.id());
+        let equivocation = equivocation.map_err(|reason| ProofError::Invalid { line, reason })?;
+        let signer = equivocation.signer;
+        let member = cluster.members().find(|(_, member)| member.key == signer);
+        let (_, member) = member.ok_or(ProofError::NotAReplica { line, signer })?;
+        Ok(Self {
+            replica: member.name.clone(),
+            equivocation,
+            evidence,
+        })
+    }
+}
+
+impl fmt::Display for Proof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} (key {}) {}",
+            self.replica,
+            self.key(),
+            self.equivocation
+        )
+    }
+}

@@ -1,0 +1,373 @@
+//! The keys of a sealed space, and the signed records by which members share them.
+//!
+//! The records are in a log. Each one contains a new key, encrypted for each member with HPKE (RFC 9180), and all earlier keys.
+//! A record counts only if it names the previous one, and a member of the previous one has signed it. The founder signs the first.
+//! So neither other clients nor any number of replicas can slip in a key of their own.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bts_core::codec;
+use bts_core::ids::{ClusterId, PublicKey, SpaceName};
+use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
+use hpke::aead::ChaCha20Poly1305;
+use hpke::kdf::HkdfSha256;
+use hpke::kem::X25519HkdfSha256 as X25519;
+use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
+use crate::error::{Error, SpaceKeyError};
+use crate::template::Template;
+use crate::tuple::Tuple;
+
+/// Begins the signed bytes. They differ from everything else that the key of a certificate signs.
+const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
+/// The associated data of the earlier keys. The associated data of a tuple has a different prefix.
+const EARLIER_KEYS: &[u8] = b"earlier keys";
+
+/// What one client knows about the keys of a sealed space.
+pub(crate) struct Keyring {
+    /// The space whose log has the records.
+    pub(crate) space: SpaceName,
+    pub(crate) founder: PublicKey,
+    own: SigningKey,
+    state: Mutex<State>,
+}
+
+#[derive(Clone)]
+struct State {
+    /// The index of the next value of the log.
+    next_index: u64,
+    /// The hash of the last valid record. At first, it is that of the cluster, the space and the founder.
+    last: [u8; 32],
+    /// The members in the last valid record. Empty before the first one.
+    members: BTreeSet<PublicKey>,
+    layout: Vec<Protection>,
+    /// The keys that this client could decrypt, the oldest first.
+    keys: Vec<SymmetricKey>,
+    /// Whether the last of `keys` is that of the last record.
+    is_member: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record {
+    previous: [u8; 32],
+    signer: PublicKey,
+    layout: Vec<Protection>,
+    /// For each member, the encapsulated key of HPKE and the encrypted new key.
+    wrapped_keys: BTreeMap<PublicKey, (Vec<u8>, Vec<u8>)>,
+    /// All earlier keys, encrypted with the new one.
+    earlier: Vec<u8>,
+}
+
+impl Keyring {
+    pub(crate) fn new(
+        cluster: ClusterId,
+        space: SpaceName,
+        founder: PublicKey,
+        own: SigningKey,
+    ) -> Self {
+        let state = Mutex::new(State {
+            next_index: 0,
+            last: Sha256::digest(codec::encode(&(cluster, &space, founder))).into(),
+            members: BTreeSet::new(),
+            layout: Vec::new(),
+            keys: Vec::new(),
+            is_member: false,
+        });
+        Self {
+            space,
+            founder,
+            own,
+            state,
+        }
+    }
+
+    pub(crate) fn next_index(&self) -> u64 {
+        self.state().next_index
+    }
+
+    pub(crate) fn members(&self) -> BTreeSet<PublicKey> {
+        self.state().members.clone()
+    }
+
+    pub(crate) fn layout(&self) -> Vec<Protection> {
+        self.state().layout.clone()
+    }
+
+    /// Checks that this client has the latest key.
+    pub(crate) fn check_member(&self) -> Result<(), SpaceKeyError> {
+        self.of_member().map(drop)
+    }
+
+    /// Applies the value at an index of the log. Returns whether it was the next one, and a valid record.
+    pub(crate) fn apply(&self, index: u64, value: &[u8]) -> bool {
+        let mut state = self.state();
+        if index != state.next_index {
+            return false;
+        }
+        state.next_index += 1;
+        let Some(record) = self.verify(&state, value) else {
+            return false;
+        };
+        let keys = self.decrypt_keys(&record);
+        state.is_member = keys.is_some();
+        if let Some(keys) = keys {
+            state.keys = keys;
+        }
+        if state.members.is_empty() {
+            state.layout = record.layout;
+        }
+        state.members = record.wrapped_keys.into_keys().collect();
+        state.last = Sha256::digest(value).into();
+        true
+    }
+
+    /// Returns the first record, which shares a new key with these members.
+    pub(crate) fn first_record(
+        &self,
+        layout: &[Protection],
+        members: &[PublicKey],
+    ) -> Result<Vec<u8>, SpaceKeyError> {
+        let mut state = self.state().clone();
+        if !state.members.is_empty() {
+            return Err(SpaceKeyError::AlreadyCreated {
+                space: self.space.to_string(),
+            });
+        }
+        state.layout = layout.into();
+        state.members.extend(members.iter().chain([&self.founder]));
+        self.record(state)
+    }
+
+    /// Returns the next record, which shares a new key with the updated members.
+    pub(crate) fn next_record(
+        &self,
+        add: &[PublicKey],
+        remove: &[PublicKey],
+    ) -> Result<Vec<u8>, SpaceKeyError> {
+        let mut state = self.of_member()?;
+        if remove.contains(&self.public_key()) {
+            return Err(SpaceKeyError::RemovesItself);
+        }
+        state.members.extend(add);
+        state.members.retain(|member| !remove.contains(member));
+        self.record(state)
+    }
+
+    pub(crate) fn seal(&self, space: &SpaceName, tuple: Tuple) -> Result<Tuple, Error> {
+        self.of_member()?
+            .cipher(space)
+            .seal(tuple, self.public_key())
+    }
+
+    pub(crate) fn seal_template(
+        &self,
+        space: &SpaceName,
+        template: &Template,
+    ) -> Result<Template, Error> {
+        self.state().cipher(space).seal_template(template)
+    }
+
+    /// Returns whether a sealed tuple names a newer key than this client knows.
+    pub(crate) fn lacks_key_of(&self, stored: &Tuple) -> bool {
+        key_number(stored).is_some_and(|number| number >= self.state().keys.len())
+    }
+
+    /// Opens a sealed tuple. The error says why that fails.
+    pub(crate) fn open(
+        &self,
+        space: &SpaceName,
+        stored: Tuple,
+        author: PublicKey,
+    ) -> Result<Tuple, String> {
+        let state = self.state().clone();
+        state
+            .cipher(space)
+            .open(stored, author)
+            .ok_or_else(|| match state.is_member {
+                true => "this author has not sealed it with the key of the space".into(),
+                false => "this client is no longer a member of the sealed space".into(),
+            })
+    }
+
+    fn of_member(&self) -> Result<State, SpaceKeyError> {
+        let (state, space, founder) = (self.state().clone(), self.space.to_string(), self.founder);
+        match (state.is_member, state.members.is_empty()) {
+            (true, _) => Ok(state),
+            (false, true) => Err(SpaceKeyError::NotCreated { space, founder }),
+            (false, false) => Err(SpaceKeyError::NotAMember { space }),
+        }
+    }
+
+    /// Returns a signed record with a new key for the members in `state`.
+    fn record(&self, state: State) -> Result<Vec<u8>, SpaceKeyError> {
+        let key: SymmetricKey = rand::random();
+        let wrap = |member: &PublicKey| {
+            let wrap = encrypt_for(member, &state.last, &key);
+            Ok((*member, wrap.ok_or(SpaceKeyError::InvalidMember(*member))?))
+        };
+        let mut record = codec::encode(&Record {
+            previous: state.last,
+            signer: self.public_key(),
+            wrapped_keys: state.members.iter().map(wrap).collect::<Result<_, _>>()?,
+            earlier: encrypt(&key, EARLIER_KEYS, state.keys.as_flattened()),
+            layout: state.layout,
+        });
+        record.extend(
+            self.own
+                .sign(&[SIGNATURE_PREFIX, &record].concat())
+                .to_bytes(),
+        );
+        Ok(record)
+    }
+
+    fn verify(&self, state: &State, value: &[u8]) -> Option<Record> {
+        let (encoded, signature) = value.split_last_chunk()?;
+        let record: Record = codec::decode_payload(encoded).ok()?;
+        let may_sign = match state.members.is_empty() {
+            true => record.signer == self.founder,
+            false => state.members.contains(&record.signer),
+        };
+        if !may_sign
+            || record.previous != state.last
+            || !record.wrapped_keys.contains_key(&record.signer)
+        {
+            return None;
+        }
+        let signer = VerifyingKey::from_bytes(&record.signer.0).ok()?;
+        let signed = [SIGNATURE_PREFIX, encoded].concat();
+        signer
+            .verify_strict(&signed, &Signature::from_bytes(signature))
+            .ok()?;
+        Some(record)
+    }
+
+    /// Returns all keys in a record, if the record has a wrapped key for this client.
+    fn decrypt_keys(&self, record: &Record) -> Option<Vec<SymmetricKey>> {
+        let (encapsulated, encrypted) = record.wrapped_keys.get(&self.public_key())?;
+        let encapsulated = <X25519 as Kem>::EncappedKey::from_bytes(encapsulated).ok()?;
+        let own = <X25519 as Kem>::PrivateKey::from_bytes(&self.own.to_scalar_bytes()).ok()?;
+        let open = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, X25519>;
+        let key = open(
+            &OpModeR::Base,
+            &own,
+            &encapsulated,
+            &record.previous,
+            encrypted,
+            &[],
+        );
+        let key: SymmetricKey = key.ok()?.try_into().ok()?;
+        let earlier = decrypt(&key, EARLIER_KEYS, &record.earlier)?;
+        Some([earlier.as_chunks().0, &[key]].concat())
+    }
+
+    fn public_key(&self) -> PublicKey {
+        PublicKey(self.own.verifying_key().to_bytes())
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn cipher<'a>(&'a self, space: &'a SpaceName) -> Cipher<'a> {
+        Cipher {
+            space,
+            layout: &self.layout,
+            keys: &self.keys,
+        }
+    }
+}
+
+impl fmt::Debug for Keyring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "keys of {} by {}", self.space, self.founder)
+    }
+}
+
+/// Encrypts a key for the owner of a certificate. Converts its Ed25519 key to an X25519 key, as libsodium and age do.
+fn encrypt_for(member: &PublicKey, info: &[u8], key: &SymmetricKey) -> Option<(Vec<u8>, Vec<u8>)> {
+    let member = VerifyingKey::from_bytes(&member.0).ok()?.to_montgomery();
+    let member = <X25519 as Kem>::PublicKey::from_bytes(member.as_bytes()).ok()?;
+    let seal = hpke::single_shot_seal_with_rng::<ChaCha20Poly1305, HkdfSha256, X25519>;
+    let (encapsulated, encrypted) =
+        seal(&OpModeS::Base, &member, info, key, &[], &mut rand::rng()).ok()?;
+    Some((encapsulated.to_bytes().to_vec(), encrypted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the keyrings of the founder and of two other clients.
+    fn keyrings() -> [Keyring; 3] {
+        let keys = [1, 2, 3].map(|seed| SigningKey::from_bytes(&[seed; 32]));
+        let founder = PublicKey(keys[0].verifying_key().to_bytes());
+        let space = SpaceName::new("payroll").expect("a name");
+        keys.map(|own| Keyring::new(ClusterId([0; 32]), space.clone(), founder, own))
+    }
+
+    /// Appends a value to the log. Returns whether it is a valid record.
+    fn append(all: &[Keyring; 3], value: Result<Vec<u8>, SpaceKeyError>) -> bool {
+        let value = value.expect("a record");
+        all.each_ref().map(|it| it.apply(it.next_index(), &value)) == [true; 3]
+    }
+
+    #[test]
+    fn keyring_new_member_reads_old_tuples_and_removed_member_no_new_ones() {
+        let all @ [alice, bob, carol] = &keyrings();
+        let seal = || {
+            alice
+                .seal(&alice.space, Tuple(vec![1.into()]))
+                .expect("a member")
+        };
+        let opens = |stored: &Tuple| {
+            all.each_ref()
+                .map(|it| it.open(&it.space, stored.clone(), alice.founder).is_ok())
+        };
+        assert!(append(all, alice.first_record(&[], &[bob.public_key()])));
+        let old = seal();
+        assert_eq!(opens(&old), [true, true, false]);
+        assert!(append(
+            all,
+            alice.next_record(&[carol.public_key()], &[bob.public_key()])
+        ));
+        assert_eq!(
+            (opens(&old), opens(&seal())),
+            ([true; 3], [true, false, true])
+        );
+        assert!(bob.seal(&bob.space, Tuple::default()).is_err());
+    }
+
+    #[test]
+    fn keyring_ignores_records_of_strangers_and_of_former_members() {
+        let all @ [alice, bob, carol] = &keyrings();
+        let forged = |by: &Keyring| {
+            let mut state = by.state().clone();
+            state.members.extend([by.public_key(), alice.founder]);
+            by.record(state)
+        };
+        assert!(
+            !append(all, forged(carol)),
+            "only the founder creates the key"
+        );
+        let first = alice.first_record(&[], &[bob.public_key()]);
+        let mut altered = first.clone().expect("a record");
+        *altered.last_mut().expect("a signature") ^= 1;
+        assert!(!append(all, Ok(altered)));
+        assert!(append(all, first.clone()));
+        assert!(!append(all, forged(carol)));
+        assert!(append(all, alice.next_record(&[], &[bob.public_key()])));
+        assert!(!append(all, forged(bob)));
+        assert!(
+            !append(all, first),
+            "an old record cannot bring a member back"
+        );
+        assert_eq!(alice.members(), [alice.founder].into());
+    }
+}

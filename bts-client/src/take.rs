@@ -1,0 +1,266 @@
+//! Takes and swaps.
+//!
+//! The driver takes a small plain tuple in one operation. A sealed or large tuple needs further requests, which the driver's
+//! callback cannot make. So the callback declines such a tuple. The client then decodes the tuple, and takes exactly this version.
+//! Either way, a tuple that the caller cannot read stays in the space.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bts_core::client::{Op, Outcome, TakeCallback};
+use bts_core::content::NewTuple;
+use bts_core::message::FoundEntry;
+use serde::Serialize;
+use tokio::sync::watch;
+
+use crate::call::Ended;
+use crate::config::Timeout;
+use crate::convert::{Declined, read_tuple};
+use crate::error::{Effect, Error};
+use crate::large::large_bytes;
+use crate::space::{Mode, Space};
+use crate::template::{Query, Template};
+use crate::tuple::to_tuple;
+
+/// A tuple that was taken. Dropping it writes the tuple again.
+pub(crate) struct Taken<M: Mode> {
+    space: Space<M>,
+    found: Option<FoundEntry>,
+    /// Makes a closing client wait.
+    undelivered: watch::Receiver<()>,
+}
+
+/// The result of one operation of the driver.
+enum Attempt {
+    /// Nothing matches.
+    Absent,
+    /// The driver has taken or replaced this tuple.
+    Won(FoundEntry),
+    /// The decoded form of a tuple that the callback has declined.
+    Left(FoundEntry),
+}
+
+impl<M: Mode> Space<M> {
+    /// Takes a matching tuple, and passes it to `consume`. If that fails, writes the tuple again, with its access lists and TTL.
+    /// Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
+    pub async fn take_and_consume<Q: Query, T, E>(
+        &self,
+        query: Q,
+        wait: bool,
+        consume: impl FnOnce(Q::Found) -> Result<T, E>,
+    ) -> Result<Option<Result<T, E>>, Error> {
+        let Some(taken) = self.take_one::<Q>(query.template(), wait).await? else {
+            return Ok(None);
+        };
+        let FoundEntry {
+            tuple,
+            author,
+            attributes,
+            ..
+        } = taken.keep();
+        let consumed = consume(read_tuple::<Q>(&tuple, author)?);
+        if consumed.is_err() {
+            self.encode_and_write(NewTuple { tuple, attributes })
+                .await?;
+        }
+        Ok(Some(consumed))
+    }
+
+    /// Takes a tuple that can be converted to the caller's type.
+    pub(crate) async fn take_one<Q: Query>(
+        &self,
+        template: Template,
+        wait: bool,
+    ) -> Result<Option<Taken<M>>, Error> {
+        let callback = |declined: Declined| {
+            let encoding = self.encoding.clone();
+            TakeCallback::Check(Box::new(move |found| {
+                let check = || match encoding.leaves_unchanged(&found.tuple) {
+                    true => read_tuple::<Q>(&found.tuple, found.author).map(|_| Some(())),
+                    false => Ok(None),
+                };
+                declined.guard(check).is_some()
+            }))
+        };
+        let began = Instant::now();
+        loop {
+            let taken = match self.attempt(&template, wait, callback, began).await? {
+                Attempt::Absent => return Ok(None),
+                Attempt::Won(found) => Some(Taken::new(self.clone(), found)),
+                Attempt::Left(found) => {
+                    read_tuple::<Q>(&found.tuple, found.author)?;
+                    Box::pin(self.take_version(found)).await?
+                }
+            };
+            if taken.is_some() {
+                return Ok(taken);
+            }
+            self.check_deadline(began, wait)?;
+        }
+    }
+
+    /// Replaces a tuple by the one that `with` returns. Returns the old tuple.
+    pub(crate) async fn swap_one<Q, P, F>(
+        &self,
+        template: Template,
+        wait: bool,
+        with: F,
+    ) -> Result<Option<FoundEntry>, Error>
+    where
+        Q: Query,
+        P: Serialize,
+        F: FnMut(Q::Found) -> P + Send + 'static,
+    {
+        let (with, options) = (Arc::new(Mutex::new(with)), self.options.clone());
+        let replace = move |found: &FoundEntry| -> Result<NewTuple, Error> {
+            let old = read_tuple::<Q>(&found.tuple, found.author)?;
+            let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
+            Ok(options.apply(to_tuple(&with(old))?))
+        };
+        let callback = |declined: Declined| {
+            let (encoding, replace) = (self.encoding.clone(), replace.clone());
+            TakeCallback::Swap(Box::new(move |found| {
+                declined.guard(|| {
+                    let is_plain = encoding.leaves_unchanged(&found.tuple);
+                    let new = is_plain.then(|| replace(found)).transpose()?;
+                    Ok(new.filter(|new| encoding.leaves_unchanged(&new.tuple)))
+                })
+            }))
+        };
+        let began = Instant::now();
+        loop {
+            match self.attempt(&template, wait, callback, began).await? {
+                Attempt::Absent => return Ok(None),
+                Attempt::Won(old) => return Ok(Some(old)),
+                Attempt::Left(old) => {
+                    let (new, uploads) = Box::pin(self.encode(replace(&old)?)).await?;
+                    let version = (&old.id, old.hash);
+                    if Box::pin(self.publish(version, new, uploads, old.id.next())).await? {
+                        return Ok(Some(old));
+                    }
+                    self.check_deadline(began, wait)?;
+                }
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        template: &Template,
+        wait: bool,
+        callback: impl Fn(Declined) -> TakeCallback,
+        began: Instant,
+    ) -> Result<Attempt, Error> {
+        loop {
+            let declined = Declined::default();
+            let op = Op::Take {
+                space: self.name.clone(),
+                template: self.encode_template(template)?,
+                wait,
+                with: Some(callback(declined.clone())),
+            };
+            let ended = self.run(op).await;
+            declined.check_panic();
+            match ended {
+                Ended::Outcome(Outcome::None) => return Ok(Attempt::Absent),
+                Ended::Outcome(Outcome::Taken(found) | Outcome::Swapped(found)) => {
+                    return Ok(Attempt::Won(found));
+                }
+                Ended::Outcome(Outcome::Declined(found)) => {
+                    declined.check()?;
+                    if let Some(found) = Box::pin(self.decode(found, template)).await? {
+                        return Ok(Attempt::Left(found));
+                    }
+                    self.check_deadline(began, wait)?;
+                }
+                ended => return Err(self.error(ended)),
+            }
+        }
+    }
+
+    /// Fails if an operation that has lost a tuple to another client has no time left for a further attempt.
+    fn check_deadline(&self, began: Instant, wait: bool) -> Result<(), Error> {
+        let after = match self.timeout {
+            Timeout::Total(after) => after,
+            Timeout::ExceptWaiting(after) if !wait => after,
+            Timeout::ExceptWaiting(_) | Timeout::Never => return Ok(()),
+        };
+        let name = format!("the matching tuples in {}", self.name);
+        match began.elapsed() < after {
+            true => Ok(()),
+            false => Err(Error::Contended { name, after }),
+        }
+    }
+
+    /// Takes one version. Returns `None` if another client was faster. The take continues in the background if the caller stops
+    /// waiting, because it may still win. Its tuple is then written again.
+    async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
+        // A former member can open an old tuple, but could not put it back.
+        self.check_member().await?;
+        let (space, undelivered) = (self.clone(), self.shared.undelivered.subscribe());
+        let taking = self.shared.spawn(async move {
+            let patient = space.without_deadline();
+            let won = patient
+                .compare_and_swap(&found.id, found.hash, None)
+                .await?;
+            let taken = won.map(|_| Taken::new(space, found));
+            drop(undelivered);
+            Ok(taken)
+        })?;
+        let after = self.timeout.duration().unwrap_or(Duration::MAX);
+        let waiting = self
+            .shared
+            .spawn(async move { tokio::time::timeout(after, taking).await })?;
+        let effect = Effect::Possible;
+        match waiting.await {
+            Ok(Ok(Ok(taken))) => taken,
+            Ok(Err(_)) => Err(self.error(Ended::Expired {
+                after,
+                effect,
+                answered: [].into(),
+            })),
+            Ok(Ok(Err(_))) | Err(_) => Err(Error::ClosedDuringOperation(effect)),
+        }
+    }
+}
+
+impl<M: Mode> Taken<M> {
+    fn new(space: Space<M>, found: FoundEntry) -> Self {
+        Self {
+            undelivered: space.shared.undelivered.subscribe(),
+            space,
+            found: Some(found),
+        }
+    }
+
+    /// Returns the size of the tuple if it is large, and otherwise 0.
+    pub(crate) fn large_bytes(&self) -> u64 {
+        self.found.as_ref().map_or(0, |it| large_bytes(&it.tuple))
+    }
+
+    /// Returns the tuple, which then stays taken.
+    pub(crate) fn keep(mut self) -> FoundEntry {
+        self.found
+            .take()
+            .expect("only this method and `drop` remove it")
+    }
+}
+
+impl<M: Mode> Drop for Taken<M> {
+    fn drop(&mut self) {
+        let Some(FoundEntry {
+            tuple, attributes, ..
+        }) = self.found.take()
+        else {
+            return;
+        };
+        let (space, undelivered) = (self.space.without_deadline(), self.undelivered.clone());
+        // `spawn` fails in a forked process, whose parent still owns the tuple.
+        let _ = self.space.shared.spawn(async move {
+            if let Err(error) = space.encode_and_write(NewTuple { tuple, attributes }).await {
+                tracing::warn!(%error, "cannot put back the tuple of a cancelled take");
+            }
+            drop(undelivered);
+        });
+    }
+}

@@ -1,0 +1,134 @@
+//! Evidence that a replica or a client is faulty: two conflicting statements with its signature.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::codec;
+use crate::configuration::Configuration;
+use crate::consensus::certificate::{SealedVote, Statement};
+use crate::consensus::promise::PromisePayload;
+use crate::content::EntryPayload;
+use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
+use crate::hash::Digest;
+use crate::ids::{Ballot, ClusterId, EntryId, PublicKey};
+use crate::verified::check_signature;
+
+/// Two signed statements, of which a correct signer makes at most one. They have not been verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Evidence {
+    /// The hash of the configuration for which the statements are signed. So evidence outlasts changes of the cluster.
+    pub configuration: Digest,
+    pub kind: Kind,
+    pub statements: [SignedBytes; 2],
+}
+
+/// What verified evidence proves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Equivocation {
+    /// The public key that signed both statements.
+    pub signer: PublicKey,
+    /// The entry that both statements are about.
+    pub id: EntryId,
+    kind: Kind,
+    ballot: Ballot,
+}
+
+/// The reason why evidence proves nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum InvalidEvidence {
+    #[error("the statements have different signers")]
+    DifferentSigners,
+    #[error("a signature is invalid, or was made for another cluster")]
+    BadSignature,
+    #[error("the statements do not conflict")]
+    NoConflict,
+}
+
+impl Evidence {
+    /// Joins two statements that are signed for this configuration.
+    pub(crate) fn new(of: &Configuration, kind: Kind, statements: [&SignedBytes; 2]) -> Self {
+        Self {
+            configuration: of.hash(),
+            kind,
+            statements: statements.map(SignedBytes::clone),
+        }
+    }
+
+    /// Joins two votes of one replica of this configuration.
+    pub(crate) fn of_votes(of: &Configuration, votes: [SealedVote; 2]) -> Option<Self> {
+        let (signer, kind) = (of.key_of(votes[0].replica)?, votes[0].kind.signed_kind());
+        let signed = |SealedVote { payload, seal, .. }| SignedBytes {
+            payload,
+            signer,
+            seal,
+        };
+        Some(Self::new(of, kind, votes.map(signed).each_ref()))
+    }
+
+    /// Returns the public key that the evidence accuses.
+    pub fn accused(&self) -> PublicKey {
+        self.statements[0].signer
+    }
+
+    /// Verifies both signatures, and that the statements conflict. The caller must check who owns the public key.
+    pub fn verify(&self, cluster: ClusterId) -> Result<Equivocation, InvalidEvidence> {
+        let (signer, kind) = (self.accused(), self.kind);
+        let context = SigningContext {
+            cluster,
+            configuration: self.configuration,
+        };
+        for signed in &self.statements {
+            if signed.signer != signer {
+                return Err(InvalidEvidence::DifferentSigners);
+            }
+            check_signature(&context, kind, signed).or(Err(InvalidEvidence::BadSignature))?;
+        }
+        let (id, ballot) = self.conflict().ok_or(InvalidEvidence::NoConflict)?;
+        Ok(Equivocation {
+            signer,
+            id,
+            kind,
+            ballot,
+        })
+    }
+
+    /// Returns the entry and the ballot, if both statements are about the same ones and differ.
+    fn conflict(&self) -> Option<(EntryId, Ballot)> {
+        match self.kind {
+            Kind::First | Kind::Prepare | Kind::Commit => {
+                self.conflict_of(|vote: Statement| (vote.id, vote.ballot))
+            }
+            Kind::Promise => self.conflict_of(|it: PromisePayload| (it.id, it.ballot)),
+            Kind::Entry => self.conflict_of(|entry: EntryPayload| (entry.id, Ballot::ZERO)),
+            Kind::Take | Kind::EndSession | Kind::Snapshot | Kind::Carried | Kind::Approval => None,
+        }
+    }
+
+    fn conflict_of<T: codec::Payload + PartialEq, S: PartialEq>(
+        &self,
+        subject: impl Fn(T) -> S,
+    ) -> Option<S> {
+        let decode = |signed: &SignedBytes| codec::decode_payload::<T>(&signed.payload).ok();
+        let (one, other) = (decode(&self.statements[0])?, decode(&self.statements[1])?);
+        let differ = one != other;
+        let [one, other] = [one, other].map(subject);
+        (differ && one == other).then_some(one)
+    }
+}
+
+impl fmt::Display for Equivocation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (id, ballot) = (&self.id, self.ballot.0);
+        let what = match self.kind {
+            Kind::Entry => return write!(f, "signed two different tuples with the id {id}"),
+            Kind::Promise => "promises",
+            _ => "votes",
+        };
+        write!(
+            f,
+            "signed two conflicting {what} in ballot {ballot} about the entry {id}"
+        )
+    }
+}

@@ -1,0 +1,90 @@
+//! Tests of evidence against faulty replicas.
+
+use bts_core::consensus::certificate::{Statement, VoteKind};
+use bts_core::crypto::sign::Kind;
+use bts_core::evidence::{Evidence, InvalidEvidence};
+use bts_core::ids::ClusterId;
+use bts_test_signing::statement;
+
+use crate::support::World;
+
+/// Lets replica 3 send one commit vote to replica 0, and another to its peers. Returns the evidence that replica 0 reports.
+fn two_faced() -> (World, Evidence, Statement) {
+    let (mut world, client, target) = World::with_entry(&[0]);
+    let lie = statement(&target.id, 1, world.hash(&client.take(&target, 1)));
+    world.votes(&[3], 0, VoteKind::Commit, &lie);
+    assert_eq!(world.report(&client, 0).evidence, []);
+    let decision = world.decision(&client.take(&target, 2));
+    world.decide(&[0], &decision);
+    let [evidence] = world
+        .report(&client, 0)
+        .evidence
+        .try_into()
+        .expect("one liar");
+    (world, evidence, lie)
+}
+
+fn cluster(world: &World) -> ClusterId {
+    world.keys.configuration.signing_context().cluster
+}
+
+#[test]
+fn evidence_r89_decision_exposes_a_replica_that_sent_different_votes() {
+    let (world, evidence, lie) = two_faced();
+    let proven = evidence.verify(cluster(&world)).expect("it is valid");
+    assert_eq!((proven.signer, proven.id), (world.keys.key(3), lie.id));
+}
+
+#[test]
+fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
+    let (world, valid, lie) = two_faced();
+    let signed = |voter, kind, said: &Statement| {
+        let certificate = world.keys.certificate(kind, said, [voter]);
+        let mut signed = valid.statements[0].clone();
+        signed.signer = world.keys.key(voter);
+        (signed.payload, signed.seal) = (certificate.payload, certificate.votes[0].1.clone());
+        signed
+    };
+    let verify = |other| {
+        let statements = [valid.statements[0].clone(), other];
+        Evidence {
+            statements,
+            ..valid.clone()
+        }
+        .verify(cluster(&world))
+        .err()
+    };
+    let rival: Statement =
+        bts_core::codec::decode_payload(&valid.statements[1].payload).expect("a vote");
+    let (later, elsewhere) = (
+        statement(&rival.id, 2, rival.hash),
+        statement(&rival.id.next(), 1, rival.hash),
+    );
+    assert_eq!(verify(signed(3, VoteKind::Commit, &rival)), None);
+    for harmless in [&lie, &later, &elsewhere] {
+        assert_eq!(
+            verify(signed(3, VoteKind::Commit, harmless)),
+            Some(InvalidEvidence::NoConflict)
+        );
+    }
+    assert_eq!(
+        verify(signed(2, VoteKind::Commit, &rival)),
+        Some(InvalidEvidence::DifferentSigners)
+    );
+    assert_eq!(
+        verify(signed(3, VoteKind::Prepare, &rival)),
+        Some(InvalidEvidence::BadSignature)
+    );
+    let relabeled = Evidence {
+        kind: Kind::First,
+        ..valid.clone()
+    };
+    assert_eq!(
+        relabeled.verify(cluster(&world)),
+        Err(InvalidEvidence::BadSignature)
+    );
+    assert_eq!(
+        valid.verify(ClusterId([1; 32])),
+        Err(InvalidEvidence::BadSignature)
+    );
+}

@@ -1,0 +1,257 @@
+//! Large values, and many tuples at once, beside a lying replica.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use bts_client::{Access, Client, Error, Event, Field, Query, Space, WatchOptions, template};
+use bts_tests::faulty::Behavior;
+use bts_tests::process::{Cluster, Deployment};
+use rand::Rng;
+
+use crate::NODE;
+
+pub(crate) type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+/// Starts four replicas, one of which misbehaves, and connects three clients.
+pub(crate) async fn beside(behavior: Behavior) -> (Cluster, [Client; 3]) {
+    let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[(1, behavior)]).await;
+    let clients = [
+        cluster.client(1).await,
+        cluster.client(2).await,
+        cluster.client(3).await,
+    ];
+    (cluster, clients)
+}
+
+pub(crate) fn random(size: usize) -> Vec<u8> {
+    let mut bytes = vec![0; size];
+    rand::rng().fill_bytes(&mut bytes);
+    bytes
+}
+
+/// Returns a space whose pieces expire soon.
+fn files(client: &Client) -> Space {
+    client
+        .space("files")
+        .expect("a name")
+        .with_lease_ttl(Duration::from_secs(8))
+}
+
+async fn pieces(client: &Client) -> u64 {
+    let space = client.space("files#pieces").expect("a name");
+    let pieces = space.count(template![_, _, _, _]).await.expect("a quorum");
+    pieces + space.count(template![_, _]).await.expect("a quorum")
+}
+
+async fn until_pieces(client: &Client, count: u64) {
+    let began = Instant::now();
+    while pieces(client).await != count {
+        assert!(began.elapsed() < Duration::from_secs(120), "pieces stay");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[tokio::test]
+async fn large_value_of_100_mb_arrives_intact_beside_a_liar() -> Outcome {
+    let (mut cluster, [writer, reader, _]) = beside(Behavior::Altered).await;
+    let value = Field::Bytes(random(100_000_000));
+    writer.space("files")?.out(("image", &value)).await?;
+    let (_, taken) = reader.space("files")?.take(template!["image", _]).await?;
+    assert!(taken == value && cluster.node(1).is_alive());
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
+    let (_cluster, [writer, reader, _]) = beside(Behavior::Liar).await;
+    let (text, bytes) = ("\u{e9}".repeat(50_000), random(200_000));
+    let mut events = files(&reader).watch(template!["file", _, _]).await?;
+    files(&writer).out(("file", &text, &bytes)).await?;
+    let event = events.next().await.transpose()?;
+    assert!(matches!(event, Some(Event::Written((_, Field::Text(seen), _))) if seen == text));
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    let query = template!["file", ?String, ?Vec<u8>];
+    assert!(files(&reader).rd_all(&query).await? == [("file".into(), text, bytes.clone())]);
+    let shorten =
+        |(name, _, bytes): (String, String, Vec<u8>)| (name, "short", bytes[..70_000].to_vec());
+    files(&reader).swap(&query, shorten).await?;
+    files(&reader).swap(&query, shorten).await?;
+    // The first two values have 8 pieces and anchors, and the last one has 3.
+    until_pieces(&reader, 11).await;
+    assert!(files(&writer).take(&query).await?.2 == bytes[..70_000]);
+    until_pieces(&reader, 0).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
+    let (_cluster, [writer, reader, _]) = beside(Behavior::Liar).await;
+    let space = files(&writer);
+    let writing =
+        tokio::spawn(async move { space.out(("image", Field::Bytes(random(50_000_000)))).await });
+    reader
+        .space("files#pieces")?
+        .rd(template!["piece", _, 20, _])
+        .await?;
+    // A closing client neither renews nor releases a lease that is in use.
+    writer.close().await;
+    assert!(writing.await?.is_err() && pieces(&reader).await > 0);
+    until_pieces(&reader, 0).await;
+    assert_eq!(files(&reader).count(template!["image", _]).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
+    let (_cluster, [master, worker, _]) = beside(Behavior::Liar).await;
+    let queue = files(&master).tasks::<Vec<u8>, Vec<u8>>("doubles");
+    let tasks = BTreeSet::from([10, 40_000, 60_000, 500_000].map(random));
+    queue.push_all(tasks.clone()).await?;
+    queue.close().await?;
+    let working = files(&worker).tasks::<Vec<u8>, Vec<u8>>("doubles");
+    assert_eq!(
+        working.work(2, async |task| task.repeat(2)).await?.failed,
+        0
+    );
+    let (mut results, mut done) = (queue.results(), BTreeSet::new());
+    while let Some(finished) = results.next().await.transpose()? {
+        assert!(finished.result? == finished.task.repeat(2));
+        done.insert(finished.task);
+    }
+    assert!(done == tasks);
+    until_pieces(&master, 0).await;
+    Ok(())
+}
+
+/// A backup writes tasks with `out`, and workers then swap them without touching their references.
+#[tokio::test]
+async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
+    let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
+    let (value, query) = (random(70_000), template!["file", ?Vec<u8>]);
+    files(&writer)
+        .out_all((0..40).map(|_| ("file", &value)))
+        .await?;
+    files(&writer).raw().swap(&query, |same| same).await?;
+    tokio::time::sleep(Duration::from_secs(10)).await;
+    assert!(
+        files(&writer)
+            .with_size_limit(1_000_000)
+            .rd_all(&query)
+            .await
+            .is_err()
+    );
+    let taken = WatchOptions {
+        existing: false,
+        taken: true,
+    };
+    let (mut events, space) = (
+        files(&writer)
+            .raw()
+            .watch_with(query.clone(), taken)
+            .await?,
+        files(&taker),
+    );
+    let kept = tokio::select! {
+        all = space.take_up_to(40, &query) => all?.len(),
+        _ = events.next() => 0,
+    };
+    taker.close().await;
+    assert_eq!(kept + files(&writer).rd_all(&query).await?.len(), 40);
+    Ok(())
+}
+
+#[tokio::test]
+async fn large_value_resists_a_malicious_client() -> Outcome {
+    let (_cluster, [writer, reader, evil]) = beside(Behavior::Liar).await;
+    let (value, query) = (random(100_000), template!["file", ?Vec<u8>]);
+    let readers = Access {
+        read: Some(vec![reader.public_key()]),
+        take: None,
+    };
+    files(&writer)
+        .with_access(readers)
+        .out(("file", &value))
+        .await?;
+    let evil_pieces = evil.space("files#pieces")?;
+    assert_eq!(evil_pieces.count(template!["piece", _, _, _]).await?, 0);
+    assert!(evil_pieces.inp(template!["anchor", _]).await?.is_none());
+    assert!(
+        reader
+            .space("files#pieces")?
+            .inp(template!["piece", _, _, _])
+            .await?
+            .is_none()
+    );
+    let (_, name) = evil_pieces.rd(template!["anchor", _]).await?;
+    evil_pieces
+        .out_all((0..40).map(|number| ("piece", &name, number % 2, b"false")))
+        .await?;
+    assert!(files(&reader).rd(&query).await?.1 == value);
+
+    let too_large = files(&reader).with_size_limit(99_999).inp(&query).await;
+    assert!(matches!(too_large, Err(Error::Undecodable { .. })));
+    assert_eq!(files(&reader).with_size_limit(1).purge(&query).await?, 0);
+    let (_, reference) = files(&reader).raw().rd(&query).await?;
+    files(&evil).raw().out(("copy", &reference)).await?;
+    files(&evil).out(("copy", b"readable")).await?;
+    for _ in 0..10 {
+        assert_eq!(
+            files(&evil).rd(template!["copy", ?Vec<u8>]).await?.1,
+            b"readable"
+        );
+    }
+    files(&evil)
+        .take(template!["copy", b"readable".to_vec()])
+        .await?;
+    let stolen = files(&evil).inp(template!["copy", _]).await;
+    assert!(matches!(stolen, Err(Error::Undecodable { .. })));
+    assert_eq!(files(&evil).purge(template!["copy", _]).await?, 1);
+
+    files(&writer).out(("like a reference", &reference)).await?;
+    assert_eq!(
+        files(&reader)
+            .take(template!["like a reference", ?Vec<u8>])
+            .await?
+            .1,
+        reference
+    );
+    Ok(())
+}
+
+#[tokio::test]
+async fn many_tuples_are_listed_counted_and_taken_once_with_their_authors() -> Outcome {
+    let (_cluster, [writer, one, other]) = beside(Behavior::Liar).await;
+    let query = || template!["job", ?u64];
+    let ids = files(&writer)
+        .out_all((0..700).map(|number| ("job", number)))
+        .await?;
+    assert!(ids.len() == 700 && ids.is_sorted());
+    files(&one).swap(template!["job", 7], |job| job).await?;
+    let (mut all, mut listed) = (
+        files(&other).rd_all_stream(query().with_author()),
+        Vec::new(),
+    );
+    while let Some(job) = all.next().await.transpose()? {
+        let author = if job.value.1 == 7 { &one } else { &writer };
+        assert_eq!(job.author, author.public_key());
+        listed.push(job.value.1);
+    }
+    listed.sort_unstable();
+    assert_eq!(listed, Vec::from_iter(0..700));
+    let spaces = [files(&one), files(&other)];
+    let (some, more) = tokio::try_join!(
+        spaces[0].take_up_to(60, query()),
+        spaces[1].take_up_to(40, query())
+    )?;
+    assert_eq!(BTreeSet::from_iter(some.iter().chain(&more)).len(), 100);
+    assert_eq!(files(&one).count(query()).await?, 600);
+    files(&one).out(("last",)).await?;
+    assert_eq!(
+        files(&one)
+            .take_up_to(usize::MAX, template!["last"])
+            .await?
+            .len(),
+        1
+    );
+    Ok(())
+}
