@@ -1,5 +1,6 @@
 //! The client: connects to all replicas of a cluster, and gives access to its spaces.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -78,6 +79,8 @@ pub struct ReplicaStatus {
     pub link: LinkState,
     /// The replica's report about itself, if it answered. A faulty replica may lie.
     pub report: Option<Report>,
+    /// How long the client waited for the report.
+    pub latency: Option<Duration>,
 }
 
 impl Client {
@@ -189,17 +192,18 @@ impl Client {
             Ended::Outcome(Outcome::Inspected(reports)) => reports,
             Ended::Closed(_) => return Err(Error::Closed),
             Ended::Forked(forked) => return Err(forked.into()),
-            Ended::Outcome(_) | Ended::Expired { .. } => Vec::new(),
+            Ended::Outcome(_) | Ended::Expired { .. } => BTreeMap::new(),
         };
         let status = |((replica, member), link): ((ReplicaId, &bts_link::cluster::Member), _)| {
-            let position = reports.iter().position(|(other, _)| *other == replica);
+            let (report, latency) = reports.remove(&replica).unzip();
             ReplicaStatus {
                 replica,
                 name: member.name.clone(),
                 address: member.address.clone(),
                 key: member.key,
                 link,
-                report: position.map(|position| reports.swap_remove(position).1),
+                report,
+                latency: latency.map(|it| Duration::from_micros(it.as_micros())),
             }
         };
         Ok(self

@@ -22,12 +22,14 @@
 #![warn(missing_docs)]
 
 mod check;
+pub mod command;
 mod connection;
 mod driver;
 mod endpoint;
 mod event_log;
 mod handshake;
 mod inbox;
+mod liar;
 mod peers;
 mod reconfiguration;
 mod restore;
@@ -41,6 +43,7 @@ mod store;
 mod writer;
 
 pub use check::{Checked, check};
+pub use liar::Liar;
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;

@@ -1,137 +1,13 @@
-//! `bts-replica`: runs one replica of a cluster until SIGTERM or SIGINT, or checks its settings and data.
-//!
-//! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
-//! stop, 1 if the replica failed, 2 for wrong usage or settings.
+//! `bts-replica`: runs one replica of a cluster. See [`bts_replica::command`].
 
-use std::io::{IsTerminal, Read};
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use bts_replica::{Settings, serve};
-use clap::{Parser, Subcommand};
 use mimalloc::MiMalloc;
-use tracing_subscriber::filter::{LevelFilter, Targets};
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
 
 /// Messages need many small allocations, which are cheaper with mimalloc.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 
-/// Runs one replica of a BTS cluster.
-///
-/// `bts-certs cluster` creates the settings file, and all files that it names.
-#[derive(Parser)]
-#[command(
-    name = "bts-replica",
-    version,
-    subcommand_negates_reqs = true,
-    args_conflicts_with_subcommands = true
-)]
-struct Cli {
-    /// Settings file of the replica.
-    #[arg(long, value_name = "FILE", required = true)]
-    config: Option<PathBuf>,
-    /// Data directory. Overrides `data_dir` in the settings.
-    #[arg(long, value_name = "DIR", requires = "config")]
-    data_dir: Option<PathBuf>,
-    /// Exit when standard input closes, so that the replica ends with the process that started it.
-    #[arg(long, requires = "config")]
-    end_with_stdin: bool,
-    #[command(subcommand)]
-    command: Option<Command>,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Checks the settings of a replica, its data directory, or both.
-    ///
-    /// Exit codes: 0 if all is well, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
-    Check {
-        /// Data directory. Verifies and counts its records. The replica must not be running.
-        #[arg(required_unless_present = "config")]
-        dir: Option<PathBuf>,
-        /// Settings file. Checks it and all files that it names. With DIR, also replays the records, as at a start.
-        #[arg(long, value_name = "FILE")]
-        config: Option<PathBuf>,
-    },
-}
-
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    let done = match cli.command {
-        Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
-        None => start(cli),
-    };
-    done.unwrap_or_else(|(code, error)| {
-        eprintln!("bts-replica: {error}");
-        ExitCode::from(code)
-    })
-}
-
-/// An exit code, and the error to print.
-type Failed = (u8, Box<dyn std::error::Error>);
-
-fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed> {
-    Settings::load_with(path, data_dir).map_err(|error| (2, error.into()))
-}
-
-fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {
-    let settings = config.map(|path| settings_of(path, dir)).transpose()?;
-    if let Some(settings) = &settings {
-        println!("{}", describe(settings));
-    }
-    if let Some(dir) = dir {
-        let checked = bts_replica::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
-        println!("{checked}");
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn start(cli: Cli) -> Result<ExitCode, Failed> {
-    let Some(path) = cli.config else {
-        return Ok(ExitCode::from(2));
-    };
-    let settings = settings_of(&path, cli.data_dir.as_deref())?;
-    log_to_stderr();
-    if cli.end_with_stdin {
-        std::thread::spawn(end_with_stdin);
-    }
-    serve(settings, bts_replica::replica).map_err(|error| (1, error.into()))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// Exits when standard input closes. The parent process holds the other end, and writes nothing. Exiting at any point is safe,
-/// because messages leave only after the records that they depend on are durable.
-fn end_with_stdin() {
-    let mut nothing = [0; 64];
-    while matches!(std::io::stdin().read(&mut nothing), Ok(1..)) {}
-    std::process::exit(1);
-}
-
-fn describe(settings: &Settings) -> String {
-    let size = settings.cluster.configuration().size();
-    format!(
-        "the settings are valid: replica {} of {} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
-        settings
-            .id()
-            .map_or("on standby".into(), |id| id.to_string()),
-        size.replicas(),
-        settings.cluster.id(),
-        size.faults(),
-        settings.identity.identity(),
-        settings.listen,
-    )
-}
-
-fn log_to_stderr() {
-    let set = std::env::var("RUST_LOG")
-        .ok()
-        .and_then(|set| set.parse().ok());
-    let filter = set.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
-    let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    tracing_subscriber::registry()
-        .with(format.with_ansi(std::io::stderr().is_terminal()))
-        .with(filter)
-        .init();
+    bts_replica::command::main("bts-replica", std::env::args_os())
 }

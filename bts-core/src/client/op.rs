@@ -1,5 +1,6 @@
 //! The operations that a caller can invoke, and their outcomes.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::content::{Attributes, NewTuple};
@@ -8,6 +9,7 @@ use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
 use crate::key;
 use crate::message::{FoundEntry, Refused, Report, TupleChange};
 use crate::template::Template;
+use crate::time::Span;
 use crate::tuple::Field;
 
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
@@ -160,8 +162,8 @@ pub enum Outcome {
     Current(KeyVersion),
     /// A compare-and-swap has won. Its replacement has this hash.
     Replaced(ContentHash),
-    /// The reports of the replicas that have answered.
-    Inspected(Vec<(ReplicaId, Report)>),
+    /// The reports of the replicas that have answered, and how long each answer took.
+    Inspected(BTreeMap<ReplicaId, (Report, Span)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
     /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, it may still have had an effect.

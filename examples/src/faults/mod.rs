@@ -1,11 +1,10 @@
 //! Faults for the replicas of an [embedded cluster](crate::cluster). Each fault wraps a state machine, and changes its messages.
 
 mod colluder;
-mod liar;
 mod network;
 mod probe;
 
+pub use bts_replica::Liar;
 pub use colluder::{Collusion, Lie};
-pub use liar::Liar;
 pub use network::{Network, Tampered, Unreliable};
 pub use probe::Probe;

@@ -147,6 +147,8 @@ pub(crate) enum Command {
     /// Show or change the replicas, clients and rights of the cluster
     #[command(subcommand)]
     Admin(Admin),
+    /// Run one replica, like the program `bts-replica`; see `bts replica --help`
+    Replica,
     /// Print a script that completes commands in your shell
     Completions { shell: clap_complete::Shell },
     /// Write the manual pages into a directory, such as ~/.local/share/man/man1

@@ -43,6 +43,10 @@ use output::{Output, Stderr};
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    // The replica has options of its own, and none of the global ones.
+    if std::env::args_os().nth(1).is_some_and(|it| it == "replica") {
+        return bts_replica::command::main("bts replica", std::env::args_os().skip(1));
+    }
     let args = match Args::try_parse() {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
@@ -70,6 +74,12 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         Command::Busy => {
             bts_bench::busy::run();
             return Ok(Exit::Done);
+        }
+        Command::Replica => {
+            return Err(Failure::new(
+                Exit::Usage,
+                "write `bts replica` first, and its options after it",
+            ));
         }
         Command::Completions { shell } => return manual::completions(*shell),
         Command::Man { directory } => return manual::pages(directory),
@@ -170,6 +180,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Bench(_)
         | Command::Completions { .. }
         | Command::Man { .. }
+        | Command::Replica
         | Command::Busy => {
             unreachable!("it needs no client, and was run without one")
         }

@@ -295,6 +295,7 @@ mod tests {
             key: PublicKey([index as u8; 32]),
             link,
             report,
+            latency: None,
         }
     }
 

@@ -6,16 +6,21 @@ use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::ids::ReplicaId;
 use crate::message::{ClientBody, ReplyBody, Report};
+use crate::time::{Span, Time};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(in crate::client) struct Inspect {
-    reports: BTreeMap<ReplicaId, Report>,
+    began: Time,
+    reports: BTreeMap<ReplicaId, (Report, Span)>,
 }
 
 impl Inspect {
     pub(super) fn begin(step: &mut Step<'_>) -> Self {
         step.ask_all(ClientBody::Inspect);
-        Self::default()
+        Self {
+            began: step.now,
+            reports: BTreeMap::new(),
+        }
     }
 
     pub(super) fn on_reply(
@@ -25,7 +30,8 @@ impl Inspect {
         body: ReplyBody,
     ) -> Option<Outcome> {
         if let ReplyBody::Report(report) = body {
-            self.reports.insert(from, *report);
+            self.reports
+                .insert(from, (*report, step.now.since(self.began)));
         }
         let is_done = self.reports.len() == step.size().replicas();
         is_done.then(|| self.collected())
@@ -33,6 +39,6 @@ impl Inspect {
 
     pub(super) fn collected(&mut self) -> Outcome {
         let reports = std::mem::take(&mut self.reports);
-        Outcome::Inspected(reports.into_iter().collect())
+        Outcome::Inspected(reports)
     }
 }

@@ -1,0 +1,145 @@
+//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, or check its settings and data.
+//!
+//! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
+//! stop, 1 if the replica failed, 2 for wrong usage or settings.
+
+use std::ffi::OsString;
+use std::io::{IsTerminal, Read};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use crate::{Liar, Settings, replica, serve};
+
+/// Runs one replica of a BTS cluster.
+///
+/// `bts-certs cluster` creates the settings file, and all files that it names.
+#[derive(Parser)]
+#[command(
+    name = "bts-replica",
+    version,
+    subcommand_negates_reqs = true,
+    args_conflicts_with_subcommands = true
+)]
+struct Cli {
+    /// Settings file of the replica.
+    #[arg(long, value_name = "FILE", required = true)]
+    config: Option<PathBuf>,
+    /// Data directory. Overrides `data_dir` in the settings.
+    #[arg(long, value_name = "DIR", requires = "config")]
+    data_dir: Option<PathBuf>,
+    /// Exit when standard input closes, so that the replica ends with the process that started it.
+    #[arg(long, requires = "config")]
+    end_with_stdin: bool,
+    /// Lie to clients, and sign conflicting votes. The console of `bts up` uses this.
+    #[arg(long, requires = "config", hide = true)]
+    lie: bool,
+    #[command(subcommand)]
+    command: Option<Command>,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Checks the settings of a replica, its data directory, or both.
+    ///
+    /// Exit codes: 0 if all is well, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
+    Check {
+        /// Data directory. Verifies and counts its records. The replica must not be running.
+        #[arg(required_unless_present = "config")]
+        dir: Option<PathBuf>,
+        /// Settings file. Checks it and all files that it names. With DIR, also replays the records, as at a start.
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
+}
+
+/// Runs the command. Help and errors call it `name`. The first of the `arguments` is ignored.
+pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let matches = Cli::command().bin_name(name).get_matches_from(arguments);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    let done = match cli.command {
+        Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
+        None => start(cli),
+    };
+    done.unwrap_or_else(|(code, error)| {
+        eprintln!("{name}: {error}");
+        ExitCode::from(code)
+    })
+}
+
+/// An exit code, and the error to print.
+type Failed = (u8, Box<dyn std::error::Error>);
+
+fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed> {
+    Settings::load_with(path, data_dir).map_err(|error| (2, error.into()))
+}
+
+fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {
+    let settings = config.map(|path| settings_of(path, dir)).transpose()?;
+    if let Some(settings) = &settings {
+        println!("{}", describe(settings));
+    }
+    if let Some(dir) = dir {
+        let checked = crate::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
+        println!("{checked}");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn start(cli: Cli) -> Result<ExitCode, Failed> {
+    let Some(path) = cli.config else {
+        return Ok(ExitCode::from(2));
+    };
+    let settings = settings_of(&path, cli.data_dir.as_deref())?;
+    log_to_stderr();
+    if cli.end_with_stdin {
+        end_with_stdin();
+    }
+    let served = match cli.lie {
+        true => serve(settings, Liar::signing_twice),
+        false => serve(settings, replica),
+    };
+    served.map_err(|error| (1, error.into()))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Makes this process exit when standard input closes. The parent process holds the other end, and writes nothing. A replica may
+/// exit at any point, because messages leave only after the records that they depend on are durable.
+pub fn end_with_stdin() {
+    std::thread::spawn(|| {
+        let mut nothing = [0; 64];
+        while matches!(std::io::stdin().read(&mut nothing), Ok(1..)) {}
+        std::process::exit(1);
+    });
+}
+
+fn describe(settings: &Settings) -> String {
+    let size = settings.cluster.configuration().size();
+    format!(
+        "the settings are valid: replica {} of {} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
+        settings
+            .id()
+            .map_or("on standby".into(), |id| id.to_string()),
+        size.replicas(),
+        settings.cluster.id(),
+        size.faults(),
+        settings.identity.identity(),
+        settings.listen,
+    )
+}
+
+fn log_to_stderr() {
+    let set = std::env::var("RUST_LOG")
+        .ok()
+        .and_then(|set| set.parse().ok());
+    let filter = set.unwrap_or_else(|| Targets::new().with_default(LevelFilter::INFO));
+    let format = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    tracing_subscriber::registry()
+        .with(format.with_ansi(std::io::stderr().is_terminal()))
+        .with(filter)
+        .init();
+}
