@@ -139,6 +139,14 @@ impl Proof {
         self.equivocation.signer
     }
 
+    /// Returns the Ed25519 signatures of the two statements.
+    pub fn signatures(&self) -> [[u8; 64]; 2] {
+        self.evidence
+            .statements
+            .each_ref()
+            .map(|it| it.seal.signature)
+    }
+
     fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, ProofError> {
         let equivocation = evidence.verify(cluster.id());
         let equivocation = equivocation.map_err(|reason| ProofError::Invalid { line, reason })?;

@@ -7,9 +7,9 @@ use super::Tasks;
 use super::error::TaskError;
 use super::find;
 use super::queue::Queue;
-use super::task_tuple::{FAILED, KINDS, RESULT, State, TaskTuple};
+use super::task_tuple::{FAILED, KINDS, RESULT, Row, State, TaskTuple};
 use crate::error::Error;
-use crate::tuple::Field;
+use crate::tuple::{Field, Tuple, from_tuple};
 
 /// Maximum number of attempts to cancel a task that keeps changing.
 const CANCEL_TRIES: u32 = 16;
@@ -20,6 +20,7 @@ const CANCEL_TRIES: u32 = 16;
 #[non_exhaustive]
 pub struct TaskInfo {
     pub id: String,
+    pub queue: String,
     /// The task itself. A value that cannot be a field of a tuple is JSON text. A large task is shown as a reference.
     pub task: Field,
     pub state: TaskState,
@@ -54,6 +55,13 @@ pub enum TaskState {
 }
 
 impl TaskInfo {
+    /// Returns the task that a tuple stores, or `None` for other tuples.
+    pub fn from_tuple(tuple: &Tuple) -> Option<Self> {
+        let row: Row = from_tuple(tuple.clone()).ok()?;
+        let row = KINDS.contains(&row.0.as_str()).then_some(row)?;
+        TaskTuple::from_row(row).map(Self::new)
+    }
+
     fn new(tuple: TaskTuple) -> Self {
         let notes = tuple.notes;
         let state = match tuple.state {
@@ -71,6 +79,7 @@ impl TaskInfo {
         };
         Self {
             id: tuple.id,
+            queue: tuple.queue,
             task: tuple.input,
             state,
             errors: notes.errors,

@@ -13,12 +13,14 @@ use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
 use crate::authors::ShowAuthors;
+use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::seal::{self, SealCommand};
 use crate::tasks;
+use crate::up::{Up, demo};
 use crate::value::Ttl;
 
 /// How long `status` waits for replicas that do not answer. Attempts to connect fail after 5 seconds, with a reason.
@@ -88,6 +90,10 @@ pub(crate) struct Args {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
+    /// Run a cluster of four replicas and its console on this machine, to try BTS
+    Up(Up),
+    #[command(name = demo::WORKER_COMMAND, hide = true)]
+    DemoWorker,
     #[command(flatten)]
     Tuples(TupleCommand),
     /// Add tasks to a queue, run a program for each of them, and read the results
@@ -139,6 +145,8 @@ pub(crate) enum Command {
     Evidence(Evidence),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     Status,
+    /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
+    Console(ConsoleOptions),
     /// Measure the speed of a temporary cluster on this machine, or of a running one
     Bench(Bench),
     /// Compute until stdin ends; `bench --busy` starts it
@@ -327,11 +335,11 @@ impl Args {
         self.space.as_deref().unwrap_or("default")
     }
 
-    /// Returns the log level, unless `RUST_LOG` is set. `bench` logs only errors, because its replicas may be faulty on purpose.
+    /// Returns the log level, unless `RUST_LOG` is set. `bench` and `up` log only errors, because their replicas may be faulty on purpose.
     pub(crate) fn logs(&self) -> &'static str {
         match (self.verbose, &self.command) {
             (true, _) => "info",
-            (false, Command::Bench(_)) => "error",
+            (false, Command::Bench(_) | Command::Up(_)) => "error",
             (false, _) => "warn",
         }
     }

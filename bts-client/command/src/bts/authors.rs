@@ -52,6 +52,11 @@ pub(crate) fn name_of(client: &Client, key: PublicKey) -> Option<String> {
         .map(|(name, _)| name.clone())
 }
 
+/// Returns the name of a client in the cluster file, or else the beginning of its public key.
+pub(crate) fn short_name(client: &Client, key: PublicKey) -> String {
+    name_of(client, key).unwrap_or_else(|| format!("key {}…", hex(&key.0[..8])))
+}
+
 pub(crate) fn json(client: &Client, key: PublicKey) -> serde_json::Value {
     serde_json::json!({ "name": name_of(client, key), "key": hex(&key.0) })
 }

@@ -4,6 +4,7 @@
 mod admin;
 mod args;
 mod authors;
+mod console;
 mod dump;
 mod evidence;
 mod exit;
@@ -19,6 +20,7 @@ mod seal;
 mod status;
 mod tasks;
 mod tuples;
+mod up;
 mod value;
 mod watch;
 
@@ -100,6 +102,9 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         runtime.block_on(bts_bench::run(options, context, print, interrupted))?;
         return Ok(Exit::Done);
     }
+    if let Command::Up(options) = &args.command {
+        return runtime.block_on(up::run(options, interrupted(), output));
+    }
     let config = Config::load(&args.config).map_err(Failure::of_config)?;
     let config = args.limit()(config);
     runtime.block_on(async {
@@ -110,7 +115,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             };
         }
         let client = match args.command {
-            Command::Status | Command::Evidence(_) => Client::start(config)?,
+            Command::Status | Command::Evidence(_) | Command::Console(_) | Command::DemoWorker => Client::start(config)?,
             _ => Client::connect(config).await?,
         };
         let done = tokio::select! {
@@ -176,7 +181,10 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
             output.value(Some(space.barrier(name, *parties).wait().await?.into()))
         }
         Command::Status => status::run(client, args.status_timeout(), output).await,
+        Command::Console(options) => console::run(client, *options, output).await,
+        Command::DemoWorker => up::demo::work(&space).await,
         Command::Admin(_)
+        | Command::Up(_)
         | Command::Bench(_)
         | Command::Completions { .. }
         | Command::Man { .. }

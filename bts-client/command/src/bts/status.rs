@@ -145,22 +145,26 @@ fn trouble(replica: &ReplicaStatus) -> Option<String> {
     Some(format!("{}: {trouble}", replica.replica))
 }
 
-fn row(replica: &ReplicaStatus, progress: Option<Progress>) -> [String; 12] {
-    let state = match (&replica.link, &replica.report) {
+/// Describes the state of a replica in one or two words.
+pub(crate) fn state(replica: &ReplicaStatus) -> &'static str {
+    match (&replica.link, &replica.report) {
         (_, Some(report)) if report.trouble.is_some() => "in trouble",
         (_, Some(_)) => "ok",
         (LinkState::Connected, None) => "silent",
         (LinkState::Connecting | LinkState::Unreachable(_), None) => "unreachable",
         (LinkState::RefusesUs(_), None) => "refuses you",
         (LinkState::NotTrusted(_), None) => "not trusted",
-    };
+    }
+}
+
+fn row(replica: &ReplicaStatus, progress: Option<Progress>) -> [String; 12] {
     let of =
         |value: fn(&Report) -> String| replica.report.as_ref().map_or_else(|| "-".into(), value);
     [
         replica.replica.to_string(),
         replica.name.clone(),
         replica.address.clone(),
-        state.into(),
+        state(replica).into(),
         progress.map_or_else(|| "-".into(), Progress::shown),
         of(|report| {
             report

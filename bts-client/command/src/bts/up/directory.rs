@@ -1,0 +1,112 @@
+//! The directory of `bts up`, with the keys, settings and data of all members of the cluster.
+
+use std::error::Error;
+use std::fs::{self, File, TryLockError};
+use std::io::{ErrorKind, Write};
+use std::path::{Path, PathBuf};
+
+use bts_certs::Validity;
+use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
+use bts_certs::directory::Existing;
+use bts_client::Config;
+use bts_link::replica_name;
+
+use crate::exit::{Exit, Failure};
+
+pub(super) const REPLICAS: u32 = 4;
+/// The client of the user and of the console. It is also the operator.
+pub(super) const USER: &str = "alice";
+/// The clients of the demo.
+pub(super) const PRODUCER: &str = "producer";
+pub(super) const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
+
+/// The file that `bts up` locks. Only its own directories have it, so its buttons cannot disturb a real cluster.
+const LOCK: &str = "up.lock";
+/// The disk space of each replica. A replica reserves an eighth of it at once.
+const STORE_BYTES: u64 = 1 << 30;
+
+/// A directory that no other `bts up` uses.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) is_new: bool,
+    _lock: File,
+}
+
+impl Directory {
+    /// Opens the directory. If it is missing or empty, creates a cluster in it.
+    pub(super) fn open(given: &Path) -> Result<Self, Failure> {
+        let failed = |why: &dyn std::fmt::Display| {
+            Failure::new(
+                Exit::Usage,
+                format!("cannot use {}: {why}", given.display()),
+            )
+        };
+        let path = fs::canonicalize(given)
+            .or_else(|_| std::path::absolute(given))
+            .map_err(|error| failed(&error))?;
+        let is_new = match fs::read_dir(&path) {
+            Ok(mut files) => files.next().is_none(),
+            Err(error) if error.kind() == ErrorKind::NotFound => true,
+            Err(error) => return Err(failed(&error)),
+        };
+        if is_new {
+            create(&path).map_err(|error| failed(&error))?;
+        }
+        let lock = File::open(path.join(LOCK)).map_err(|error| match error.kind() {
+            ErrorKind::NotFound => {
+                failed(&"`bts up` has not created it; choose another directory with --dir")
+            }
+            _ => failed(&error),
+        })?;
+        match lock.try_lock() {
+            Ok(()) => Ok(Self {
+                path,
+                is_new,
+                _lock: lock,
+            }),
+            Err(TryLockError::WouldBlock) => Err(failed(
+                &"another `bts up` is using it; stop that one, or choose another directory with --dir",
+            )),
+            Err(TryLockError::Error(error)) => Err(failed(&error)),
+        }
+    }
+
+    /// Returns the path of the settings of a replica or client.
+    pub(super) fn settings(&self, member: &str) -> PathBuf {
+        settings_path(&self.path, member)
+    }
+
+    pub(super) fn config(&self, client: &str) -> Result<Config, Failure> {
+        Config::load(self.settings(client)).map_err(|error| {
+            Failure::new(
+                Exit::Usage,
+                format!(
+                    "{error}\nto begin again without data, delete {}",
+                    self.path.display()
+                ),
+            )
+        })
+    }
+}
+
+/// Creates the files of a cluster. The lock file comes last, because it marks the directory as complete.
+fn create(path: &Path) -> Result<(), Box<dyn Error>> {
+    fs::create_dir_all(path)?;
+    let clients = [USER, PRODUCER].into_iter().chain(WORKERS);
+    let mut plan = DeploymentPlan::temporary(REPLICAS, clients.map(String::from).collect())?;
+    plan.in_memory = false;
+    plan.operators = vec![USER.into()];
+    plan.members.validity = Validity::days(3650);
+    plan.members.authority_validity = Validity::days(3650);
+    create_deployment(path, &plan, Existing::Keep)?;
+    for index in 0..REPLICAS {
+        let mut settings = File::options()
+            .append(true)
+            .open(settings_path(path, &replica_name(index)))?;
+        writeln!(settings, "\n[limits]\nstore_bytes = {STORE_BYTES}")?;
+    }
+    // The directory contains private keys, and is often inside a repository.
+    fs::write(path.join(".gitignore"), "*\n")?;
+    File::create_new(path.join(LOCK))?;
+    Ok(())
+}

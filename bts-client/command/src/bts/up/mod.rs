@@ -1,0 +1,125 @@
+//! `bts up`: runs a cluster of four replicas on this machine, with a console whose buttons cause faults.
+
+mod child;
+pub(crate) mod demo;
+mod directory;
+mod playground;
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+
+use bts_client::Client;
+use serde_json::json;
+
+use crate::console::{Console, ConsoleOptions};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use directory::{Directory, USER};
+use playground::Playground;
+
+/// Maximum time for finishing operations after Ctrl-C. Without a quorum they would never finish.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Up {
+    /// Directory for certificates, settings, data and logs. A later run continues with it
+    #[arg(long, default_value = "bts-data")]
+    dir: PathBuf,
+    /// Also start workers and give them tasks, so that there is activity to see
+    #[arg(long)]
+    demo: bool,
+    #[command(flatten)]
+    console: ConsoleOptions,
+}
+
+/// Runs the cluster until `interrupted` completes.
+pub(crate) async fn run(
+    options: &Up,
+    interrupted: impl Future<Output = ()>,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut interrupted = pin!(interrupted);
+    let console = Console::bind(options.console).await?;
+    let directory = Directory::open(&options.dir)?;
+    let (mut playground, controls) = Playground::start(&directory)?;
+    let client = Client::start(directory.config(USER)?)?;
+    let serve = async {
+        playground.wait_until_ready(&client).await?;
+        if options.demo {
+            playground.start_demo()?;
+        }
+        output.line(&welcome(&directory, &console.address, output.json))?;
+        tokio::select! {
+            failure = console.serve(client.clone(), Some(controls)) => Err(failure),
+            never = playground.run() => match never {},
+        }
+    };
+    let ended = tokio::select! {
+        biased;
+        () = &mut interrupted => Ok(Exit::Done),
+        ended = serve => ended,
+    };
+    let close = async {
+        playground.stop_demo().await;
+        client.close().await;
+    };
+    let _ = tokio::time::timeout(CLOSE_TIMEOUT, close).await;
+    playground.stop().await;
+    if ended.is_ok() {
+        output.message(&format!(
+            "stopped; the data stays in {}",
+            options.dir.display()
+        ));
+    }
+    ended
+}
+
+fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
+    let config = directory.settings(USER);
+    if as_json {
+        return json!({ "console": console, "config": config.to_string_lossy() }).to_string();
+    }
+    let program = std::env::current_exe().unwrap_or_default();
+    let folder = program.parent().unwrap_or(Path::new("."));
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let add_to_path = match std::env::split_paths(&path).any(|it| it == folder) {
+        true => String::new(),
+        false => format!("\n  export PATH={}:\"$PATH\"", quoted(folder)),
+    };
+    format!(
+        r#"Four replicas are running, with {} data in {}.
+
+Open the console:
+
+  {console}
+
+Try these commands in another terminal:
+{add_to_path}
+  export BTS_CONFIG={}
+  bts out '("hello", 1)'   # write a tuple
+  bts in '("hello", _)'    # take it, or wait for one
+  bts status               # show the replicas
+
+Ctrl-C stops everything."#,
+        if directory.is_new {
+            "their"
+        } else {
+            "their earlier"
+        },
+        directory.path.display(),
+        quoted(&config),
+    )
+}
+
+/// Quotes a path for the shell, if that is necessary.
+fn quoted(path: &Path) -> String {
+    let text = path.to_string_lossy();
+    match text
+        .chars()
+        .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+    {
+        true => text.into(),
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
