@@ -26,3 +26,12 @@ pub const SESSION_ENDED: &str = "session ended";
 
 /// Counts items that anti-entropy has fetched.
 pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
+
+/// Counts the requests of clients, except those for a report. The server adds this counter and the next two.
+pub const REQUESTS: &str = "requests";
+
+/// The present length of the write-ahead log, which the setting `store_bytes` limits.
+pub const STORE_BYTES: &str = "store_bytes";
+
+/// The resident memory of the process, at most a second ago. Only replicas on Linux report it.
+pub const MEMORY_BYTES: &str = "memory_bytes";

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId};
-use bts_core::message::PeerMessage;
+use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::peer_logs::LogState;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
 use bts_core::time::Time;
@@ -22,9 +22,10 @@ use bts_link::SendError;
 use tokio::time::{Instant, sleep_until};
 
 use crate::event_log::EventKind;
+use crate::resident::ResidentMemory;
 use crate::shared::{Arrival, Connection, ConnectionId, LOG_REJECTED, Shared};
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Commit, Store, StoreError};
+use crate::store::{Commit, Store, StoreError, Usage};
 use crate::writer::Writer;
 
 pub(crate) use storing::MachineFactory;
@@ -63,6 +64,10 @@ pub(crate) struct Driver<M, S, F> {
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     positions_noted: Instant,
+    /// Number of requests of clients, except those for a report.
+    requests: u64,
+    usage: Usage,
+    memory: ResidentMemory,
 }
 
 impl<M: StateMachine, S: Store, F> Driver<M, S, F>
@@ -84,6 +89,7 @@ where
             ..Commit::default()
         };
         Ok(Self {
+            usage: store.usage(),
             writer: factory.start_writer(store)?,
             factory,
             machine,
@@ -99,6 +105,8 @@ where
             peers: BTreeMap::new(),
             unchecked_bytes: 0,
             positions_noted: Instant::now(),
+            requests: 0,
+            memory: ResidentMemory::default(),
             shared,
         })
     }
@@ -156,6 +164,7 @@ where
             Arrival::ClientOpened(client, connection) => self.on_client_opened(client, connection),
             Arrival::Client(client, on, request) => {
                 if is_current(&self.clients, &client, on) {
+                    self.requests += u64::from(!matches!(request.body, ClientBody::Inspect));
                     self.handle(Input::Client(client, request));
                 }
             }

@@ -32,6 +32,7 @@ mod inbox;
 mod liar;
 mod peers;
 mod reconfiguration;
+mod resident;
 mod restore;
 mod run;
 mod run_error;

@@ -7,7 +7,7 @@ use bts_core::ids::Lsn;
 use bts_core::replica::Room;
 use tokio::sync::mpsc;
 
-use crate::store::{Commit, Store, StoreError};
+use crate::store::{Commit, Store, StoreError, Usage};
 
 /// Passes jobs to a store, one at a time.
 pub(crate) struct Writer<S> {
@@ -30,7 +30,7 @@ enum Job {
 /// The result of a job.
 pub(crate) enum Done<S> {
     /// The commit is durable. Contains the last record of the write-ahead log, and the room on the disk.
-    Committed(Option<Lsn>, Room),
+    Committed(Option<Lsn>, Room, Usage),
     /// The store failed. It is returned, so that it can be replayed.
     Failed(S, StoreError),
     /// The room on the disk, after it was full.
@@ -153,7 +153,7 @@ fn do_job<S: Store>(store: &mut S, job: Job) -> Result<Done<S>, StoreError> {
     Ok(match job {
         Job::Commit(commit) => {
             let last = store.commit(commit)?;
-            Done::Committed(last, store.room()?)
+            Done::Committed(last, store.room()?, store.usage())
         }
         Job::FindRoom => Done::Room(store.find_room()),
     })

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
 use bts_client::{Client, Config, template};
+use bts_core::counters::{MEMORY_BYTES, REQUESTS, STORE_BYTES};
 use bts_core::replica::Replica;
+use bts_replica::Durability;
 use common::{Fixture, Running};
 
 #[tokio::test]
@@ -55,6 +57,31 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
     );
     one.close().await;
     two.close().await;
+}
+
+#[tokio::test]
+async fn cluster_reports_requests_and_the_use_of_disk_and_memory() {
+    let rig = Fixture::new(1);
+    let mut settings = rig.settings(0);
+    settings.durability = Durability::Sync(rig.path().join("data"));
+    let _running = Running::start_with(settings, Arc::default(), Replica::new);
+    let client = client(&rig, "w1").await;
+    let counter = async |wanted: &str| {
+        let mut states = client.inspect(common::TIMEOUT).await.expect("an answer");
+        let counters = states.remove(0).report.expect("a report").counters;
+        let found = counters.into_iter().find(|(name, _)| name == wanted);
+        found.map(|(_, value)| value)
+    };
+    let empty = counter(STORE_BYTES).await.expect("reported");
+    assert_eq!(counter(REQUESTS).await, Some(0), "reports do not count");
+    let tuple = ("x".repeat(10_000),);
+    jobs(&client).out(tuple).await.expect("written");
+    assert!(counter(REQUESTS).await >= Some(1));
+    assert!(counter(STORE_BYTES).await > Some(empty + 10_000));
+    if cfg!(target_os = "linux") {
+        assert!(counter(MEMORY_BYTES).await > Some(1 << 20));
+    }
+    client.close().await;
 }
 
 fn start(rig: &Fixture, index: u16) -> Running {

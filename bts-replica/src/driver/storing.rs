@@ -170,7 +170,8 @@ where
 
     pub(super) fn on_done(&mut self, done: Option<Done<S>>) -> Result<(), StoreError> {
         match done {
-            Some(Done::Committed(last, room)) => {
+            Some(Done::Committed(last, room, usage)) => {
+                self.usage = usage;
                 self.on_committed(last);
                 self.on_room(room);
             }

@@ -1,5 +1,7 @@
 //! The store on disk: an append-only log. One commit is one write and one sync.
 
+#[cfg(test)]
+mod for_tests;
 mod maintenance;
 
 use std::path::Path;
@@ -22,7 +24,7 @@ use super::open::{Examined, create, examine};
 use super::replay::Replay;
 use super::segments::{LogDir, Segments};
 use super::space::DiskSpace;
-use super::{Commit, Log, Store, StoreError};
+use super::{Commit, Log, Store, StoreError, Usage};
 
 /// Maximum number of bytes of records in one commit. Longer commits are split.
 const COMMIT_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
@@ -446,6 +448,12 @@ impl Store for DiskStore {
         Ok(room)
     }
 
+    fn usage(&self) -> Usage {
+        Usage {
+            bytes: self.state.bytes(),
+        }
+    }
+
     fn find_room(&mut self) -> Result<Room, StoreError> {
         let tried = self.ballast.probe();
         tried.map_err(io_error(self.dir.path(), "find room"))?;
@@ -469,32 +477,5 @@ impl Store for DiskStore {
             },
             Writing::Failed | Writing::Never => Ok(()),
         }
-    }
-}
-
-#[cfg(test)]
-impl DiskStore {
-    /// Returns where the last commit ends.
-    pub(super) fn end(&self) -> usize {
-        self.state.tail.end as usize
-    }
-
-    pub(super) fn state(&self) -> &State {
-        &self.state
-    }
-
-    /// Returns the names of all files in the log.
-    pub(super) fn names(&self) -> std::collections::BTreeSet<String> {
-        let files = self
-            .state
-            .complete_files
-            .iter()
-            .map(|complete| complete.file.to_string());
-        files.chain([self.tail_name()]).collect()
-    }
-
-    /// Returns the name of the file to which commits are appended.
-    pub(super) fn tail_name(&self) -> String {
-        self.state.tail.file.to_string()
     }
 }

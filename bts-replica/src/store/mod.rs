@@ -91,6 +91,13 @@ impl Commit {
     }
 }
 
+/// How full a store is.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// The length of the write-ahead log.
+    pub(crate) bytes: u64,
+}
+
 /// The records that a replay reads, in the order of their numbers.
 pub(crate) type Log<'a> = &'a mut dyn Iterator<Item = (Lsn, Record)>;
 
@@ -111,6 +118,11 @@ pub(crate) trait Store: Send + 'static {
     /// Returns how much room the disk has.
     fn room(&mut self) -> Result<Room, StoreError> {
         Ok(Room::Enough)
+    }
+
+    /// Returns how full the store was at the last call of [`Store::room`]. Does not access the disk.
+    fn usage(&self) -> Usage {
+        Usage::default()
     }
 
     /// Returns how much room the disk has after [`StoreError::Full`]. Fails while nothing can be stored.
