@@ -54,7 +54,7 @@ pub struct Bench {
     /// Directory for temporary data of the replicas [default: the system's directory for temporary files]
     #[arg(long, value_name = "DIR")]
     pub(crate) dir: Option<PathBuf>,
-    /// Program to start instead of bts-replica, with its arguments, for all replicas or for one
+    /// Program to start instead of `bts replica`, with its arguments, for all replicas or for one
     #[arg(long, value_name = "[INDEX=]COMMAND", action = ArgAction::Append, value_parser = program)]
     pub(crate) replica_program: Vec<ReplicaProgram>,
     /// Replicas that are not started

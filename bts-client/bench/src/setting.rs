@@ -21,7 +21,7 @@ pub(crate) struct Setting {
     dead: Vec<u16>,
     slow: Vec<u16>,
     busy: u16,
-    /// Programs that were started instead of `bts-replica`.
+    /// Programs that were started instead of `bts replica`.
     programs: Vec<String>,
 }
 

@@ -1,8 +1,8 @@
 //! A temporary cluster for the benchmark: a folder with certificates and settings, and a process for each replica. Dropping it
 //! ends the processes and deletes the folder.
 
-use std::env::{self, consts::EXE_SUFFIX};
-use std::path::{Path, PathBuf};
+use std::env;
+use std::path::Path;
 use std::process::Command;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
@@ -16,8 +16,6 @@ use crate::busy;
 use crate::error::BenchError;
 use crate::node::{self, Node, Process};
 use crate::options::{Bench, Durability};
-
-const PROGRAM: &str = "bts-replica";
 
 #[derive(Debug)]
 pub(crate) struct TemporaryCluster {
@@ -134,28 +132,8 @@ fn command_of(options: &Bench, replica: ReplicaId) -> Result<Vec<String>, BenchE
     if let Some(other) = of_replica.or_else(of_all) {
         return Ok(other.command.clone());
     }
-    let program = find_program()?.to_string_lossy().into_owned();
+    let program = env::current_exe().map_err(BenchError::failed)?;
     // The replica must also end if the benchmark is killed.
-    Ok(vec![program, "--end-with-stdin".into()])
-}
-
-/// Finds `bts-replica` in the folder of this program, or else on `PATH`.
-fn find_program() -> Result<PathBuf, BenchError> {
-    let file = format!("{PROGRAM}{EXE_SUFFIX}");
-    let here = env::current_exe().ok();
-    let here = here.as_deref().and_then(Path::parent);
-    let path = env::var_os("PATH").unwrap_or_default();
-    let mut places = here
-        .map(PathBuf::from)
-        .into_iter()
-        .chain(env::split_paths(&path));
-    let found = places.find_map(|place| Some(place.join(&file)).filter(|file| file.is_file()));
-    found.ok_or_else(|| {
-        let beside = here.unwrap_or(Path::new(".")).display();
-        let why = format!(
-            "{PROGRAM} is neither in {beside} nor on PATH: build it with `cargo build --release`, \
-             specify it with --replica-program, or measure a running cluster with --cluster"
-        );
-        BenchError::usage(why)
-    })
+    let command = [&*program.to_string_lossy(), "replica", "--end-with-stdin"];
+    Ok(command.map(String::from).into())
 }

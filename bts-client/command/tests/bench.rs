@@ -1,41 +1,24 @@
-//! Tests `bts bench` with real replicas. This program is also the replica that `bts bench` starts: with `--config FILE` it runs
-//! as a replica, otherwise it runs the tests. So it has its own main function.
+//! Tests `bts bench` with real replicas.
 
 #[path = "../../tests/cluster/mod.rs"]
 mod cluster;
 
 use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
 use bts_client::history::{HistoryLine, Op};
-use bts_replica::Settings;
 use serde_json::Value;
 
-fn main() {
-    let mut arguments = std::env::args_os();
-    if arguments.any(|argument| argument == "--config") {
-        let file = arguments.next().map(PathBuf::from).expect("a file follows");
-        let settings = Settings::load(&file).expect("written to be read");
-        return bts_replica::serve(settings, bts_replica::replica).expect("it can listen");
-    }
-    bench_measures_all_that_it_is_asked_for();
-    bench_leaves_nothing_in_a_given_cluster();
-    bench_of_a_replica_that_ends_says_what_that_said();
-    bench_names_a_seat_that_is_not_there();
-    println!("bench: all passed");
-}
-
 fn bench(arguments: &[&str]) -> Output {
-    let own = std::env::current_exe().expect("a program that runs has a file");
     Command::new(env!("CARGO_BIN_EXE_bts"))
-        .args(["bench", "--replica-program"])
-        .arg(own)
+        .arg("bench")
         .args(arguments)
         .output()
         .expect("the command was built")
 }
 
+#[test]
 fn bench_leaves_nothing_in_a_given_cluster() {
     let cluster = cluster::Cluster::start();
     let settings = cluster.config_path("alice");
@@ -87,6 +70,7 @@ fn told(output: &Output) -> String {
 }
 
 /// Each workload has its figures, the history contains the operations, and no files are left.
+#[test]
 fn bench_measures_all_that_it_is_asked_for() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
@@ -145,6 +129,7 @@ fn check_history(file: &Path) {
     }
 }
 
+#[test]
 fn bench_of_a_replica_that_ends_says_what_that_said() {
     let output = bench(&["--replica-program", "2=cargo nonsense", "--seconds", "0.1"]);
     assert_eq!(output.status.code(), Some(6), "{}", told(&output));
@@ -155,6 +140,7 @@ fn bench_of_a_replica_that_ends_says_what_that_said() {
     );
 }
 
+#[test]
 fn bench_names_a_seat_that_is_not_there() {
     let output = bench(&["--replica-program", "4=bts-replica"]);
     assert_eq!(output.status.code(), Some(2));
