@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bts_client::tasks::{TaskError, TaskInfo, TaskState, Tasks};
 use bts_client::{Client, Config, Space, Template, Tuple, template};
+use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -26,7 +27,7 @@ const TASKS_PER_WORKER: usize = 2;
 /// How long a task takes. People could not follow faster tasks.
 const TASK_MILLIS: std::ops::Range<u64> = 1000..2500;
 /// The number of tasks in the space, and how many of them stay there after they are done.
-const TASKS: usize = 18;
+const TASKS: usize = 21;
 const DONE_TASKS: usize = 6;
 const PRODUCER_PAUSE: Duration = Duration::from_millis(200);
 
@@ -101,10 +102,11 @@ async fn produce(
     let (queue, mut outstanding) = (queue(space), BTreeSet::new());
     queue.clear().await?;
     loop {
-        while outstanding.len() < TASKS {
-            let number = counter.borrow().written + 1;
-            outstanding.insert(queue.push(number).await?);
-            counter.send_modify(|it| it.written = number);
+        let next = counter.borrow().written + 1;
+        let numbers = (next..).take(TASKS - outstanding.len());
+        for id in queue.push_all(numbers).await? {
+            outstanding.insert(id);
+            counter.send_modify(|it| it.written += 1);
         }
         sleep(PRODUCER_PAUSE).await;
         let listed = list(space).await?;
@@ -119,10 +121,15 @@ async fn produce(
         let is_done = |(task, _): &&(TaskInfo, _)| {
             matches!(task.state, TaskState::Finished | TaskState::Failed)
         };
-        for (task, tuple) in listed.iter().filter(is_done).rev().skip(DONE_TASKS) {
-            if space.inp(Template::from(tuple.clone())).await?.is_some()
-                && !outstanding.remove(&task.id)
-            {
+        let oldest = listed.iter().filter(is_done).rev().skip(DONE_TASKS);
+        let taken = try_join_all(oldest.map(|(_, tuple)| space.inp(Template::from(tuple.clone()))));
+        for task in taken
+            .await?
+            .iter()
+            .flatten()
+            .filter_map(TaskInfo::from_tuple)
+        {
+            if !outstanding.remove(&task.id) {
                 counter.send_modify(|it| it.duplicated += 1);
             }
         }

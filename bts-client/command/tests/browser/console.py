@@ -1,0 +1,149 @@
+"""Tests the console of `bts up` in headless Chromium: presses its buttons, and compares its numbers with those of `bts`.
+
+Usage: console.py BTS [DIRECTORY]. Saves screenshots in DIRECTORY. Needs playwright, and chromium on PATH.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from playwright.sync_api import expect, sync_playwright
+
+BTS = Path(sys.argv[1]).resolve()
+PICTURES = Path(sys.argv[2]).resolve() if len(sys.argv) > 2 else None
+ATTACK = "<img src=x onerror=alert(1)>"
+expect.set_options(timeout=120_000)
+
+
+def bts(*arguments):
+    return subprocess.run([BTS, *arguments], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def picture(page, name):
+    if PICTURES:
+        page.screenshot(path=PICTURES / name, full_page=True, animations="disabled")
+
+
+def press(page, where, label):
+    page.locator(where).get_by_role("button", name=label, exact=True).click()
+
+
+def expect_progress(page):
+    """Waits until more tasks were written, and checks that none was lost or duplicated."""
+    read = "+document.getElementById('counter').textContent.match(/written ([\\d,]+)/)[1].replaceAll(',', '')"
+    page.wait_for_function(f"goal => {read} >= goal", arg=page.evaluate(read) + 8)
+    expect(page.locator("#counter")).to_have_text(re.compile(r"^written [\d,]+, lost 0, duplicated 0$"))
+
+
+def tuples_authors_and_blocked_operations(page):
+    expect(page.locator("#counter")).to_have_text("written 0, lost 0, duplicated 0")
+    bts("--space", "notes", "out", '("note", 1)', '("note", 2, true)', f'("{ATTACK}")')
+    press(page, "#spaces", "notes · 3")
+    expect(page.locator("#tuples td code")).to_have_text(bts("--space", "notes", "dump").splitlines())
+    expect(page.locator("#tuples td:last-child")).to_have_text(["alice"] * 3)
+    page.locator("[data-space=default]").click()
+
+    waiting = subprocess.Popen([BTS, "in", '("hello", int)'], stdout=subprocess.DEVNULL)
+    expect(page.locator("#blocked td")).to_have_text(['in ("hello", int)', "default", "alice"])
+    bts("out", '("hello", 1)')
+    assert waiting.wait() == 0
+    expect(page.locator("#blocked td")).to_have_count(0)
+
+
+def tasks_survive_a_killed_worker(page):
+    press(page, "#demo", "Start workers and tasks")
+    for state in ["waiting", "running", "done"]:
+        expect(page.locator(f".task.{state}").first).to_be_visible()
+    expect(page.locator(".task.running", has_text="worker-1").first).to_be_visible()
+    press(page, "#demo", "Kill a worker")
+    expect(page.locator("#demo")).to_contain_text("2 of 3 workers run")
+    expect_progress(page)
+
+
+def tasks_wait_without_a_quorum(page):
+    press(page, "#replica-0", "Stop")
+    expect(page.locator("#health")).to_have_text("3 of 4 replicas answer")
+    expect(page.locator("#replica-0 [data-chart=latency]")).to_have_text("–")
+    press(page, "#replica-1", "Stop")
+    expect(page.locator("#health")).to_contain_text("No quorum")
+    for replica in ["#replica-0", "#replica-1"]:
+        press(page, replica, "Start")
+    expect(page.locator(".state")).to_have_text(["up to date"] * 4)
+    expect_progress(page)
+    for chart in ["latency", "throughput", "disk", "memory"]:
+        expect(page.locator(f"#replica-0 [data-chart={chart}]")).to_have_text(re.compile("[1-9]"))
+
+
+def liar_is_caught(page):
+    press(page, "#replica-3", "Make it lie")
+    expect(page.locator("#replica-3")).to_contain_text("caught lying")
+    press(page, "#replica-2", "Make it lie")
+    expect(page.locator("#notice")).to_contain_text("tolerate one liar")
+    with page.expect_download() as download:
+        page.locator("#download").click()
+    assert bts("evidence", "check", download.value.path()).startswith("proven: replica-3 ")
+    saved = Path(download.value.path()).read_text()
+    signatures = page.locator("#proofs code").all_inner_texts()
+    assert len(set(signatures)) == 2 and all(it in saved for it in signatures)
+    bts("out", '("hello", 2)', '("measurement", "lab-7", 21.5)')
+    expect(page.locator("#tuples td code")).to_have_text(['("hello", 2)', '("measurement", "lab-7", 21.5)'])
+    expect_progress(page)
+
+
+def phone_in_dark_mode(page):
+    waiting = subprocess.Popen([BTS, "in", '("approval", "release-2", _)'], stderr=subprocess.DEVNULL)
+    try:
+        expect(page.locator("#blocked")).to_contain_text("release-2")
+        expect(page.locator("#notice")).to_be_hidden()
+        picture(page, "console.png")
+    finally:
+        waiting.terminate()
+    page.set_viewport_size({"width": 360, "height": 740})
+    page.emulate_media(color_scheme="dark")
+    expect(page.locator("body")).to_have_css("background-color", "rgb(16, 19, 24)")
+    picture(page, "phone.png")
+    page.locator("#footer").scroll_into_view_if_needed()
+    expect(page.locator("#counter")).to_be_in_viewport(ratio=1)
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+
+
+def main():
+    up = subprocess.Popen([BTS, "--json", "up"], stdout=subprocess.PIPE)
+    try:
+        started = json.loads(up.stdout.readline())
+        os.environ["BTS_CONFIG"] = started["config"]
+        origin, problems = started["console"].split("?")[0], []
+        with sync_playwright() as playwright:
+            browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
+            page = browser.new_page(viewport={"width": 1200, "height": 800})
+            page.set_default_timeout(120_000)
+            page.on("pageerror", problems.append)
+            page.on("dialog", problems.append)
+            page.on("console", lambda it: "Content Security Policy" in it.text and problems.append(it.text))
+            page.on("request", lambda it: it.url.startswith(origin) or problems.append(it.url))
+            page.goto(started["console"])
+            for test in [
+                tuples_authors_and_blocked_operations,
+                tasks_survive_a_killed_worker,
+                tasks_wait_without_a_quorum,
+                liar_is_caught,
+                phone_in_dark_mode,
+            ]:
+                test(page)
+                assert not problems, problems
+                print(f"{test.__name__}: ok ({page.locator('#counter').inner_text()})", flush=True)
+            up.terminate()
+            expect(page.locator("#health")).to_contain_text("The console has stopped")
+    finally:
+        up.terminate()
+        up.wait()
+
+
+with tempfile.TemporaryDirectory() as directory:
+    os.chdir(directory)
+    main()
