@@ -6,6 +6,7 @@
 mod anti_entropy;
 mod disclosed;
 mod hello;
+mod kind;
 mod report;
 mod watch;
 
@@ -26,6 +27,7 @@ use crate::tuple::Tuple;
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
+pub use kind::RequestKind;
 pub use report::{Blocked, Report};
 pub use watch::{Cursor, JournalPage, Position, TupleChange, WatchRequest};
 

@@ -13,6 +13,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::monitor::{self, HealthError};
 use crate::{Liar, Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
@@ -55,6 +56,14 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
+    /// Asks a running replica whether it is ready, at the address `http` of its settings.
+    ///
+    /// Exit codes: 0 if it is ready, 1 if it is not ready or does not answer, 2 for wrong usage or settings.
+    Health {
+        /// Settings file of the replica.
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
 }
 
 /// Runs the command. Help and errors call it `name`. The first of the `arguments` is ignored.
@@ -63,6 +72,7 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let done = match cli.command {
         Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
+        Some(Command::Health { config }) => health(&config),
         None => start(cli),
     };
     done.unwrap_or_else(|(code, error)| {
@@ -87,6 +97,15 @@ fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> 
         let checked = crate::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
         println!("{checked}");
     }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn health(config: &Path) -> Result<ExitCode, Failed> {
+    let answer = monitor::health(config).map_err(|error| match error {
+        HealthError::Settings(_) | HealthError::NoHttp(_) => (2, error.into()),
+        HealthError::NoAnswer { .. } | HealthError::NotReady(_) => (1, error.into()),
+    })?;
+    println!("{answer}");
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,6 +5,7 @@
 //! because the protocol repeats these.
 
 mod answers;
+mod observing;
 mod storing;
 
 use std::collections::BTreeMap;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId};
-use bts_core::message::{ClientBody, PeerMessage};
+use bts_core::message::PeerMessage;
 use bts_core::peer_logs::LogState;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
 use bts_core::time::Time;
@@ -22,12 +23,13 @@ use bts_link::SendError;
 use tokio::time::{Instant, sleep_until};
 
 use crate::event_log::EventKind;
-use crate::resident::ResidentMemory;
+use crate::monitor::Monitor;
 use crate::shared::{Arrival, Connection, ConnectionId, LOG_REJECTED, Shared};
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Commit, Store, StoreError, Usage};
+use crate::store::{Commit, Store, StoreError};
 use crate::writer::Writer;
 
+use observing::Observations;
 pub(crate) use storing::MachineFactory;
 use storing::{PendingCommit, PositionsRequest, Shortage};
 
@@ -64,10 +66,7 @@ pub(crate) struct Driver<M, S, F> {
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     positions_noted: Instant,
-    /// Number of requests of clients, except those for a report.
-    requests: u64,
-    usage: Usage,
-    memory: ResidentMemory,
+    observed: Observations,
 }
 
 impl<M: StateMachine, S: Store, F> Driver<M, S, F>
@@ -79,6 +78,7 @@ where
         shared: Arc<Shared>,
         mut store: S,
         mut factory: MachineFactory<S, F>,
+        monitor: Monitor,
     ) -> Result<Self, StoreError> {
         let mut out = Outputs::default();
         let (machine, position) = factory.make(&mut store, Time::ZERO, &mut out)?;
@@ -89,7 +89,7 @@ where
             ..Commit::default()
         };
         Ok(Self {
-            usage: store.usage(),
+            observed: Observations::new(monitor, store.usage()),
             writer: factory.start_writer(store)?,
             factory,
             machine,
@@ -105,8 +105,6 @@ where
             peers: BTreeMap::new(),
             unchecked_bytes: 0,
             positions_noted: Instant::now(),
-            requests: 0,
-            memory: ResidentMemory::default(),
             shared,
         })
     }
@@ -118,6 +116,7 @@ where
         self.finish_batch()?;
         loop {
             let wake_at = self.wake_at();
+            let wake_at = self.publish().map_or(wake_at, |next| next.min(wake_at));
             let takes_more = self.takes_more();
             let handled = tokio::select! {
                 () = inbox.arrival(), if takes_more => {
@@ -157,6 +156,7 @@ where
             let before = std::mem::replace(&mut now, (self.clock)());
             self.shared.inbox.charge(sender, now.saturating_sub(before));
         }
+        self.observed.busy += now.saturating_sub(began);
     }
 
     fn on_arrival(&mut self, arrival: Arrival) {
@@ -164,7 +164,7 @@ where
             Arrival::ClientOpened(client, connection) => self.on_client_opened(client, connection),
             Arrival::Client(client, on, request) => {
                 if is_current(&self.clients, &client, on) {
-                    self.requests += u64::from(!matches!(request.body, ClientBody::Inspect));
+                    self.observed.on_request(client, &request);
                     self.handle(Input::Client(client, request));
                 }
             }

@@ -106,6 +106,19 @@ impl EventLog {
         }
     }
 
+    /// Returns the number of events of each kind, by the label of the kind.
+    pub(crate) fn totals(&self) -> Vec<(&'static str, u64)> {
+        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let total = |kind: EventKind| {
+            let of_kind = counters.by_kind.get(&kind).into_iter().flatten();
+            (
+                kind.label(),
+                of_kind.map(|(_, counter)| counter.total).sum(),
+            )
+        };
+        EventKind::ALL.map(total).into()
+    }
+
     /// Adds the counts to a report of the replica.
     pub(crate) fn add_to(&self, report: &mut Report) {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
@@ -195,6 +208,21 @@ impl EventKind {
             Self::ConnectionRefused => "was refused a connection",
             Self::RefusedUs => "refused a connection from this replica",
             Self::Unreached => "cannot be reached",
+        }
+    }
+
+    fn label(self) -> &'static str {
+        match self {
+            Self::Broke => "broke_protocol",
+            Self::Connected => "connected",
+            Self::Contradicted => "contradicted",
+            Self::Forged => "forged",
+            Self::Left => "left",
+            Self::RequestRefused => "request_refused",
+            Self::TooSlow => "too_slow",
+            Self::ConnectionRefused => "connection_refused",
+            Self::RefusedUs => "refused_us",
+            Self::Unreached => "unreachable",
         }
     }
 

@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::{Statement, VoteBatch};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody};
+use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Report};
 use bts_core::replica::{Input, Outgoing, Outputs, Replica, Unreplayable};
 use bts_core::time::Time;
 
@@ -96,6 +96,10 @@ impl StateMachine for Liar {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
+    }
+
+    fn summary(&self) -> Report {
+        self.replica.summary()
     }
 }
 

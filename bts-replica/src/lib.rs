@@ -30,6 +30,7 @@ mod event_log;
 mod handshake;
 mod inbox;
 mod liar;
+mod monitor;
 mod peers;
 mod reconfiguration;
 mod resident;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::driver::{Driver, MachineFactory};
 use crate::endpoint::{Endpoint, Stage, listen};
+use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
 use crate::reconfiguration::{DataDir, Handle, History, Order, Reconfiguration};
 use crate::run_error::RunError;
@@ -53,6 +54,9 @@ pub async fn run<M: StateMachine>(
         "listening on {}",
         listener.local_addr().unwrap_or(settings.listen)
     );
+    let monitor = Monitor::new(&settings);
+    let http = settings.http.map(|address| serve_http(address, &monitor));
+    let _http = http.transpose()?;
     let handshakes = SessionRegistry::new(settings.connections);
     let (mut reconfiguration, history) = match settings.durability.clone() {
         Durability::Memory => (None, History::new(settings)),
@@ -75,6 +79,7 @@ pub async fn run<M: StateMachine>(
     endpoint.stage.mark_changed();
     let mut process = Process {
         stage,
+        monitor,
         reconfiguration: endpoint.reconfiguration.clone(),
         tasks: JoinSet::new(),
     };
@@ -97,6 +102,7 @@ pub async fn run<M: StateMachine>(
 /// The state that outlasts a configuration.
 struct Process {
     stage: watch::Sender<Stage>,
+    monitor: Monitor,
     reconfiguration: Option<Handle>,
     /// The tasks that own sockets.
     tasks: JoinSet<()>,
@@ -120,7 +126,10 @@ impl Process {
             };
             let order = match serves {
                 true => self.run_replica(&mut make, next).await?,
-                false => next.await,
+                false => {
+                    self.enter(Phase::Waiting);
+                    next.await
+                }
             };
             serves = match order? {
                 None => return Ok(()),
@@ -136,12 +145,18 @@ impl Process {
         }
     }
 
+    fn enter(&self, phase: Phase) {
+        let stage = self.stage.borrow();
+        self.monitor.enter(&stage.history.settings.cluster, phase);
+    }
+
     /// Runs the replica in the current configuration until `end` completes.
     async fn run_replica<M: StateMachine, T>(
         &mut self,
         make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
         end: impl Future<Output = T>,
     ) -> Result<T, RunError> {
+        self.enter(Phase::Replaying);
         let mut settings = self.stage.borrow().history.settings.clone();
         if let Some(bytes) = settings.storage.stored_bytes_per_client {
             settings.limits.stored_bytes_per_client = bytes;
@@ -198,7 +213,7 @@ impl Process {
         introduce(&shared, incarnation);
         let factory =
             MachineFactory::new(options(&shared.settings, incarnation), make, start_writer);
-        let mut driver = Driver::start(shared.clone(), store, factory)?;
+        let mut driver = Driver::start(shared.clone(), store, factory, self.monitor.clone())?;
         self.stage
             .send_modify(|stage| stage.running = Some(shared.clone()));
         for peer in shared.is_up.keys() {
@@ -213,6 +228,7 @@ impl Process {
             Err(error) = driver.run() => Err(error),
         };
         self.stage.send_modify(|stage| stage.running = None);
+        self.enter(Phase::Stopping);
         let closed = match ended {
             Ok(ended) => driver.close().await.map(|()| ended),
             Err(error) => Err(error),

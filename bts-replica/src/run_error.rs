@@ -18,6 +18,12 @@ pub enum RunError {
         address: SocketAddr,
         source: LinkError,
     },
+    /// The replica cannot serve `/metrics`, `/livez` and `/readyz`.
+    #[error("cannot serve HTTP on {address}: {source}. Change `http` in the settings")]
+    Http {
+        address: SocketAddr,
+        source: io::Error,
+    },
     /// The store cannot be used, or failed.
     #[error(transparent)]
     Store(#[from] StoreError),

@@ -36,6 +36,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// key = "replica-0.key"
 /// ca = "ca.crt"                    # without it, the replica trusts the keys in the cluster file
 /// listen = "0.0.0.0:7400"
+/// http = "127.0.0.1:7401"          # optional: serves /metrics, /livez and /readyz
 /// data_dir = "replica-0.data"      # data directory; created if it is missing
 /// durability = "sync"              # "memory" stores nothing; only for tests
 ///
@@ -60,6 +61,8 @@ pub struct Settings {
     pub cluster: Cluster,
     pub identity: LocalIdentity,
     pub listen: SocketAddr,
+    /// Where the replica serves `/metrics`, `/livez` and `/readyz`.
+    pub http: Option<SocketAddr>,
     /// Where its write-ahead log is stored.
     pub durability: Durability,
     /// Limits of the protocol. A replica with a disk sets `stored_bytes_per_client` when it opens its store.
@@ -162,6 +165,7 @@ impl Settings {
             cluster,
             identity,
             listen,
+            http: None,
             durability,
             limits: Limits::default(),
             storage: StorageLimits::default(),
@@ -189,7 +193,7 @@ impl Settings {
     fn parse_with(file: &TomlFile, data_dir: Option<&Path>) -> Result<Self, FileError> {
         let content: SettingsFile = file.parse()?;
         let durability = content.durability(file, data_dir)?;
-        let listen = content.listen(file)?;
+        let listen = address(file, &content.listen)?;
         let cluster = Cluster::load(&file.resolve(&content.cluster))?;
         let identity = LocalIdentity::load_member(
             &file.resolve(content.certificate.get_ref()),
@@ -205,6 +209,7 @@ impl Settings {
             let checked = settings.check_index(*index.get_ref());
             checked.map_err(|reason| file.wrong(index.span(), reason))?;
         }
+        settings.http = content.http.map(|http| address(file, &http)).transpose()?;
         content.limits.apply(file, &mut settings)?;
         content.timing.apply(file, &mut settings)?;
         Ok(settings)
@@ -298,6 +303,7 @@ struct SettingsFile {
     key: String,
     ca: Option<String>,
     listen: Spanned<String>,
+    http: Option<Spanned<String>>,
     data_dir: Option<String>,
     durability: Option<Spanned<String>>,
     #[serde(default)]
@@ -363,14 +369,14 @@ impl SettingsFile {
         let index = self.index.as_ref();
         index.map_or(self.certificate.span(), Spanned::span)
     }
+}
 
-    fn listen(&self, file: &TomlFile) -> Result<SocketAddr, FileError> {
-        let text = self.listen.get_ref();
-        text.parse().map_err(|_| {
-            let reason = format!("`{text}` is not an IP address with a port, such as 0.0.0.0:7400");
-            file.wrong(self.listen.span(), reason)
-        })
-    }
+pub(crate) fn address(file: &TomlFile, setting: &Spanned<String>) -> Result<SocketAddr, FileError> {
+    let text = setting.get_ref();
+    text.parse().map_err(|_| {
+        let reason = format!("`{text}` is not an IP address with a port, such as 0.0.0.0:7400");
+        file.wrong(setting.span(), reason)
+    })
 }
 
 impl LimitsFile {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use bts_core::ids::{Lsn, ReplicaId};
+use bts_core::message::Report;
 use bts_core::replica::{Input, Options, Outputs, Record, Replica};
 use bts_core::time::Time;
 
@@ -19,6 +20,11 @@ pub trait StateMachine {
 
     /// Returns the number of the next decision that the replica expects from this peer. The Hello contains it.
     fn stream_next(&self, peer: ReplicaId) -> u64;
+
+    /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default, the replica never seems to catch up.
+    fn summary(&self) -> Report {
+        Report::default()
+    }
 }
 
 /// The arguments for creating a machine, at the start of the process and after the disk was full.
@@ -55,6 +61,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         M::stream_next(self, peer)
     }
+
+    fn summary(&self) -> Report {
+        M::summary(self)
+    }
 }
 
 impl StateMachine for Replica {
@@ -68,5 +78,9 @@ impl StateMachine for Replica {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         Self::stream_next(self, peer)
+    }
+
+    fn summary(&self) -> Report {
+        Self::summary(self)
     }
 }

@@ -17,6 +17,39 @@ impl Replica {
         contents.map(|held| (held.id(), held.hash()))
     }
 
+    /// Returns a report without evidence, and without names of spaces and clients. Clients cannot increase its size or its cost.
+    pub fn summary(&self) -> Report {
+        let configuration = &self.ctx.options.configuration;
+        let of_replicas = |counts: &BTreeMap<PublicKey, u64>| {
+            let keys = configuration
+                .replicas()
+                .filter_map(|id| configuration.key_of(id));
+            keys.filter_map(|key| Some((key, *counts.get(&key)?)))
+                .collect()
+        };
+        let counters = self.ctx.effects.counters.iter();
+        let counters = counters.map(|(name, count)| ((*name).to_owned(), *count));
+        Report {
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            uptime_us: self.ctx.now.as_micros(),
+            entries: self.ctx.state.entries(),
+            spaces: Vec::new(),
+            kept_decisions: self.ctx.state.removed(),
+            waiters: self.readers.blocked() as u64,
+            blocked: Vec::new(),
+            sessions: self.ctx.clients.len() as u64,
+            peers: self.ctx.connected.iter().collect(),
+            refused: self.ctx.rejections.refused,
+            forged: of_replicas(&self.ctx.rejections.forged),
+            equivocations: of_replicas(&self.ctx.rejections.equivocations),
+            evidence: Vec::new(),
+            signatures_checked: self.ctx.verifier.checks(),
+            counters: counters.collect(),
+            trouble: self.ctx.room.trouble().cloned(),
+            anti_entropy: self.anti_entropy.progress(self.ctx.connected),
+        }
+    }
+
     /// Returns the state of this replica, as far as the client may know it. An operator sees everything. Other clients see the
     /// names of the spaces that they may read, and accusations against replicas and against themselves.
     pub(super) fn report(&self, to: &ClientRef) -> Report {
@@ -35,39 +68,22 @@ impl Replica {
         };
         let spaces = self.ctx.state.space_sizes();
         let spaces = spaces.filter(|(name, _)| is_operator || policy.may_read(&to.key, name, None));
-        let counters = self
-            .ctx
-            .effects
-            .counters
-            .iter()
-            .map(|(name, count)| ((*name).to_owned(), *count));
         // Evidence against `f` replicas fits into a reply.
         let evidence = self.ctx.rejections.evidence.values().cloned();
         Report {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            uptime_us: self.ctx.now.as_micros(),
-            entries: self.ctx.state.entries(),
             spaces: spaces
                 .map(|(name, size)| (name.clone(), size as u64))
                 .take(1000)
                 .collect(),
-            kept_decisions: self.ctx.state.removed(),
-            waiters: self.readers.blocked() as u64,
             blocked: self
                 .readers
                 .list_blocked((!is_operator).then_some(to.key), |space| {
                     policy.may_read(&to.key, space, None)
                 }),
-            sessions: self.ctx.clients.len() as u64,
-            peers: self.ctx.connected.iter().collect(),
-            refused: self.ctx.rejections.refused,
             forged: accusations(&self.ctx.rejections.forged),
             equivocations: accusations(&self.ctx.rejections.equivocations),
             evidence: evidence.take(self.ctx.size.faults().max(1)).collect(),
-            signatures_checked: self.ctx.verifier.checks(),
-            counters: counters.collect(),
-            trouble: self.ctx.room.trouble().cloned(),
-            anti_entropy: self.anti_entropy.progress(self.ctx.connected),
+            ..self.summary()
         }
     }
 }

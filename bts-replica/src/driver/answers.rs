@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bts_core::codec;
 use bts_core::ids::{ClientRef, PublicKey};
 use bts_core::message::{Reply, ReplyBody};
 use bts_core::replica::Unreplayable;
-use bts_core::{codec, counters};
 use bts_link::SendError;
 
 use super::Driver;
@@ -37,13 +37,7 @@ where
         };
         if let ReplyBody::Report(report) = &mut reply.body {
             self.shared.event_log.add_to(report);
-            let own = [
-                (counters::REQUESTS, Some(self.requests)),
-                (counters::STORE_BYTES, Some(self.usage.bytes)),
-                (counters::MEMORY_BYTES, self.memory.bytes()),
-            ];
-            let known = |(name, value): (&str, Option<u64>)| Some((name.to_owned(), value?));
-            report.counters.extend(own.into_iter().filter_map(known));
+            self.observed.add_to(report);
         }
         let mut length = 0;
         let write = |bytes: &mut Vec<u8>| {

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::{Driver, WAITING_MAX};
 use crate::handshake::LogPositions;
+use crate::monitor::Phase;
 use crate::shared::LOG_REJECTED;
 use crate::state_machine::{Start, StateMachine};
 use crate::store::{Commit, Store, StoreError};
@@ -34,6 +35,7 @@ pub(crate) struct MachineFactory<S, F> {
 /// A commit in progress.
 #[derive(Debug)]
 pub(super) struct PendingCommit {
+    pub(super) began: Instant,
     has_peers: bool,
     has_acceptance: bool,
     requests: Vec<PositionsRequest>,
@@ -137,6 +139,7 @@ where
         }
         let commit = std::mem::take(&mut self.next_commit);
         self.pending = Some(PendingCommit {
+            began: Instant::now(),
             has_peers: commit.peers.is_some(),
             has_acceptance: commit.accepted,
             requests: std::mem::take(&mut self.positions_requests),
@@ -171,7 +174,7 @@ where
     pub(super) fn on_done(&mut self, done: Option<Done<S>>) -> Result<(), StoreError> {
         match done {
             Some(Done::Committed(last, room, usage)) => {
-                self.usage = usage;
+                self.observed.usage = usage;
                 self.on_committed(last);
                 self.on_room(room);
             }
@@ -200,6 +203,7 @@ where
         let Some(pending) = self.pending.take() else {
             return;
         };
+        self.observed.monitor.on_commit(pending.began.elapsed());
         if pending.has_acceptance {
             tracing::info!(
                 "enough peers have accepted the new write-ahead log: this replica starts to vote and to serve clients"
@@ -287,6 +291,8 @@ where
         tracing::error!(
             "{error}. Until there is room, this replica stores nothing: it does not vote, and only answers reads"
         );
+        let cluster = &self.shared.settings.cluster;
+        self.observed.monitor.enter(cluster, Phase::Replaying);
         self.next_commit = Commit::default();
         self.pending = None;
         self.positions_requests.clear();

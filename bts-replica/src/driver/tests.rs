@@ -418,7 +418,8 @@ fn driver_knowing(
         })
     });
     let factory = MachineFactory::new(options, make, Writer::thread);
-    let mut driver = Driver::start(shared, store, factory).expect("it starts");
+    let monitor = Monitor::new(&shared.settings);
+    let mut driver = Driver::start(shared, store, factory, monitor).expect("it starts");
     driver.clock = Box::new(move || Duration::from_millis(milliseconds.load(Ordering::Relaxed)));
     (driver, trace)
 }

@@ -451,6 +451,7 @@ impl Store for DiskStore {
     fn usage(&self) -> Usage {
         Usage {
             bytes: self.state.bytes(),
+            free: Some(self.space.free_besides_reserve()),
         }
     }
 

@@ -96,6 +96,8 @@ impl Commit {
 pub(crate) struct Usage {
     /// The length of the write-ahead log.
     pub(crate) bytes: u64,
+    /// How much the log may grow until the replica refuses new entries, or `None` without a disk.
+    pub(crate) free: Option<u64>,
 }
 
 /// The records that a replay reads, in the order of their numbers.

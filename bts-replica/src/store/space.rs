@@ -22,6 +22,8 @@ pub(super) struct DiskSpace {
     /// The maximum length of the write-ahead log, if there is a limit besides the size of the disk.
     limit: Option<u64>,
     total: u64,
+    /// The free space at the last check.
+    free: u64,
     is_short: bool,
 }
 
@@ -33,9 +35,11 @@ impl DiskSpace {
         limit: Option<u64>,
     ) -> io::Result<Self> {
         let on_disk = dir.free()?.saturating_add(state.bytes());
+        let total = limit.map_or(on_disk, |limit| limit.min(on_disk));
         Ok(Self {
             limit,
-            total: limit.map_or(on_disk, |limit| limit.min(on_disk)),
+            total,
+            free: total.saturating_sub(state.bytes()),
             is_short: false,
         })
     }
@@ -43,6 +47,15 @@ impl DiskSpace {
     /// Returns how much space the store had when it was measured.
     pub(super) fn total(&self) -> u64 {
         self.total
+    }
+
+    /// Returns the space for new entries at the last check.
+    pub(super) fn free_besides_reserve(&self) -> u64 {
+        self.free.saturating_sub(self.reserve())
+    }
+
+    fn reserve(&self) -> u64 {
+        (self.total / RESERVE_FRACTION).clamp(RESERVE_MIN, RESERVE_MAX)
     }
 
     /// Returns whether only the reserve was left at the last check.
@@ -59,13 +72,13 @@ impl DiskSpace {
         has_ballast: bool,
     ) -> io::Result<Room> {
         let within = |limit: u64| limit.saturating_sub(state.bytes());
-        let free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
-        let reserve = (self.total / RESERVE_FRACTION).clamp(RESERVE_MIN, RESERVE_MAX);
+        self.free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
+        let reserve = self.reserve();
         let margin = match self.is_short {
             true => reserve / MARGIN_FRACTION,
             false => 0,
         };
-        self.is_short = !has_ballast || free < reserve + margin;
+        self.is_short = !has_ballast || self.free < reserve + margin;
         Ok(match self.is_short {
             true => Room::Reserve(format!(
                 "the store is full except for the last {} MiB, which are reserved for taking tuples",

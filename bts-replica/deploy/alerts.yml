@@ -1,0 +1,107 @@
+# Alert rules for Prometheus. Scrape each cluster in its own job, whose name begins with "bts".
+groups:
+  - name: bts
+    rules:
+      - alert: BtsReplicaDown
+        expr: up{job=~"bts.*"} == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} does not answer. The cluster tolerates one fault less."
+
+      - alert: BtsNoQuorum
+        expr: bts_state{state="no_quorum"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} reaches too few peers. If all replicas say so, the cluster is down."
+
+      - alert: BtsChangeStalled
+        expr: bts_state{state="changing"} == 1
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot complete a change of the cluster. Start the replicas that are down."
+
+      - alert: BtsReplicaBroken
+        expr: bts_state{state=~"stuck|disk_stalled|lost_records"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is in the state {{ $labels.state }}. Its /readyz says what to do."
+
+      - alert: BtsReplicaNotReady
+        expr: bts_ready == 0 unless ignoring (state) bts_state{state="standby"} == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is not ready. Its /readyz says why."
+
+      - alert: BtsPeerUnreachable
+        expr: bts_peer_connected == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}."
+
+      - alert: BtsFaultyReplica
+        expr: |
+          count by (job, peer) (bts_peer_faults_total > 0)
+            > on (job) group_left quantile by (job) (0.5, bts_tolerated_faults)
+        labels:
+          severity: critical
+        annotations:
+          summary: "More than f replicas accuse {{ $labels.peer }}. Run `bts evidence`, and replace the replica."
+
+      - alert: BtsDiskFull
+        expr: bts_state{state=~"disk_reserve|disk_full"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} refuses new tuples. Take some, or make room on the disk."
+
+      - alert: BtsDiskFilling
+        expr: predict_linear(bts_store_free_bytes[1h], 4 * 3600) < 0 and bts_store_free_bytes < bts_store_bytes
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} will refuse new tuples within four hours."
+
+      - alert: BtsDiskSlow
+        expr: histogram_quantile(0.99, rate(bts_commit_duration_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Commits of {{ $labels.instance }} take {{ $value | humanizeDuration }}. Check its disk."
+
+      - alert: BtsRequestsRefused
+        expr: rate(bts_refused_requests_total[5m]) > 1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client has reached a limit or lacks a right. The diagnostic output of {{ $labels.instance }} names it."
+
+      - alert: BtsDecisionsPileUp
+        expr: min_over_time(bts_kept_decisions[1h]) - min_over_time(bts_kept_decisions[1h] offset 1h) > 10000
+        for: 3h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} keeps more and more decisions. Usually clients crash often, or a replica is down."
+
+      - alert: BtsCertificateExpires
+        expr: bts_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within two weeks. Run `bts-certs renew`."

@@ -1,0 +1,100 @@
+//! Counts what the driver does, for reports and for the [`Monitor`].
+
+use std::time::Duration;
+
+use bts_core::counters;
+use bts_core::ids::ClientRef;
+use bts_core::message::{ClientRequest, Report, RequestKind};
+use bts_core::replica::Unreplayable;
+use tokio::time::Instant;
+
+use super::Driver;
+use crate::monitor::{Disk, Monitor, Phase, Sample};
+use crate::resident::ResidentMemory;
+use crate::state_machine::{Start, StateMachine};
+use crate::store::{Store, Usage};
+
+/// How often the driver passes a sample to the monitor.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The measurements of a driver.
+pub(super) struct Observations {
+    pub(super) monitor: Monitor,
+    pub(super) usage: Usage,
+    /// Time spent on received messages.
+    pub(super) busy: Duration,
+    /// Number of requests, by their kind.
+    requests: [u64; RequestKind::ALL.len()],
+    memory: ResidentMemory,
+    /// When the next sample is due. `None` if nobody reads samples.
+    sample_at: Option<Instant>,
+}
+
+impl Observations {
+    pub(super) fn new(monitor: Monitor, usage: Usage) -> Self {
+        Self {
+            sample_at: monitor.wants_samples().then(Instant::now),
+            monitor,
+            usage,
+            busy: Duration::ZERO,
+            requests: Default::default(),
+            memory: ResidentMemory::default(),
+        }
+    }
+
+    pub(super) fn on_request(&mut self, _client: ClientRef, request: &ClientRequest) {
+        let kind = RequestKind::of(&request.body);
+        self.requests[kind as usize] += 1;
+    }
+
+    /// Adds the counters of the server to a report for a client.
+    pub(super) fn add_to(&mut self, report: &mut Report) {
+        let all: u64 = self.requests.iter().sum();
+        let requests = all - self.requests[RequestKind::Inspect as usize];
+        let own = [
+            (counters::REQUESTS, Some(requests)),
+            (counters::STORE_BYTES, Some(self.usage.bytes)),
+            (counters::MEMORY_BYTES, self.memory.bytes()),
+        ];
+        let known = |(name, value): (&str, Option<u64>)| Some((name.to_owned(), value?));
+        report.counters.extend(own.into_iter().filter_map(known));
+    }
+}
+
+impl<M: StateMachine, S: Store, F> Driver<M, S, F>
+where
+    F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
+{
+    /// Passes a sample to the monitor if one is due. Returns the time of the next one.
+    pub(super) fn publish(&mut self) -> Option<Instant> {
+        if self.observed.sample_at? <= Instant::now() {
+            let running = Phase::Running(Box::new(self.sample()));
+            let cluster = &self.shared.settings.cluster;
+            self.observed.monitor.enter(cluster, running);
+            self.observed.sample_at = Some(Instant::now() + SAMPLE_INTERVAL);
+        }
+        self.observed.sample_at
+    }
+
+    fn sample(&self) -> Sample {
+        let requests = |kind: RequestKind| (kind.name(), self.observed.requests[kind as usize]);
+        let disk = match (self.has_stopped_storing(), &self.shortage) {
+            (true, _) => Disk::Full,
+            (false, Some(_)) => Disk::Reserve,
+            (false, None) => Disk::HasRoom,
+        };
+        let committing = self.pending.as_ref().map(|commit| commit.began.elapsed());
+        Sample {
+            at: Instant::now(),
+            log: self.shared.log_state(),
+            peers: self.peers.keys().copied().collect(),
+            disk,
+            committing: committing.unwrap_or_default(),
+            usage: self.observed.usage,
+            busy: self.observed.busy,
+            requests: RequestKind::ALL.map(requests).into(),
+            events: self.shared.event_log.totals(),
+            report: self.machine.summary(),
+        }
+    }
+}

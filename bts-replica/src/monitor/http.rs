@@ -1,0 +1,126 @@
+//! The HTTP server. Its peers are not authenticated, so it limits the connections, memory and time that they can use.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{StatusCode, header};
+use axum::routing::get;
+use hyper::server::conn::http1;
+use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use prometheus_client::encoding::text;
+use prometheus_client::registry::Registry;
+use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use super::Monitor;
+use super::status::State;
+use crate::run_error::RunError;
+
+/// Maximum number of connections. A further one replaces the oldest, so idle connections cannot keep a health check out.
+const CONNECTIONS_MAX: usize = 64;
+/// Maximum age of a connection. Each one serves a single request.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum length of a request.
+const REQUEST_BYTES_MAX: usize = 16 << 10;
+/// Pause after each new connection. It limits the CPU time that a flood of requests can use.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(2);
+
+const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// A server that runs until this is dropped.
+pub(crate) struct Server(Option<(oneshot::Sender<()>, JoinHandle<()>)>);
+
+/// Starts the server on its own thread.
+pub(crate) fn serve_http(address: SocketAddr, monitor: &Monitor) -> Result<Server, RunError> {
+    start(address, routes(monitor)).map_err(|source| RunError::Http { address, source })
+}
+
+impl Drop for Server {
+    /// Waits until the port is free again.
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+fn start(address: SocketAddr, routes: Router) -> io::Result<Server> {
+    let listener = std::net::TcpListener::bind(address)?;
+    listener.set_nonblocking(true)?;
+    let address = listener.local_addr()?;
+    tracing::info!("serving /metrics, /livez and /readyz at http://{address}");
+    let (stop, stopped) = oneshot::channel();
+    let run = move || {
+        let mut runtime = tokio::runtime::Builder::new_current_thread();
+        runtime.enable_all().build()?.block_on(async {
+            tokio::select! {
+                () = accept(TcpListener::from_std(listener)?, routes) => {}
+                _ = stopped => {}
+            }
+            io::Result::Ok(())
+        })
+    };
+    let thread = thread::Builder::new().name("bts-http".into());
+    let log = move |error| tracing::error!("cannot serve HTTP on {address}: {error}");
+    let thread = thread.spawn(move || run().unwrap_or_else(log))?;
+    Ok(Server(Some((stop, thread))))
+}
+
+async fn accept(listener: TcpListener, routes: Router) {
+    let mut http = http1::Builder::new();
+    http.keep_alive(false).max_buf_size(REQUEST_BYTES_MAX);
+    let mut open = VecDeque::<tokio::task::JoinHandle<_>>::new();
+    loop {
+        // An error concerns only one connection, or is a temporary lack of file descriptors.
+        if let Ok((stream, _)) = listener.accept().await {
+            open.retain(|task| !task.is_finished());
+            if open.len() >= CONNECTIONS_MAX
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
+            let service = TowerToHyperService::new(routes.clone());
+            let connection = http.serve_connection(TokioIo::new(stream), service);
+            open.push_back(tokio::spawn(timeout(CONNECTION_TIMEOUT, connection)));
+        }
+        sleep(ACCEPT_PAUSE).await;
+    }
+}
+
+fn routes(monitor: &Monitor) -> Router {
+    let mut registry = Registry::default();
+    registry.register_collector(Box::new(monitor.clone()));
+    let registry = Arc::new(registry);
+    let metrics = move || async move {
+        let mut body = String::new();
+        match text::encode(&mut body, &registry) {
+            Ok(()) => Ok(([(header::CONTENT_TYPE, OPEN_METRICS)], body)),
+            Err(_) => Err(StatusCode::INTERNAL_SERVER_ERROR),
+        }
+    };
+    let check = |passes: fn(State) -> bool| {
+        let monitor = monitor.clone();
+        get(move || async move {
+            let state = monitor.status().state();
+            let code = match passes(state) {
+                true => StatusCode::OK,
+                false => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            let (name, meaning) = state.describe();
+            (code, format!("{name}: {meaning}\n"))
+        })
+    };
+    Router::new()
+        .route("/metrics", get(metrics))
+        .route("/livez", check(|state| state != State::Stuck))
+        .route("/readyz", check(|state| state == State::Ready))
+        .fallback(async || (StatusCode::NOT_FOUND, "use /metrics, /livez or /readyz\n"))
+}

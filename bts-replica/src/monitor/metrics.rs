@@ -1,0 +1,208 @@
+//! The metrics of a replica. Label values are constants or names of replicas, so clients cannot add any.
+
+use std::fmt::Result;
+use std::time::SystemTime;
+
+use bts_core::counters;
+use bts_core::ids::PublicKey;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::TypedMetric;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+
+use super::Monitor;
+use super::status::{Phase, Sample, State, Status};
+use crate::resident;
+
+impl Collector for Monitor {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result {
+        let (mut out, status) = (Metrics(encoder), self.status());
+        out.process(self)?;
+        out.status(self, &status)?;
+        if let Phase::Running(sample) = &status.phase {
+            out.peers(&status, sample)?;
+            out.gauges(sample)?;
+            out.counters(sample)?;
+        }
+        Ok(())
+    }
+}
+
+struct Metrics<'a>(DescriptorEncoder<'a>);
+
+impl Metrics<'_> {
+    fn process(&mut self, monitor: &Monitor) -> Result {
+        let since_epoch = |time: SystemTime| {
+            let since = time.duration_since(SystemTime::UNIX_EPOCH);
+            since.unwrap_or_default().as_secs()
+        };
+        let help = "Start of the process, in Unix time";
+        self.gauge(
+            "process_start_time_seconds",
+            help,
+            since_epoch(monitor.started),
+        )?;
+        if let Some(bytes) = resident::measure() {
+            self.gauge("process_resident_memory_bytes", "Resident memory", bytes)?;
+        }
+        #[cfg(target_os = "linux")]
+        {
+            let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+            let seconds = ConstCounter::new(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9);
+            self.one("process_cpu_seconds", "CPU time of all threads", &seconds)?;
+        }
+        let help = "When the certificate of this replica expires, in Unix time";
+        let expiry = since_epoch(monitor.identity.not_after);
+        self.gauge("bts_certificate_expiry_timestamp_seconds", help, expiry)?;
+        let help = "Time to make a batch of records durable";
+        self.one("bts_commit_duration_seconds", help, &monitor.commit_seconds)
+    }
+
+    fn status(&mut self, monitor: &Monitor, status: &Status) -> Result {
+        let (cluster, state) = (status.cluster.id().to_string(), status.state());
+        let labels = [
+            ("cluster_id", cluster.as_str()),
+            ("replica", &monitor.identity.name),
+            ("version", env!("CARGO_PKG_VERSION")),
+        ];
+        self.family("bts_info", "Identity and version", [(labels, flag(true))])?;
+        let is_ready = flag(state == State::Ready);
+        self.one("bts_ready", "Whether /readyz succeeds", &is_ready)?;
+        let states = State::ALL.map(|one| ([("state", one.describe().0)], flag(one == state)));
+        self.family("bts_state", "1 for the state that /readyz names", states)?;
+        let configuration = status.cluster.configuration();
+        let (number, size) = (configuration.number(), configuration.size());
+        self.gauge("bts_configuration", "Number of the configuration", number)?;
+        for (name, help, value) in [
+            (
+                "bts_replicas",
+                "Replicas in the cluster (n)",
+                size.replicas(),
+            ),
+            (
+                "bts_tolerated_faults",
+                "Replicas that may be faulty (f)",
+                size.faults(),
+            ),
+            ("bts_quorum", "Replicas in a quorum (q)", size.quorum()),
+        ] {
+            self.gauge(name, help, value as u64)?;
+        }
+        Ok(())
+    }
+
+    fn peers(&mut self, status: &Status, sample: &Sample) -> Result {
+        let peers = || {
+            let members = status.cluster.members();
+            let others = members.filter(|(id, _)| Some(*id) != status.id);
+            others.map(|(id, member)| ([("peer", member.name.as_str())], id, member.key))
+        };
+        let connected = peers().map(|(label, id, _)| (label, flag(sample.peers.contains(&id))));
+        self.family(
+            "bts_peer_connected",
+            "Whether the peer is connected",
+            connected,
+        )?;
+        let help = "Whether this replica has caught up with the peer";
+        let caught_up = peers().map(|(label, id, _)| (label, flag(sample.has_caught_up(id))));
+        self.family("bts_peer_caught_up", help, caught_up)?;
+        let faults = |accused: PublicKey| {
+            let all = sample
+                .report
+                .forged
+                .iter()
+                .chain(&sample.report.equivocations);
+            let own = all.filter(|(key, _)| *key == accused);
+            ConstCounter::new(own.map(|(_, count)| count).sum::<u64>())
+        };
+        let help = "Forged messages and conflicting signatures of the peer";
+        let faults = peers().map(|(label, _, key)| (label, faults(key)));
+        self.family("bts_peer_faults", help, faults)
+    }
+
+    fn gauges(&mut self, Sample { report, usage, .. }: &Sample) -> Result {
+        self.gauge("bts_entries", "Stored tuples and keys", report.entries)?;
+        let help = "Decisions that a client or peer may still need";
+        self.gauge("bts_kept_decisions", help, report.kept_decisions)?;
+        let help = "Operations that wait for a tuple";
+        self.gauge("bts_blocked_operations", help, report.waiters)?;
+        self.gauge("bts_sessions", "Connected clients", report.sessions)?;
+        let help = "Length of the write-ahead log";
+        self.gauge("bts_store_bytes", help, usage.bytes)?;
+        let help = "Room for new tuples, at the last commit";
+        let free = |bytes| self.gauge("bts_store_free_bytes", help, bytes);
+        usage.free.map_or(Ok(()), free)
+    }
+
+    fn counters(&mut self, sample: &Sample) -> Result {
+        let report = &sample.report;
+        let of = |wanted: &str| {
+            let found = report.counters.iter().find(|(name, _)| name == wanted);
+            found.map_or(0, |(_, count)| *count)
+        };
+        for (name, help, count) in [
+            (
+                "bts_refused_requests",
+                "Requests that were refused",
+                report.refused,
+            ),
+            (
+                "bts_decisions",
+                "Applied takes, swaps and writes of keys",
+                of(counters::DECIDED),
+            ),
+            (
+                "bts_recovery_ballots",
+                "Ballots after a conflict or timeout",
+                of(counters::BALLOT_ENTERED),
+            ),
+            (
+                "bts_signature_checks",
+                "Verified signatures",
+                report.signatures_checked,
+            ),
+        ] {
+            self.one(name, help, &ConstCounter::new(count))?;
+        }
+        let by_kind =
+            |&(kind, count): &(&'static str, u64)| ([("kind", kind)], ConstCounter::new(count));
+        let requests = sample.requests.iter().map(by_kind);
+        self.family("bts_requests", "Requests of clients", requests)?;
+        let events = sample.events.iter().map(by_kind);
+        self.family("bts_events", "Events that clients and peers cause", events)?;
+        let help = "Time that the main loop spent on received messages";
+        let busy = ConstCounter::new(sample.busy.as_secs_f64());
+        self.one("bts_busy_seconds", help, &busy)
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: u64) -> Result {
+        self.one(
+            name,
+            help,
+            &ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)),
+        )
+    }
+
+    fn one(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> Result {
+        let kind = metric.metric_type();
+        metric.encode(self.0.encode_descriptor(name, help, None, kind)?)
+    }
+
+    fn family<'a, M: EncodeMetric + TypedMetric, const LABELS: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        series: impl IntoIterator<Item = ([(&'a str, &'a str); LABELS], M)>,
+    ) -> Result {
+        let mut encoder = self.0.encode_descriptor(name, help, None, M::TYPE)?;
+        for (labels, metric) in series {
+            metric.encode(encoder.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}
+
+fn flag(value: bool) -> ConstGauge<i64> {
+    ConstGauge::new(value.into())
+}

@@ -1,0 +1,67 @@
+//! Serves `/metrics`, `/livez` and `/readyz` (docs/operations.md).
+//!
+//! The driver publishes a [`Sample`] twice a second, and a separate thread answers from the last one. So an HTTP request causes no
+//! work in the driver, and gets an answer even if the driver is stuck.
+
+mod health;
+mod http;
+mod metrics;
+mod status;
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use bts_link::Identity;
+use bts_link::cluster::Cluster;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use tokio::sync::watch;
+
+use crate::settings::Settings;
+
+pub(crate) use health::{HealthError, health};
+pub(crate) use http::serve_http;
+use status::Status;
+pub(crate) use status::{Disk, Phase, Sample};
+
+/// The state that the replica shares with its HTTP thread. It outlasts a configuration.
+#[derive(Clone, Debug)]
+pub(crate) struct Monitor {
+    wants_samples: bool,
+    identity: Identity,
+    started: SystemTime,
+    status: watch::Sender<Arc<Status>>,
+    commit_seconds: Histogram,
+}
+
+impl Monitor {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let identity = settings.identity.identity().clone();
+        let status = Status::new(&settings.cluster, &identity, Phase::Replaying);
+        Self {
+            wants_samples: settings.http.is_some(),
+            identity,
+            started: SystemTime::now(),
+            status: watch::Sender::new(Arc::new(status)),
+            // From 0.125 ms to 4 s.
+            commit_seconds: Histogram::new(exponential_buckets(0.000_125, 2.0, 16)),
+        }
+    }
+
+    pub(crate) fn wants_samples(&self) -> bool {
+        self.wants_samples
+    }
+
+    /// Publishes what the replica does now, and in which configuration.
+    pub(crate) fn enter(&self, cluster: &Cluster, phase: Phase) {
+        let status = Status::new(cluster, &self.identity, phase);
+        self.status.send_replace(Arc::new(status));
+    }
+
+    pub(crate) fn on_commit(&self, took: Duration) {
+        self.commit_seconds.observe(took.as_secs_f64());
+    }
+
+    fn status(&self) -> Arc<Status> {
+        self.status.borrow().clone()
+    }
+}

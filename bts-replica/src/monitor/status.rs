@@ -1,0 +1,216 @@
+//! Decides whether a replica is live and ready.
+
+use std::time::Duration;
+
+use bts_core::ids::{PublicKey, ReplicaId};
+use bts_core::message::Report;
+use bts_core::peer_logs::LogState;
+use bts_link::Identity;
+use bts_link::cluster::Cluster;
+use tokio::time::Instant;
+
+use crate::shared::LOG_REJECTED;
+use crate::store::Usage;
+
+/// The driver is stuck if its last sample is this old, and the disk if one commit takes this long.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
+
+/// What the process does.
+#[derive(Debug)]
+pub(crate) enum Phase {
+    /// It reads its write-ahead log, which may take minutes.
+    Replaying,
+    /// It waits for a change of the cluster to end, or for one that adds this replica.
+    Waiting,
+    Running(Box<Sample>),
+    /// It closes its store.
+    Stopping,
+}
+
+/// The state of a running replica at one instant. It names no space and no client.
+#[derive(Debug)]
+pub(crate) struct Sample {
+    pub(crate) at: Instant,
+    pub(crate) log: LogState,
+    /// Connected peers.
+    pub(crate) peers: Vec<ReplicaId>,
+    pub(crate) disk: Disk,
+    /// The age of the commit in progress.
+    pub(crate) committing: Duration,
+    pub(crate) usage: Usage,
+    /// Time spent on received messages.
+    pub(crate) busy: Duration,
+    pub(crate) requests: Vec<(&'static str, u64)>,
+    pub(crate) events: Vec<(&'static str, u64)>,
+    pub(crate) report: Report,
+}
+
+/// How much room the disk has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Disk {
+    HasRoom,
+    Reserve,
+    Full,
+}
+
+/// The phase, with the configuration to which it belongs.
+#[derive(Debug)]
+pub(super) struct Status {
+    pub(super) cluster: Cluster,
+    /// `None` if the configuration does not contain this replica.
+    pub(super) id: Option<ReplicaId>,
+    pub(super) phase: Phase,
+}
+
+/// The condition of a replica. Only `Ready` is ready, and only `Stuck` is not live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Ready,
+    Starting,
+    Standby,
+    Changing,
+    Stopping,
+    Stuck,
+    LostRecords,
+    DiskStalled,
+    DiskFull,
+    DiskReserve,
+    NoQuorum,
+    CatchingUp,
+}
+
+impl Status {
+    pub(super) fn new(cluster: &Cluster, own: &Identity, phase: Phase) -> Self {
+        Self {
+            cluster: cluster.clone(),
+            id: cluster.configuration().replica_of(&PublicKey(own.key)),
+            phase,
+        }
+    }
+
+    pub(super) fn state(&self) -> State {
+        match (&self.phase, self.id) {
+            (Phase::Replaying, _) => State::Starting,
+            (Phase::Waiting, None) => State::Standby,
+            (Phase::Waiting, Some(_)) => State::Changing,
+            (Phase::Stopping, _) => State::Stopping,
+            (Phase::Running(sample), _) => {
+                sample.state(self.cluster.configuration().size().quorum())
+            }
+        }
+    }
+}
+
+impl Sample {
+    pub(super) fn has_caught_up(&self, peer: ReplicaId) -> bool {
+        let mut passes = self.report.anti_entropy.iter();
+        passes.any(|pass| pass.peer == peer && pass.is_caught_up)
+    }
+
+    /// Returns the most urgent condition. A replica that has caught up with `q-1` peers has all acknowledged entries.
+    fn state(&self, quorum: usize) -> State {
+        let caught_up = self.peers.iter().filter(|peer| self.has_caught_up(**peer));
+        let conditions = [
+            (self.at.elapsed() > STUCK_AFTER, State::Stuck),
+            (self.log == LogState::Rejected, State::LostRecords),
+            (self.committing > STUCK_AFTER, State::DiskStalled),
+            (self.disk == Disk::Full, State::DiskFull),
+            (self.log == LogState::Pending, State::NoQuorum),
+            (self.peers.len() + 1 < quorum, State::NoQuorum),
+            (self.disk == Disk::Reserve, State::DiskReserve),
+            (caught_up.count() + 1 < quorum, State::CatchingUp),
+        ];
+        let first = conditions.into_iter().find(|(holds, _)| *holds);
+        first.map_or(State::Ready, |(_, state)| state)
+    }
+}
+
+impl State {
+    pub(super) const ALL: [Self; 12] = [
+        Self::Ready,
+        Self::Starting,
+        Self::Standby,
+        Self::Changing,
+        Self::Stopping,
+        Self::Stuck,
+        Self::LostRecords,
+        Self::DiskStalled,
+        Self::DiskFull,
+        Self::DiskReserve,
+        Self::NoQuorum,
+        Self::CatchingUp,
+    ];
+
+    /// Returns the label of the state, and what the state means.
+    pub(super) fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ready => (
+                "ready",
+                "this replica serves, reaches a quorum, and has caught up",
+            ),
+            Self::Starting => ("starting", "this replica reads its write-ahead log"),
+            Self::Standby => (
+                "standby",
+                "the cluster does not contain this replica: `bts admin change --add` adds it",
+            ),
+            Self::Changing => (
+                "changing",
+                "this replica waits for its peers, to complete a change of the cluster",
+            ),
+            Self::Stopping => (
+                "stopping",
+                "this replica closes its store, to exit or to change the cluster",
+            ),
+            Self::Stuck => (
+                "stuck",
+                "the main loop has not run for 10 seconds: restart this replica",
+            ),
+            Self::LostRecords => ("lost_records", LOG_REJECTED),
+            Self::DiskStalled => (
+                "disk_stalled",
+                "a write has not finished within 10 seconds: check the disk",
+            ),
+            Self::DiskFull => (
+                "disk_full",
+                "this replica only answers reads: make room on the disk",
+            ),
+            Self::DiskReserve => (
+                "disk_reserve",
+                "this replica refuses new tuples: take some, or make room on the disk",
+            ),
+            Self::NoQuorum => (
+                "no_quorum",
+                "too few peers answer: check that they run, and that UDP reaches them",
+            ),
+            Self::CatchingUp => ("catching_up", "this replica fetches what it has missed"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `tests/monitoring.rs` causes the other conditions in real replicas.
+    #[test]
+    fn state_depends_on_the_disk() {
+        let state = |disk, seconds| {
+            let sample = Sample {
+                at: Instant::now(),
+                log: LogState::Accepted,
+                peers: Vec::new(),
+                disk,
+                committing: Duration::from_secs(seconds),
+                usage: Usage::default(),
+                busy: Duration::ZERO,
+                requests: Vec::new(),
+                events: Vec::new(),
+                report: Report::default(),
+            };
+            sample.state(1)
+        };
+        assert_eq!(state(Disk::HasRoom, 9), State::Ready);
+        assert_eq!(state(Disk::HasRoom, 11), State::DiskStalled);
+        assert_eq!(state(Disk::Full, 0), State::DiskFull);
+    }
+}
