@@ -2,6 +2,7 @@
 //! executes the outputs. It runs on a thread of the library. So callers can use any async runtime, and a busy program does not
 //! delay the protocol.
 
+mod spans;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use crate::config::Timeout;
 use crate::connection::{Connections, Event, bind};
 use crate::error::{ConnectError, Effect};
 use crate::replicas::ConnectionTable;
+use spans::Spans;
 
 /// Maximum number of commands, and of events, that are handled before the outputs are sent.
 const BATCH_MAX: usize = 64;
@@ -95,6 +97,7 @@ pub(crate) struct Driver {
     /// Operations that the driver itself started, and the handle of the next one.
     own: BTreeSet<Handle>,
     next_own: u64,
+    spans: Option<Spans>,
 }
 
 impl Driver {
@@ -108,6 +111,7 @@ impl Driver {
         Ok(Self {
             links: Connections::open(bind(&identity)?, &connections, session),
             size: connections.cluster().configuration().size(),
+            spans: Spans::from_env(identity.identity(), session),
             identity,
             session,
             connections,
@@ -179,7 +183,7 @@ impl Driver {
             Command::Cancel(handle) => {
                 // If the operation has already taken a tuple, this writes the tuple again.
                 self.deliver();
-                self.forget(handle);
+                self.forget(handle, &Ended::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
@@ -270,6 +274,9 @@ impl Driver {
         };
         if matches!(op, Op::Inspect) {
             self.inspections.insert(handle);
+        }
+        if let Some(spans) = &mut self.spans {
+            spans.begin(handle, &op);
         }
         self.calls.insert(handle, waiting);
         self.input(Input::Invoke(handle, op));
@@ -366,6 +373,11 @@ impl Driver {
         }
         let mut encoded = Encoded::default();
         for (replica, request) in self.outputs.send.drain(..) {
+            if let Some(spans) = &mut self.spans
+                && let Some(handle) = self.machine.handle_of(request.request)
+            {
+                spans.on_sent(handle, &request);
+            }
             let Some(writer) = self.writers.get(&replica) else {
                 continue;
             };
@@ -386,7 +398,7 @@ impl Driver {
     }
 
     fn answer(&mut self, handle: Handle, ended: Ended) {
-        let Some(waiting) = self.forget(handle) else {
+        let Some(waiting) = self.forget(handle, &ended) else {
             return;
         };
         if let Err(Ended::Outcome(Outcome::Taken(found))) = waiting.answer.send(ended) {
@@ -394,8 +406,11 @@ impl Driver {
         }
     }
 
-    fn forget(&mut self, handle: Handle) -> Option<Waiting> {
+    fn forget(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
         let waiting = self.calls.remove(&handle)?;
+        if let Some(spans) = &mut self.spans {
+            spans.end(handle, ended);
+        }
         self.inspections.remove(&handle);
         if let Some(at) = waiting.deadline {
             self.deadlines.remove(&(at, handle));
@@ -430,6 +445,9 @@ impl Driver {
         dialer.close(GOODBYE);
         // Yields to the tasks that send the last packets. They are queued before this one on the same thread.
         yield_now().await;
+        if let Some(spans) = self.spans {
+            spans.tracer.close().await;
+        }
         for closed in self.closing.into_iter().flat_map(|(_, waiting)| waiting) {
             let _ = closed.send(());
         }

@@ -6,6 +6,7 @@
 
 mod answers;
 mod observing;
+mod spans;
 mod storing;
 
 use std::collections::BTreeMap;

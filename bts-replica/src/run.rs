@@ -96,6 +96,9 @@ pub async fn run<M: StateMachine>(
     if let Some(reconfiguration) = reconfiguration {
         reconfiguration.close().await;
     }
+    if let Some(tracer) = process.monitor.tracer {
+        tracer.close().await;
+    }
     result
 }
 

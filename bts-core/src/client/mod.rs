@@ -29,7 +29,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{ReplicaId, ReplicaSet, Session};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session};
 use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
@@ -209,6 +209,12 @@ impl Client {
         let op_id = self.handles.get(&handle);
         let live = op_id.and_then(|op_id| self.live.get(op_id));
         live.map_or_else(BTreeMap::new, |live| live.answered.clone())
+    }
+
+    /// Returns the operation to which an open request belongs, unless it runs in the background.
+    pub fn handle_of(&self, request: RequestId) -> Option<Handle> {
+        let op_id = self.shared.requests.operation_of(request)?;
+        self.live.get(&op_id)?.handle
     }
 
     /// Returns whether the session has sent a Take. If so, replicas may keep decisions for the session until it ends.

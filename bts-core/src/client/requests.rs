@@ -124,6 +124,10 @@ impl Requests {
         messages
     }
 
+    pub(super) fn operation_of(&self, request: RequestId) -> Option<OperationId> {
+        self.operation_of.get(&request).copied()
+    }
+
     pub(super) fn count(&self) -> usize {
         self.operation_of.len()
     }

@@ -32,6 +32,9 @@ where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
     pub(super) fn send_to_client(&mut self, client: ClientRef, mut reply: Reply) {
+        if let Some(spans) = &mut self.observed.spans {
+            spans.on_reply(client, &reply);
+        }
         let Some(connection) = self.clients.get(&client) else {
             return;
         };

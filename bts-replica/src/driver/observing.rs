@@ -9,6 +9,7 @@ use bts_core::replica::Unreplayable;
 use tokio::time::Instant;
 
 use super::Driver;
+use super::spans::Spans;
 use crate::monitor::{Disk, Monitor, Phase, Sample};
 use crate::resident::ResidentMemory;
 use crate::state_machine::{Start, StateMachine};
@@ -20,6 +21,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The measurements of a driver.
 pub(super) struct Observations {
     pub(super) monitor: Monitor,
+    pub(super) spans: Option<Spans>,
     pub(super) usage: Usage,
     /// Time spent on received messages.
     pub(super) busy: Duration,
@@ -34,6 +36,7 @@ impl Observations {
     pub(super) fn new(monitor: Monitor, usage: Usage) -> Self {
         Self {
             sample_at: monitor.wants_samples().then(Instant::now),
+            spans: monitor.tracer.clone().map(Spans::new),
             monitor,
             usage,
             busy: Duration::ZERO,
@@ -42,9 +45,12 @@ impl Observations {
         }
     }
 
-    pub(super) fn on_request(&mut self, _client: ClientRef, request: &ClientRequest) {
+    pub(super) fn on_request(&mut self, client: ClientRef, request: &ClientRequest) {
         let kind = RequestKind::of(&request.body);
         self.requests[kind as usize] += 1;
+        if let Some(spans) = &mut self.spans {
+            spans.on_request(client, request);
+        }
     }
 
     /// Adds the counters of the server to a report for a client.

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
+use bts_link::traces::{Side, Tracer};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
 
@@ -26,6 +27,7 @@ pub(crate) use status::{Disk, Phase, Sample};
 /// The state that the replica shares with its HTTP thread. It outlasts a configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor {
+    pub(crate) tracer: Option<Tracer>,
     wants_samples: bool,
     identity: Identity,
     started: SystemTime,
@@ -38,6 +40,7 @@ impl Monitor {
         let identity = settings.identity.identity().clone();
         let status = Status::new(&settings.cluster, &identity, Phase::Replaying);
         Self {
+            tracer: Tracer::from_env(Side::Replica, &identity.name),
             wants_samples: settings.http.is_some(),
             identity,
             started: SystemTime::now(),

@@ -53,6 +53,7 @@ mod poller;
 mod reset;
 mod tls;
 pub mod toml_file;
+pub mod traces;
 mod traffic;
 
 pub use dial::{Authenticated, Dialer};

@@ -1,0 +1,122 @@
+//! Records a span for each operation, in the trace of its first request. Each further request gets a span in its own trace, which
+//! also ends with the operation.
+
+use std::collections::BTreeMap;
+use std::time::SystemTime;
+
+use bts_core::client::{Handle, Op, Outcome, TakeCallback};
+use bts_core::ids::{ClientRef, PublicKey, RequestId, Session};
+use bts_core::message::ClientRequest;
+use bts_link::Identity;
+use bts_link::traces::{Side, Span, Tracer, span_name};
+
+use crate::call::Ended;
+
+/// Maximum number of spans of one operation.
+const REQUESTS_MAX: usize = 32;
+
+/// The operations that have not ended.
+pub(super) struct Spans {
+    pub(super) tracer: Tracer,
+    client: ClientRef,
+    open: BTreeMap<Handle, Operation>,
+}
+
+struct Operation {
+    name: &'static str,
+    began: SystemTime,
+    /// Each request, with its name and the time at which it was first sent.
+    requests: Vec<(RequestId, &'static str, SystemTime)>,
+}
+
+impl Spans {
+    /// Returns `None` if tracing is off.
+    pub(super) fn from_env(identity: &Identity, session: Session) -> Option<Self> {
+        let key = PublicKey(identity.key);
+        Some(Self {
+            tracer: Tracer::from_env(Side::Client, &identity.name)?,
+            client: ClientRef { key, session },
+            open: BTreeMap::new(),
+        })
+    }
+
+    pub(super) fn begin(&mut self, handle: Handle, op: &Op) {
+        let operation = |name| Operation {
+            name,
+            began: SystemTime::now(),
+            requests: Vec::new(),
+        };
+        self.open
+            .extend(name_of(op).map(|name| (handle, operation(name))));
+    }
+
+    pub(super) fn on_sent(&mut self, handle: Handle, request: &ClientRequest) {
+        if let Some(Operation { requests, .. }) = self.open.get_mut(&handle)
+            && let Some(name) = span_name(&request.body)
+            && requests.len() < REQUESTS_MAX
+            && requests.iter().all(|(id, ..)| *id != request.request)
+        {
+            requests.push((request.request, name, SystemTime::now()));
+        }
+    }
+
+    pub(super) fn end(&mut self, handle: Handle, ended: &Ended) {
+        let Some(operation) = self.open.remove(&handle) else {
+            return;
+        };
+        let Some(((first, ..), further)) = operation.requests.split_first() else {
+            return;
+        };
+        let record = |request, name, began, links| {
+            self.tracer.record(Span {
+                side: Side::Client,
+                name,
+                client: self.client,
+                request,
+                began,
+                result: result_of(ended),
+                links,
+            });
+        };
+        let links = further.iter().map(|(request, ..)| *request).collect();
+        record(*first, operation.name, operation.began, links);
+        for (request, name, sent) in further {
+            record(*request, name, *sent, vec![*first]);
+        }
+    }
+}
+
+fn name_of(op: &Op) -> Option<&'static str> {
+    let is_swap = matches!(
+        op,
+        Op::Take {
+            with: Some(TakeCallback::Swap(_)),
+            ..
+        }
+    );
+    Some(match (op, op.waits()) {
+        (Op::Out { .. }, _) => "out",
+        (Op::Read { .. }, true) => "rd",
+        (Op::Read { .. }, false) => "rdp",
+        (Op::Take { .. }, true) if is_swap => "swap",
+        (Op::Take { .. }, false) if is_swap => "swapp",
+        (Op::Take { .. }, true) => "in",
+        (Op::Take { .. }, false) => "inp",
+        (Op::List { .. }, _) => "list",
+        (Op::Get { .. }, _) => "get",
+        (Op::CompareAndSwap { .. }, _) => "compare_and_swap",
+        (Op::Watch { .. } | Op::Inspect | Op::End { .. }, _) => return None,
+    })
+}
+
+fn result_of(ended: &Ended) -> Result<&'static str, &'static str> {
+    match ended {
+        Ended::Outcome(Outcome::Refused(_) | Outcome::Malformed(_)) => Err("refused"),
+        Ended::Expired { .. } => Err("timeout"),
+        Ended::Outcome(Outcome::Cancelled | Outcome::Unknown)
+        | Ended::Closed(_)
+        | Ended::Forked(_) => Ok("cancelled"),
+        Ended::Outcome(Outcome::None) => Ok("none"),
+        Ended::Outcome(_) => Ok("done"),
+    }
+}
