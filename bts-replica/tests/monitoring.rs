@@ -13,6 +13,8 @@ use bts_core::ids::ReplicaId;
 use bts_core::message::Report;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::Time;
+use bts_link::cluster::Cluster;
+use bts_link::toml_file::TomlFile;
 use bts_replica::{Durability, RunError, Settings, StateMachine};
 use common::{Fixture, Running};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -79,6 +81,23 @@ async fn readyz_fails_on_standby() {
     wait_for(http, "/readyz", 503, "standby: ").await;
     wait_for(http, "/livez", 200, "standby: ").await;
     wait_for(http, "/metrics", 200, "bts_state{state=\"standby\"} 1").await;
+}
+
+#[tokio::test]
+async fn readyz_fails_during_a_change() {
+    let rig = Fixture::new(4);
+    let (mut settings, http) = with_http(&rig, 0);
+    settings.durability = Durability::Sync(rig.path().join("data"));
+    // The replica belongs to configuration 1, and no peer gives it the initial state.
+    let (first, hash) = (rig.cluster.to_toml(), "ab".repeat(32));
+    let next = format!(
+        "{first}[genesis]\nnumber = 1\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
+    );
+    settings.cluster = Cluster::parse(&TomlFile::given("next.toml", next)).expect("a cluster");
+    let _running = start(settings);
+    wait_for(http, "/readyz", 503, "changing: ").await;
+    wait_for(http, "/livez", 200, "changing: ").await;
+    wait_for(http, "/metrics", 200, "bts_configuration 1\n").await;
 }
 
 #[tokio::test]
