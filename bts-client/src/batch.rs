@@ -166,8 +166,17 @@ impl<M: Mode> Space<M> {
         Ok(removed)
     }
 
-    /// Lists tuples as replicas store them.
+    /// Lists tuples as replicas store them, except for placeholders.
     pub(crate) fn list(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
+        let placeholder = placeholder();
+        self.list_with_placeholders(template)
+            .try_filter(move |found| ready(found.tuple != placeholder))
+    }
+
+    pub(crate) fn list_with_placeholders(
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
@@ -184,9 +193,7 @@ impl<M: Mode> Space<M> {
                     after,
                 };
                 match space.run(op).await {
-                    Ended::Outcome(Outcome::Listed(mut part, end)) => {
-                        let placeholder = placeholder();
-                        part.retain(|found| found.tuple != placeholder);
+                    Ended::Outcome(Outcome::Listed(part, end)) => {
                         Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
                     }
                     ended => Err(space.error(ended)),

@@ -129,7 +129,16 @@ impl<M: Mode> Space<M> {
         if uploads.is_empty() {
             return Ok(self.write(new).await?.0);
         }
-        // The anchors need an entry that is certain to disappear if the client dies now. So the tuple begins as a placeholder.
+        // The anchors need an entry that is certain to disappear if the client dies now.
+        self.write_by_swap(new, uploads).await
+    }
+
+    /// Writes a placeholder, and swaps it for a tuple that refers to these uploads.
+    pub(crate) async fn write_by_swap(
+        &self,
+        new: NewTuple,
+        uploads: Vec<Upload>,
+    ) -> Result<EntryId, Error> {
         let me = Some(vec![self.shared.public_key()]);
         let options = WriteOptions {
             access: Access {

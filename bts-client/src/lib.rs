@@ -24,7 +24,7 @@
 //! - [`mod@template`] describes which tuples to find. [`mod@tuple`] converts tuples to Rust values and back.
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
-//! - [`admin`] changes the replicas, clients and rights of a cluster.
+//! - [`admin`] changes the replicas, clients and rights of a cluster. [`backup`] saves and restores its data.
 //! - [`history`] reads and writes histories of operations, for programs that check them.
 //!
 //! `docs/guide/` in the repository is a programming guide with more examples.
@@ -33,6 +33,7 @@
 
 mod access;
 pub mod admin;
+pub mod backup;
 mod batch;
 mod call;
 mod cipher;

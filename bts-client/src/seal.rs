@@ -43,7 +43,9 @@ use crate::space::{Encoding, Mode, Sealed, Space};
 use crate::tuple::Field;
 
 /// The name of the key that marks a space as sealed.
-const MARK: &str = "bts-sealed";
+pub(crate) const MARK: &str = "bts-sealed";
+/// Begins the name of the log with the records of a key. The public key of the founder follows.
+pub(crate) const KEY_LOG: &str = "bts-space-key/";
 
 /// The key that the members of a sealed space share. Cheap to clone. It follows replacements by other members.
 ///
@@ -147,6 +149,14 @@ impl SpaceKey {
 }
 
 impl<M: Mode> Space<M> {
+    /// Returns the keyring of a handle that seals tuples.
+    pub(crate) fn keyring(&self) -> Option<&Keyring> {
+        match &self.encoding {
+            Encoding::Sealed(keyring) => Some(keyring),
+            Encoding::Raw | Encoding::Plain => None,
+        }
+    }
+
     /// Applies the new values in the log of a key. Returns those that were valid records.
     pub(crate) async fn update_keyring(&self, keyring: &Keyring) -> Result<Vec<Field>, Error> {
         let (log, next, mut valid) = (self.log_of(keyring), keyring.next_index(), Vec::new());
@@ -165,9 +175,6 @@ impl<M: Mode> Space<M> {
     fn log_of(&self, keyring: &Keyring) -> Log {
         let mut space = self.raw();
         space.name = keyring.space.clone();
-        space.log(&format!(
-            "bts-space-key/{}",
-            HEXLOWER.encode(&keyring.founder.0)
-        ))
+        space.log(&format!("{KEY_LOG}{}", HEXLOWER.encode(&keyring.founder.0)))
     }
 }

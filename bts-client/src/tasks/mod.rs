@@ -54,6 +54,7 @@
 //! `"blocked"`, `"waiting"` or `"running"`; or `"result"`, the queue, and `"finished"` or `"reading"`.
 //! After a reader has confirmed a failure, they are `"failed task"`, the queue, and `"failed"`.
 
+pub(crate) mod backup;
 mod claim;
 mod depend;
 mod error;
@@ -77,6 +78,7 @@ pub use claim::Claim;
 pub use error::TaskError;
 pub use manage::{TaskInfo, TaskState};
 pub use push::{Priority, Push};
+pub(crate) use queue::now_ms;
 pub use results::{Failed, Finished, Results};
 pub use work::{Progress, TaskOutput, Worked};
 

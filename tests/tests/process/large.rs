@@ -123,7 +123,7 @@ async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
     Ok(())
 }
 
-/// A backup writes tasks with `out`, and workers then swap them without touching their references.
+/// `bts load` writes tasks with `out`, and workers then swap them without touching their references.
 #[tokio::test]
 async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
     let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;

@@ -2,6 +2,7 @@
 //! faults, and their history is checked.
 
 mod away;
+mod backup;
 mod changes;
 mod clients;
 mod crash;

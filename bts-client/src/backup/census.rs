@@ -1,0 +1,125 @@
+//! The names and sizes of the spaces, from the reports of a quorum. Faulty replicas can neither hide a space nor inflate its size.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bts_core::ids::SpaceName;
+use bts_core::message::Report;
+use bts_core::quorum::{ClusterSize, reached_by};
+
+use super::outcome::BackupError;
+use crate::client::Client;
+
+/// Maximum number of spaces in the report of a correct replica.
+const REPORTED_MAX: usize = 1000;
+/// How long each attempt waits for replicas that do not report. The next attempt is made only if there was no quorum.
+const WAITS: [Duration; 2] = [Duration::from_secs(7), Duration::from_secs(30)];
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Census {
+    /// The spaces, each with a number of entries that at least one correct replica has.
+    pub(super) sizes: BTreeMap<SpaceName, u64>,
+    /// Whether a correct replica may have further spaces: the client may not read them, or the report was full.
+    pub(super) is_partial: bool,
+}
+
+impl Census {
+    pub(super) async fn take(client: &Client) -> Result<Self, BackupError> {
+        let (reports, size) = reports(client).await?;
+        Ok(Self::of(&reports, size))
+    }
+
+    pub(super) fn size_of(&self, space: &SpaceName) -> u64 {
+        self.sizes.get(space).copied().unwrap_or(0)
+    }
+
+    fn of(reports: &[Report], size: ClusterSize) -> Self {
+        let mut claims = BTreeMap::<SpaceName, Vec<u64>>::new();
+        let mut partial = 0;
+        for report in reports {
+            // A faulty replica may name a space twice.
+            let spaces: BTreeMap<_, _> = report.spaces.iter().take(REPORTED_MAX).cloned().collect();
+            let listed = spaces.values().copied().fold(0, u64::saturating_add);
+            partial += usize::from(listed < report.entries || spaces.len() == REPORTED_MAX);
+            for (space, entries) in spaces {
+                claims.entry(space).or_default().push(entries);
+            }
+        }
+        // A space with an acknowledged entry is in this many reports, as the entry is in this many listings.
+        claims.retain(|_, sizes| sizes.len() >= size.listed_by(reports.len()));
+        let certain = |sizes| reached_by(size.weak_quorum(), sizes).unwrap_or(0);
+        Self {
+            sizes: claims
+                .into_iter()
+                .map(|(space, sizes)| (space, certain(sizes)))
+                .collect(),
+            is_partial: partial >= size.weak_quorum(),
+        }
+    }
+}
+
+/// Returns a number of entries that a quorum of the replicas does not exceed in this space.
+pub(super) async fn size_at_most(client: &Client, space: &SpaceName) -> Result<u64, BackupError> {
+    let (reports, size) = reports(client).await?;
+    let sizes = reports.iter().filter_map(|report| {
+        let (_, entries) = report.spaces.iter().find(|(name, _)| name == space)?;
+        Some(Reverse(*entries))
+    });
+    Ok(reached_by(size.quorum(), sizes).map_or(u64::MAX, |it| it.0))
+}
+
+/// Returns the reports of at least a quorum.
+async fn reports(client: &Client) -> Result<(Vec<Report>, ClusterSize), BackupError> {
+    let (mut needed, mut answered) = (0, 0);
+    for wait in WAITS {
+        let replicas = client.inspect(wait).await?;
+        let reports: Vec<_> = replicas.into_iter().filter_map(|it| it.report).collect();
+        let size = client.cluster().configuration().size();
+        (needed, answered) = (size.quorum(), reports.len());
+        if answered >= needed {
+            return Ok((reports, size));
+        }
+    }
+    Err(BackupError::TooFewReports { needed, answered })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn report(entries: u64, spaces: &[(&str, u64)]) -> Report {
+        let named = |(name, size): &(&str, u64)| (SpaceName::new(name).expect("a name"), *size);
+        Report {
+            entries,
+            spaces: spaces.iter().map(named).collect(),
+            ..Report::default()
+        }
+    }
+
+    fn census(reports: &[Report]) -> String {
+        let Census { sizes, is_partial } =
+            Census::of(reports, ClusterSize::new(4, 1).expect("a size"));
+        let sizes: Vec<_> = sizes.iter().map(|(it, n)| format!("{it}={n}")).collect();
+        format!("{} {is_partial}", sizes.join(","))
+    }
+
+    #[test]
+    fn census_finds_a_space_that_one_replica_hides_and_one_lacks() {
+        let (has, lacks) = (report(5, &[("a", 5)]), report(0, &[]));
+        assert_eq!(census(&[lacks.clone(), lacks, has]), "a=0 false");
+    }
+
+    #[test]
+    fn census_ignores_what_one_of_four_replicas_invents() {
+        let has = report(5, &[("a", 5)]);
+        let liar = report(u64::MAX, &[("a", 99), ("b", 1), ("b", 1)]);
+        assert_eq!(census(&[liar, has.clone(), has.clone(), has]), "a=5 false");
+    }
+
+    #[test]
+    fn census_notices_spaces_that_the_reports_leave_out() {
+        let more = report(6, &[("a", 5)]);
+        assert_eq!(census(&[report(0, &[]), more.clone(), more]), "a=5 true");
+    }
+}

@@ -1,0 +1,156 @@
+//! A tuple, a key or a value of a log, in a form that does not depend on a cluster.
+
+use bts_core::codec;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::Expiry;
+use bts_core::ids::{EntryId, PublicKey, Session, SpaceName};
+use bts_core::key;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::lease::Lease;
+use crate::reference::bytes_of;
+use crate::tasks::{backup as tasks, now_ms};
+use crate::tuple::{Field, Tuple};
+
+/// The prefixes of the keys that describe running processes.
+const COORDINATION: [&str; 4] = ["lock/", "semaphore/", "election/", "barrier/"];
+
+/// The hash by which a restore recognizes an entry that exists already.
+pub(super) type Fingerprint = [u8; 32];
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Entry {
+    /// The space in which replicas store the entry. Keys and logs are in `NAME#keys`.
+    pub(super) space: SpaceName,
+    pub(super) place: Place,
+    pub(super) author: PublicKey,
+    /// The tuple, with its large values instead of references.
+    pub(super) tuple: Tuple,
+    /// The positions of the fields that were stored in pieces.
+    pub(super) large: Vec<usize>,
+    pub(super) read: Option<Vec<PublicKey>>,
+    pub(super) take: Option<Vec<PublicKey>>,
+    /// When the entry expires, in milliseconds since 1970.
+    pub(super) deadline_ms: Option<u64>,
+    /// Whether the entry belongs to a running process, as a lease does. Backups leave such entries out.
+    #[serde(skip)]
+    pub(super) is_held: bool,
+}
+
+/// The kind of an entry, with the index of a key or of a value in a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Place {
+    Tuple,
+    Key(u64),
+    Log(u64),
+}
+
+impl Place {
+    pub(super) fn of(id: &EntryId) -> Self {
+        match (id.is_key(), id.session()) {
+            (false, _) => Self::Tuple,
+            (true, Session(0)) => Self::Key(id.seq().0),
+            (true, _) => Self::Log(id.seq().0),
+        }
+    }
+}
+
+impl Entry {
+    pub(super) fn new(id: &EntryId, author: PublicKey, content: NewTuple) -> Self {
+        let Attributes { read, take, expiry } = content.attributes.unwrap_or_default();
+        let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
+        let is_lease = expiry.as_ref().is_some_and(is_short) && take == Some(vec![author]);
+        let deadline_ms = expiry.map(|expiry| {
+            let began = match expiry.parent {
+                Some(_) => now_ms(),
+                None => expiry.written_at_ms.min(now_ms()),
+            };
+            began.saturating_add(expiry.ttl_ms)
+        });
+        let mut entry = Self {
+            space: id.space().clone(),
+            place: Place::of(id),
+            author,
+            tuple: content.tuple,
+            large: Vec::new(),
+            read,
+            take,
+            deadline_ms,
+            is_held: is_lease,
+        };
+        let coordinates = |name: &str| COORDINATION.iter().any(|it| name.starts_with(it));
+        entry.is_held |= entry.key().is_some_and(|(name, _)| coordinates(name));
+        entry
+    }
+
+    /// Returns the name and the value, if the entry is a key or a value of a log.
+    pub(super) fn key(&self) -> Option<(&str, &Field)> {
+        let (name, value) = key::parse(&self.tuple).filter(|_| self.place != Place::Tuple)?;
+        Some((name, value?))
+    }
+
+    /// Returns the id of version 0, if the entry is a key or a value of a log.
+    pub(super) fn key_id(&self) -> Option<EntryId> {
+        let (name, _) = self.key()?;
+        match self.place {
+            Place::Tuple => None,
+            Place::Key(index) => Some(key::id(&self.space, name, index)),
+            Place::Log(index) => Some(key::log_id(&self.space, name, index)),
+        }
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        self.deadline_ms.is_some_and(|it| it <= now_ms())
+    }
+
+    /// Returns the content to write now. It expires at the same time as the original.
+    pub(super) fn into_content(self) -> NewTuple {
+        let now = now_ms();
+        let attributes = Attributes {
+            read: self.read,
+            take: self.take,
+            expiry: self.deadline_ms.map(|deadline| Expiry {
+                ttl_ms: deadline.saturating_sub(now),
+                written_at_ms: now.min(deadline),
+                parent: None,
+            }),
+        };
+        NewTuple {
+            tuple: self.tuple,
+            attributes: (attributes != Attributes::default()).then_some(attributes),
+        }
+    }
+
+    /// Hashes everything that a restore preserves. A task has the same fingerprint in all its states.
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        let rest = (self.place, &self.read, &self.take, self.deadline_ms);
+        let mut hash = Sha256::new_with_prefix(codec::encode(&rest));
+        let fields = match tasks::constant_fields(&self.tuple) {
+            Some(fields) => {
+                hash.update([1]);
+                fields.to_vec()
+            }
+            None => {
+                hash.update([0]);
+                self.tuple.fields().iter().collect()
+            }
+        };
+        for field in fields {
+            // Encoding the whole field would copy a large value.
+            let bytes = bytes_of(field);
+            hash.update(codec::encode(&(without_bytes(field), bytes.len())));
+            hash.update(bytes);
+        }
+        hash.finalize().into()
+    }
+}
+
+/// Returns an empty field of the same type for a text or bytes, and otherwise the field.
+pub(super) fn without_bytes(field: &Field) -> Field {
+    match field {
+        Field::Text(_) => Field::Text(String::new()),
+        Field::Bytes(_) => Field::Bytes(Vec::new()),
+        other => other.clone(),
+    }
+}

@@ -1,0 +1,327 @@
+//! Restores a backup.
+//!
+//! The client writes only the entries that a space lacks, so an interrupted restore can be run again. *Markers* in the cluster say
+//! for which spaces the restore of a backup has begun or is done. They tell the data of an interrupted restore from other data, and
+//! keep a second restore from bringing back tuples that were taken since the first.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::Path;
+use std::pin::pin;
+
+use bts_core::codec;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::{PublicKey, SpaceName};
+use futures_util::TryStreamExt;
+
+use super::entry::{Entry, Fingerprint};
+use super::file::{Header, Reader};
+use super::outcome::{BackupError, Summary, name_for_users};
+use super::scan::{Scanned, raw_space, scan};
+use super::sealed::{OldKey, SealedTuples, is_mark, is_record, looks_sealed};
+use super::write::{Target, Writes, cancel_earlier_writes};
+use crate::client::Client;
+use crate::error::Error;
+use crate::space::{Sealed, Space};
+use crate::tuple::{Field, Tuple};
+
+/// The space of the markers. Backups leave it out, like all spaces with this suffix.
+const MARKERS: &str = "bts-restore#pieces";
+const BEGUN: &str = "begun";
+const DONE: &str = "done";
+
+const VERSIONS: &str =
+    "versions of keys and fencing tokens start again: reset the resources that check them";
+const INCOMPLETE: &str = "the backup had reported problems, so it may lack data";
+const SEALED: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
+const UNREADABLE: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
+
+/// The options of [`restore`].
+#[derive(Clone, Debug, Default)]
+pub struct RestoreOptions {
+    /// The spaces to restore. Empty means all.
+    pub spaces: Vec<SpaceName>,
+    /// Whether to add the missing entries to spaces that have data, or that were restored before. Keys keep their values.
+    pub merge: bool,
+    /// How to treat sealed tuples.
+    pub sealed: SealedTuples,
+}
+
+/// Writes the data of a backup into the cluster, with this client as the author. Writes nothing if the file is damaged, or if a
+/// space has other data. Run only one restore at a time, and run it again if it was interrupted.
+///
+/// Data that cannot be written does not stop the restore, so check [`Summary::problems`].
+pub async fn restore(
+    client: &Client,
+    path: &Path,
+    options: &RestoreOptions,
+) -> Result<Summary, BackupError> {
+    let (mut file, header) = Reader::open(path)?;
+    let old_key = match &options.sealed {
+        SealedTuples::Reseal { founder, old_key } => {
+            let key = OldKey::new(client, &header, &options.spaces, founder, old_key.as_ref());
+            Some(key?)
+        }
+        SealedTuples::Report | SealedTuples::Raw => None,
+    };
+    let mut summary = Summary::default();
+    let mut restore = Restore {
+        client,
+        options,
+        checksum: file.checksum,
+        clients: counterparts(client, &header, &mut summary),
+        sealed_spaces: BTreeSet::new(),
+        largest: 0,
+        old_key,
+        sealed: None,
+    };
+    let mut open = Vec::new();
+    for (name, position) in restore.survey(&mut file, &mut summary)? {
+        match restore.is_open(&name).await {
+            Ok(true) => open.push((name, position)),
+            Ok(false) => summary.notes.push(format!(
+                "skipped {:?}, which was restored from this backup before",
+                name.as_str()
+            )),
+            Err(error) => summary.tolerate(client, &name, error)?,
+        }
+    }
+    if let Some(old_key) = &restore.old_key {
+        let (space, note) = old_key.renew(client, &header).await?;
+        restore.sealed = Some(space);
+        summary.notes.push(note);
+    } else if !open.is_empty() && options.sealed == SealedTuples::Report {
+        summary.notes.push(VERSIONS.into());
+    }
+    for (name, position) in open {
+        file.seek(position)?;
+        if let Err(error) = restore.space(&name, &mut file, &mut summary).await {
+            summary.tolerate(client, &name, error)?;
+        }
+    }
+    Ok(summary)
+}
+
+struct Restore<'a> {
+    client: &'a Client,
+    options: &'a RestoreOptions,
+    /// The checksum of the file, which identifies the backup.
+    checksum: [u8; 32],
+    /// The new public keys of clients, by their old ones.
+    clients: BTreeMap<PublicKey, PublicKey>,
+    /// The spaces that have the log of a key in the backup, by the names under which replicas store their keys.
+    sealed_spaces: BTreeSet<SpaceName>,
+    /// The size of the largest tuple in the backup. The client need not download larger ones to compare them.
+    largest: u64,
+    old_key: Option<OldKey>,
+    /// The handle that seals tuples with the new key.
+    sealed: Option<Space<Sealed>>,
+}
+
+impl Restore<'_> {
+    /// Reads the whole file. Returns the spaces to restore, and where each begins in the file.
+    fn survey(
+        &mut self,
+        file: &mut Reader,
+        summary: &mut Summary,
+    ) -> Result<BTreeMap<SpaceName, u64>, BackupError> {
+        let (named, mut positions) = (&self.options.spaces, BTreeMap::new());
+        let belongs = |space: &SpaceName, to: &SpaceName| space == to || *space == to.keys();
+        while let (position, Some(entry)) = (file.position()?, file.next()?) {
+            if !named.is_empty() && !named.iter().any(|it| belongs(&entry.space, it)) {
+                continue;
+            }
+            if is_record(&entry) {
+                self.sealed_spaces.insert(entry.space.clone());
+                self.old_key.iter().for_each(|key| key.apply(&entry));
+            }
+            self.largest = self.largest.max(codec::encoded_len(&entry.tuple) as u64);
+            positions.entry(entry.space).or_insert(position);
+        }
+        let is_absent = |name: &&SpaceName| !positions.keys().any(|it| belongs(it, name));
+        if let Some(absent) = named.iter().find(is_absent) {
+            return Err(BackupError::NoSuchSpace(absent.to_string()));
+        }
+        self.old_key.as_ref().map_or(Ok(()), OldKey::check_member)?;
+        if !file.is_complete {
+            summary.notes.push(INCOMPLETE.into());
+        }
+        if self.options.sealed == SealedTuples::Report {
+            for space in &self.sealed_spaces {
+                summary.problem(space, SEALED);
+            }
+        } else {
+            positions.retain(|it, _| !it.holds_keys() && self.sealed_spaces.contains(&it.keys()));
+        }
+        Ok(positions)
+    }
+
+    /// Returns whether a space still has to be restored. Fails if the space has data from elsewhere.
+    async fn is_open(&self, name: &SpaceName) -> Result<bool, BackupError> {
+        if self.options.merge {
+            return Ok(true);
+        }
+        if self.has_marker(name, DONE).await? {
+            return Ok(false);
+        }
+        if !self.has_marker(name, BEGUN).await? {
+            let refuse = |scanned: Scanned| match scanned {
+                Ok(it) if it.is_held || is_mark(&it) || !self.is_wanted(&it) => Ok(()),
+                _ => Err(BackupError::NotEmpty(name_for_users(name).into())),
+            };
+            scan(&raw_space(self.client, name), refuse).await?;
+        }
+        Ok(true)
+    }
+
+    /// Restores the space whose entries come next in the file.
+    async fn space(
+        &self,
+        name: &SpaceName,
+        file: &mut Reader,
+        summary: &mut Summary,
+    ) -> Result<(), BackupError> {
+        self.set_marker(name, BEGUN).await?;
+        let (raw, sealed) = (&raw_space(self.client, name), self.sealed.as_ref());
+        let mut existing = self.existing_tuples(raw).await?;
+        let (mut writes, mut expired) = (Writes::new(Target { raw, sealed }), 0);
+        while let Some(entry) = file.next()?.filter(|it| it.space == *name) {
+            if !self.is_wanted(&entry) {
+                continue;
+            }
+            match self.adapt(entry) {
+                Err(reason) => summary.problem(name, reason),
+                Ok(entry) if entry.has_expired() => expired += 1,
+                Ok(entry) => match existing.get_mut(&entry.fingerprint()) {
+                    Some(copies @ 1..) => *copies -= 1,
+                    _ => writes.add(entry, summary).await?,
+                },
+            }
+        }
+        writes.wait(0, summary).await?;
+        if expired > 0 {
+            let name = name_for_users(name);
+            let note = format!("space {name:?}: left out {expired} entries that have expired");
+            summary.notes.push(note);
+        }
+        Ok(self.set_marker(name, DONE).await?)
+    }
+
+    /// Counts the copies of each tuple in a space.
+    async fn existing_tuples(&self, raw: &Space) -> Result<HashMap<Fingerprint, u64>, BackupError> {
+        let mut existing = HashMap::new();
+        if raw.name.holds_keys() {
+            return Ok(existing);
+        }
+        cancel_earlier_writes(raw).await?;
+        let count = |scanned: Scanned| {
+            let opened = scanned.and_then(|mut entry| {
+                if let Some(keyring) = self.sealed.as_ref().and_then(Space::keyring) {
+                    entry.tuple = keyring.open(&raw.name, entry.tuple, entry.author)?;
+                }
+                Ok(entry)
+            });
+            if let Ok(entry) = opened {
+                *existing.entry(entry.fingerprint()).or_default() += 1;
+            }
+            Ok(())
+        };
+        scan(&raw.with_size_limit(self.largest), count).await?;
+        Ok(existing)
+    }
+
+    /// Returns whether an entry is of the kind that this restore writes.
+    fn is_wanted(&self, entry: &Entry) -> bool {
+        let is_sealed = looks_sealed(entry) && self.sealed_spaces.contains(&entry.space.keys());
+        match self.options.sealed {
+            SealedTuples::Report => !is_sealed && !is_record(entry),
+            SealedTuples::Reseal { .. } | SealedTuples::Raw => is_sealed,
+        }
+    }
+
+    /// Returns an entry with the new keys of the clients in its access lists, and opens it if it is sealed.
+    fn adapt(&self, mut entry: Entry) -> Result<Entry, String> {
+        for key in entry.read.iter_mut().chain(&mut entry.take).flatten() {
+            *key = *self.clients.get(key).unwrap_or(key);
+        }
+        // The client could not see such a tuple after an interruption, and would write it twice.
+        let me = self.client.public_key();
+        if entry.read.as_ref().is_some_and(|it| !it.contains(&me)) {
+            return Err(UNREADABLE.into());
+        }
+        match &self.old_key {
+            Some(key) => key.open(entry),
+            None => Ok(entry),
+        }
+    }
+
+    /// Returns whether a marker exists. Ignores those of other clients, which could write one to prevent the restore.
+    async fn has_marker(&self, name: &SpaceName, state: &str) -> Result<bool, Error> {
+        let ((space, marker), cluster) = (self.marker(name, state), self.client.cluster());
+        let operators = &cluster.configuration().policy().operators;
+        let mut markers = pin!(space.list(marker.into()));
+        while let Some(found) = markers.try_next().await? {
+            // Only the client that began a restore can cancel its writes.
+            let is_trusted = state == DONE && operators.contains(&found.author);
+            if is_trusted || found.author == self.client.public_key() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn set_marker(&self, name: &SpaceName, state: &str) -> Result<(), Error> {
+        if !self.has_marker(name, state).await? {
+            let (space, tuple) = self.marker(name, state);
+            let attributes = Some(Attributes {
+                take: Some(vec![self.client.public_key()]),
+                ..Attributes::default()
+            });
+            space.write(NewTuple { tuple, attributes }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns a marker and its space. The markers share one space if the rights allow it, because reports list only 1000 spaces.
+    fn marker(&self, name: &SpaceName, state: &str) -> (Space, Tuple) {
+        let (cluster, me) = (self.client.cluster(), self.client.public_key());
+        let policy = cluster.configuration().policy();
+        let mut space = SpaceName::new(MARKERS).expect("a valid name");
+        if !policy.may_insert(&me, &space) || !policy.may_read(&me, &space, None) {
+            space = name.pieces();
+        }
+        let is_sealed = self.options.sealed != SealedTuples::Report;
+        let backup = Field::Bytes(self.checksum.into());
+        let fields = vec![state.into(), backup, name.as_str().into(), is_sealed.into()];
+        (raw_space(self.client, &space), Tuple(fields))
+    }
+}
+
+/// Finds the clients of the old cluster in the new one, by their names. A client that kept its key needs no counterpart.
+fn counterparts(
+    client: &Client,
+    header: &Header,
+    summary: &mut Summary,
+) -> BTreeMap<PublicKey, PublicKey> {
+    let cluster = client.cluster();
+    let names = &cluster.configuration().policy().names;
+    let is_known = |old: &PublicKey| names.values().any(|new| new == old);
+    let (mut clients, mut unknown) = (BTreeMap::new(), Vec::new());
+    for (name, old) in header.names.iter().filter(|(_, old)| !is_known(old)) {
+        match names.get(name) {
+            Some(new) => clients.extend([(*old, *new)]),
+            None if *old == header.maker => {}
+            None => unknown.push(name.as_str()),
+        }
+    }
+    // All lists of readers in the backup contain its maker. Without a counterpart, nobody might be able to restore these tuples.
+    if !is_known(&header.maker) {
+        clients.entry(header.maker).or_insert(client.public_key());
+    }
+    if !unknown.is_empty() {
+        summary.notes.push(format!(
+            "this cluster has no clients named {}, so access lists keep their old keys",
+            unknown.join(", ")
+        ));
+    }
+    clients
+}

@@ -1,0 +1,98 @@
+//! Makes a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use bts_core::ids::SpaceName;
+
+use super::census::Census;
+use super::file::{Header, Writer};
+use super::outcome::{BackupError, Summary};
+use super::scan::{Scanned, raw_space, scan};
+use crate::client::Client;
+use crate::tasks::now_ms;
+
+const PARTIAL: &str = "the replicas have not listed all spaces, because this client may not read some, or because there are 1000 or more: \
+     use a client that may read everything, or name the spaces";
+
+/// Saves these spaces in a new file, or all spaces if `spaces` is empty. `size_limit` is the
+/// [limit](crate::Space::with_size_limit) on the large values in one tuple.
+///
+/// Data that cannot be read does not stop the backup, so check [`Summary::problems`]. After an error there is no file.
+pub async fn save(
+    client: &Client,
+    path: &Path,
+    spaces: &[SpaceName],
+    size_limit: u64,
+) -> Result<Summary, BackupError> {
+    let cluster = client.cluster();
+    let header = Header {
+        cluster: cluster.id(),
+        maker: client.public_key(),
+        names: cluster.configuration().policy().names.clone(),
+        began_ms: now_ms(),
+    };
+    let (mut file, mut summary) = (Writer::create(path, &header)?, Summary::default());
+    let before = Census::take(client).await?;
+    if spaces.is_empty() && before.is_partial {
+        summary.problems.insert(PARTIAL.into(), 1);
+    }
+    let (mut listed, mut held) = (BTreeMap::new(), 0);
+    for name in to_save(client, spaces, &before) {
+        let sink = |scanned: Scanned| {
+            match scanned {
+                Ok(entry) if entry.is_held => held += 1,
+                Ok(entry) => {
+                    summary.count(entry.place);
+                    file.add(entry)?;
+                }
+                Err(reason) => summary.problem(&name, reason),
+            }
+            Ok(())
+        };
+        match scan(&raw_space(client, &name).with_size_limit(size_limit), sink).await {
+            Ok(count) => listed.extend([(name, count)]),
+            Err(error) => summary.tolerate(client, &name, error)?,
+        }
+    }
+    // Access lists hide entries without an error. Only the sizes in the reports reveal such entries.
+    let after = Census::take(client).await?;
+    for (name, count) in listed {
+        let size = before.size_of(&name).min(after.size_of(&name));
+        if size > count {
+            let missing = size - count;
+            let why = "their access lists exclude this client, or they changed during the backup";
+            summary.problem(
+                &name,
+                format!("{missing} of {size} entries are missing: {why}"),
+            );
+        }
+    }
+    if held > 0 {
+        let note = format!("left out {held} leases, locks and barriers of running processes");
+        summary.notes.push(note);
+    }
+    file.finish(summary.problems.is_empty())?;
+    Ok(summary)
+}
+
+/// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the
+/// key of each sealed tuple.
+fn to_save(client: &Client, named: &[SpaceName], census: &Census) -> BTreeSet<SpaceName> {
+    let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
+    if named.is_empty() {
+        spaces.extend(census.sizes.keys().cloned());
+    }
+    if named.is_empty() && census.is_partial {
+        // A malicious client can crowd spaces out of the reports, but not out of the cluster file.
+        let (cluster, me) = (client.cluster(), client.public_key());
+        let policy = cluster.configuration().policy();
+        let known = policy.spaces.keys();
+        spaces.extend(known.filter(|it| policy.may_read(&me, it, None)).cloned());
+    }
+    // Pieces are saved with their tuples.
+    spaces.retain(|space| *space != space.pieces());
+    let keys: Vec<_> = spaces.iter().map(SpaceName::keys).collect();
+    spaces.extend(keys);
+    spaces
+}

@@ -1,0 +1,286 @@
+//! Reads all entries of one space through quorums, each entry once.
+//!
+//! A listing can miss an entry that is swapped meanwhile, such as a busy counter or a running task. So a watch notes the keys and
+//! tasks that change during the listing, and the client then reads each of them on its own.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::client::{KeyVersion, Op, Outcome};
+use bts_core::codec;
+use bts_core::content::NewTuple;
+use bts_core::ids::{EntryId, PublicKey, SpaceName};
+use bts_core::limits::{FIELDS_MAX, INDEX_CHUNK};
+use bts_core::message::{FoundEntry, TupleChange};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use sha2::{Digest, Sha256};
+
+use super::census::size_at_most;
+use super::entry::{Entry, Place};
+use super::outcome::BackupError;
+use crate::call::Ended;
+use crate::client::Client;
+use crate::config::Timeout;
+use crate::error::Error;
+use crate::reference::{Reference, is_reference};
+use crate::space::Space;
+use crate::tasks::backup as tasks;
+use crate::template::{Pattern, Template};
+use crate::watch::{Observed, Watch, WatchOptions};
+
+/// How long a listing may take at least. Each length needs its own index, and replicas pause before they build one more.
+const INDEX_TIMEOUT: Duration = Duration::from_secs(600);
+/// Number of keys or tasks that the client reads at the same time.
+const CONCURRENT_READS: usize = 64;
+/// How long the watch continues after a listing, because its events arrive later than the pages.
+const WATCH_LAG: Duration = Duration::from_millis(50);
+/// Maximum number of changed tasks that the client notes. A malicious client can change any number.
+const CHANGED_TASKS_MAX: usize = 100_000;
+/// Number of fields in the tuple of a key.
+const KEY_FIELDS: usize = 3;
+
+/// An entry, or the reason why it cannot be read.
+pub(super) type Scanned = Result<Entry, String>;
+
+/// Returns a raw handle for a space that replicas store.
+pub(super) fn raw_space(client: &Client, name: &SpaceName) -> Space {
+    let space = client.space(name.as_str()).expect("the name was checked");
+    space.raw()
+}
+
+/// Passes each entry to `sink`. Returns the number of entries, including deleted keys.
+pub(super) async fn scan(
+    space: &Space,
+    mut sink: impl FnMut(Scanned) -> Result<(), BackupError>,
+) -> Result<u64, BackupError> {
+    if space.name.holds_keys() {
+        return scan_keys(space, sink).await;
+    }
+    // The watch keeps the usual timeout, so a lost quorum still ends the listings in time.
+    let patient = &match space.timeout.duration() {
+        Some(limit) => space.with_deadline(limit.max(INDEX_TIMEOUT)),
+        None => space.clone(),
+    };
+    let mut visitor = Visitor {
+        space: patient,
+        seen: HashSet::new(),
+        uploads: HashSet::new(),
+    };
+    let listing = async {
+        // A template matches tuples of one length only.
+        let mut lengths = BTreeSet::new();
+        for length in 0..=FIELDS_MAX {
+            let mut all = pin!(patient.list(any(length)));
+            while let Some(found) = all.try_next().await? {
+                lengths.insert(length);
+                visitor.visit(found).await?.map_or(Ok(()), &mut sink)?;
+            }
+            if lengths.contains(&length) && visitor.has_seen_all(&lengths).await? {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let mut changed = BTreeMap::new();
+    let note = |change: TupleChange| {
+        if change.id.version() > 0 && changed.len() < CHANGED_TASKS_MAX {
+            changed.extend(tasks::template_of(&change.tuple).map(|it| (change.id.at(0), it)));
+        }
+    };
+    while_watching(space, tasks::FIELDS, note, listing).await?;
+    changed.retain(|id, _| !visitor.seen.contains(&short_hash(id)));
+    let missed = stream::iter(changed.into_values()).map(|task| patient.find(task, false));
+    let mut missed = missed.buffered(CONCURRENT_READS);
+    while let Some(found) = missed.try_next().await? {
+        if let Some(found) = found {
+            visitor.visit(found).await?.map_or(Ok(()), &mut sink)?;
+        }
+    }
+    Ok(visitor.seen.len() as u64)
+}
+
+/// Reads the present version of a key.
+pub(super) async fn get(space: &Space, id: EntryId) -> Result<KeyVersion, Error> {
+    match space.run(Op::Get { id }).await {
+        Ended::Outcome(Outcome::Current(current)) => Ok(current),
+        ended => Err(space.error(ended)),
+    }
+}
+
+/// Returns the entry in a version of a key, unless the version has no value.
+pub(super) fn entry_of(version: &KeyVersion) -> Option<Entry> {
+    version.value()?;
+    let content = version.content.clone()?;
+    Some(Entry::new(&version.id, version.author?, content))
+}
+
+/// Reads the keys in the order of their ids, which puts the values of each log in order.
+async fn scan_keys(
+    space: &Space,
+    mut sink: impl FnMut(Scanned) -> Result<(), BackupError>,
+) -> Result<u64, BackupError> {
+    let (mut ids, mut changed) = (BTreeSet::new(), BTreeSet::new());
+    let listing = async {
+        let mut all = pin!(space.list(any(KEY_FIELDS)));
+        while let Some(found) = all.try_next().await? {
+            ids.insert(found.id.at(0));
+        }
+        Ok(())
+    };
+    let note = |change: TupleChange| changed.extend([change.id.at(0)]);
+    while_watching(space, KEY_FIELDS, note, listing).await?;
+    ids.append(&mut changed);
+    let ids = without_gaps(ids);
+    let count = ids.len() as u64;
+    let versions = stream::iter(ids).map(|id| get(space, id));
+    let mut versions = versions.buffered(CONCURRENT_READS);
+    while let Some(version) = versions.try_next().await? {
+        entry_of(&version).map(Ok).map_or(Ok(()), &mut sink)?;
+    }
+    Ok(count)
+}
+
+/// Removes the values of each log that follow a missing one. They were appended during the listing.
+fn without_gaps(ids: BTreeSet<EntryId>) -> Vec<EntryId> {
+    let mut kept: Vec<EntryId> = Vec::new();
+    for id in ids {
+        let follows = |last: &EntryId, index: u64| {
+            last.origin() == id.origin() && Place::of(last) == Place::Log(index - 1)
+        };
+        match Place::of(&id) {
+            Place::Log(index @ 1..) if !kept.last().is_some_and(|it| follows(it, index)) => {}
+            _ => kept.push(id),
+        }
+    }
+    kept
+}
+
+/// Runs a listing, and passes the tuples of this length that clients write meanwhile to `note`.
+async fn while_watching(
+    space: &Space,
+    length: usize,
+    mut note: impl FnMut(TupleChange),
+    listing: impl Future<Output = Result<(), BackupError>>,
+) -> Result<(), BackupError> {
+    let mut patient = space.clone();
+    if let Timeout::Total(limit) = space.timeout {
+        patient.timeout = Timeout::ExceptWaiting(limit);
+    }
+    let (name, options) = (space.name.clone(), WatchOptions::default());
+    let mut watch = Watch::start(&patient, name, any(length), options).await?;
+    let mut listing = pin!(async {
+        listing.await?;
+        space.shared.sleep(WATCH_LAG).await;
+        Ok(())
+    });
+    loop {
+        tokio::select! {
+            done = &mut listing => return done,
+            event = watch.next() => if let Observed::Change(change) = event? {
+                note(change);
+            },
+        }
+    }
+}
+
+/// Turns the tuples that replicas store into entries.
+struct Visitor<'a> {
+    space: &'a Space,
+    /// The entries that were visited. A listing may return two versions of one entry.
+    seen: HashSet<[u8; 16]>,
+    /// The large values that were read: the first and the last author of the tuple, and the author and the name of the pieces.
+    /// The authors keep a malicious client's copy of a reference from displacing the original.
+    uploads: HashSet<([PublicKey; 3], [u8; 16])>,
+}
+
+impl Visitor<'_> {
+    /// Returns whether a large space has only the tuples that were visited, which have these lengths. The client can then skip
+    /// the other lengths, whose indexes would take much longer than a second listing.
+    async fn has_seen_all(&self, lengths: &BTreeSet<usize>) -> Result<bool, BackupError> {
+        if self.seen.len() <= INDEX_CHUNK {
+            return Ok(false);
+        }
+        let shared = Arc::clone(&self.space.shared);
+        let size = size_at_most(&Client { shared }, &self.space.name).await?;
+        if size > self.seen.len() as u64 {
+            return Ok(false);
+        }
+        // Only the entries that are still present count. Otherwise taken ones could make up for others that were not visited.
+        let mut present = HashSet::<&[u8; 16]>::new();
+        for length in lengths {
+            let mut all = pin!(self.space.list(any(*length)));
+            while let Some(found) = all.try_next().await? {
+                present.extend(self.seen.get(&short_hash(&found.id.at(0))));
+            }
+        }
+        Ok(size <= present.len() as u64)
+    }
+
+    /// Returns `None` if the entry was visited before, or if it was taken meanwhile.
+    async fn visit(&mut self, found: FoundEntry) -> Result<Option<Scanned>, Error> {
+        if !self.seen.insert(short_hash(&found.id.at(0))) {
+            return Ok(None);
+        }
+        let (stored, author) = (found.tuple, found.author);
+        let content = NewTuple {
+            tuple: tasks::released(&stored).unwrap_or_else(|| stored.clone()),
+            attributes: found.attributes,
+        };
+        let mut entry = Entry::new(&found.id, author, content);
+        let Err(reason) = self.download(*found.id.origin(), &mut entry).await? else {
+            return Ok(Some(Ok(entry)));
+        };
+        let is_present = self.space.find(stored.into(), false).await?.is_some();
+        let problem = format!("cannot read a tuple of the client {author}: {reason}");
+        Ok(is_present.then_some(Err(problem)))
+    }
+
+    async fn download(
+        &mut self,
+        writer: PublicKey,
+        entry: &mut Entry,
+    ) -> Result<Result<(), String>, Error> {
+        let fields = &mut entry.tuple.0;
+        entry.large = (0..fields.len())
+            .filter(|position| is_reference(&fields[*position]))
+            .collect();
+        // Otherwise a malicious client could fill the disk with short tuples that all refer to one large value.
+        for it in fields.iter().filter_map(Reference::parse) {
+            if !self
+                .uploads
+                .insert(([writer, entry.author, it.author], it.upload))
+            {
+                return Ok(Err("it repeats a reference to a large value".into()));
+            }
+        }
+        self.space.download(fields).await
+    }
+}
+
+fn any(length: usize) -> Template {
+    Template(vec![Pattern::Any; length])
+}
+
+fn short_hash(id: &EntryId) -> [u8; 16] {
+    let hash: [u8; 32] = Sha256::digest(codec::encode(id)).into();
+    *hash.first_chunk().expect("a hash is longer")
+}
+
+#[cfg(test)]
+mod tests {
+    use bts_core::key;
+
+    use super::*;
+
+    #[test]
+    fn scan_ends_each_log_before_its_first_gap() {
+        let space = SpaceName::new("s").expect("a name");
+        let log = |name, index| key::log_id(&space, name, index);
+        let kept = BTreeSet::from([log("a", 0), log("a", 1), key::id(&space, "b", 0)]);
+        let mut all = kept.clone();
+        all.extend([log("a", 3), log("a", 4), log("b", 1)]);
+        assert_eq!(without_gaps(all), Vec::from_iter(kept));
+    }
+}

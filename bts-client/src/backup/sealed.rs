@@ -1,0 +1,167 @@
+//! Sealed spaces in a backup. The file has the sealed tuples and the records of their keys, as the replicas stored them.
+//!
+//! A sealed tuple is bound to its author, and a record to its cluster. So neither can be copied: a member opens each tuple in
+//! memory, and seals it again.
+
+use std::path::PathBuf;
+
+use bts_core::ids::{PublicKey, SpaceName};
+use data_encoding::HEXLOWER_PERMISSIVE;
+use ed25519_dalek::SigningKey;
+use ed25519_dalek::pkcs8::DecodePrivateKey;
+
+use super::entry::{Entry, Place};
+use super::file::{Header, failed};
+use super::outcome::BackupError;
+use super::scan::raw_space;
+use crate::cipher::has_envelope;
+use crate::client::Client;
+use crate::error::{Error, SpaceKeyError};
+use crate::keyring::Keyring;
+use crate::reference::bytes_of;
+use crate::seal::{KEY_LOG, MARK};
+use crate::space::{Sealed, Space};
+
+/// How a restore treats sealed tuples. It writes either them or all other data, because they need a member's key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum SealedTuples {
+    /// Restores all other data, and reports the sealed spaces as problems.
+    #[default]
+    Report,
+    /// Restores only the sealed tuples of one space, sealed by this client. If the space has no key, this client creates one
+    /// without other members.
+    Reseal {
+        /// The founder of the old key: its name in the old cluster file, or its public key.
+        founder: String,
+        /// The file with the private key of a member in the old cluster. The default is the key of this client.
+        old_key: Option<PathBuf>,
+    },
+    /// Restores only the tuples that look sealed, unchanged. Members can open only those that this client had sealed.
+    Raw,
+}
+
+/// The key of a sealed space in the old cluster.
+pub(super) struct OldKey {
+    keyring: Keyring,
+    /// The name of the log with the records.
+    log: String,
+}
+
+impl OldKey {
+    pub(super) fn new(
+        client: &Client,
+        header: &Header,
+        spaces: &[SpaceName],
+        founder: &str,
+        old_key: Option<&PathBuf>,
+    ) -> Result<Self, BackupError> {
+        let [space] = spaces else {
+            return Err(BackupError::Sealed("name exactly one space".into()));
+        };
+        let bytes = HEXLOWER_PERMISSIVE.decode(founder.as_bytes()).ok();
+        let given = bytes.and_then(|it| it.try_into().ok()).map(PublicKey);
+        let Some(founder) = given.or(header.names.get(founder).copied()) else {
+            return Err(BackupError::Sealed(format!(
+                "the old cluster had no client named {founder:?}: give the founder's old name or public key"
+            )));
+        };
+        let own = match old_key {
+            None => client.config().identity.signing_key().clone(),
+            Some(path) => {
+                let text = std::fs::read_to_string(path).map_err(failed(path))?;
+                let invalid = |_| format!("{} is not a private key", path.display());
+                let key = SigningKey::from_pkcs8_pem(&text).map_err(invalid);
+                key.map_err(BackupError::Sealed)?
+            }
+        };
+        Ok(Self {
+            keyring: Keyring::new(header.cluster, space.clone(), founder, own),
+            log: format!("log/{KEY_LOG}{}", bts_link::hex(&founder.0)),
+        })
+    }
+
+    /// Applies an entry of the backup, if it is a record of this key.
+    pub(super) fn apply(&self, entry: &Entry) {
+        if let (Place::Log(index), Some((name, value))) = (entry.place, entry.key())
+            && name == self.log
+            && entry.space == self.keyring.space.keys()
+        {
+            self.keyring.apply(index, bytes_of(value));
+        }
+    }
+
+    pub(super) fn check_member(&self) -> Result<(), BackupError> {
+        self.keyring.check_member().map_err(|error| {
+            BackupError::Sealed(match error {
+                SpaceKeyError::NotAMember { .. } => {
+                    "this key was not a member: pass the old private key of a member with --old-key"
+                        .into()
+                }
+                other => other.to_string(),
+            })
+        })
+    }
+
+    /// Opens the tuple of an entry. This fails for tuples that no member has sealed, so a restore cannot make them valid.
+    pub(super) fn open(&self, mut entry: Entry) -> Result<Entry, String> {
+        let (space, author) = (&self.keyring.space, entry.author);
+        let opened = self.keyring.open(space, entry.tuple, author);
+        entry.tuple = opened.map_err(|it| format!("a tuple of the client {author}: {it}"))?;
+        Ok(entry)
+    }
+
+    /// Returns the sealed space to restore into, and a note for the user.
+    ///
+    /// A new key has no other members. Finding them by name would let the authors of the cluster file choose who can read.
+    pub(super) async fn renew(
+        &self,
+        client: &Client,
+        header: &Header,
+    ) -> Result<(Space<Sealed>, String), Error> {
+        let (space, me) = (raw_space(client, &self.keyring.space), client.public_key());
+        let old_members = self.keyring.members().into_iter().map(|key| {
+            let named = header.names.iter().find(|(_, named)| **named == key);
+            named.map_or_else(|| bts_link::hex(&key.0), |(name, _)| name.clone())
+        });
+        let mut old_members: Vec<_> = old_members.collect();
+        old_members.sort();
+        let founder = self.keyring.founder;
+        match space.open_key(founder).await {
+            Err(Error::SpaceKey(SpaceKeyError::NotCreated { .. })) => {}
+            key => {
+                let note = "the tuples are sealed with the present key of the same founder";
+                return Ok((space.sealed(&key?), note.into()));
+            }
+        }
+        let key = match space.create_key(&self.keyring.layout(), &[]).await {
+            // The last two errors concern only the mark of the space, which any client can protect.
+            Err(
+                Error::SpaceKey(SpaceKeyError::AlreadyCreated { .. })
+                | Error::Permanent { .. }
+                | Error::WriteProtected { .. },
+            ) => space.open_key(me).await?,
+            key => key?,
+        };
+        let note = format!(
+            "this client is the founder of the new key: add members with `bts seal replace --add`. The old members were {}",
+            old_members.join(", ")
+        );
+        Ok((space.sealed(&key), note))
+    }
+}
+
+/// Returns whether an entry is a tuple with the form of a sealed one.
+pub(super) fn looks_sealed(entry: &Entry) -> bool {
+    entry.place == Place::Tuple && has_envelope(&entry.tuple)
+}
+
+/// Returns whether an entry is in the log of the key of a sealed space.
+pub(super) fn is_record(entry: &Entry) -> bool {
+    let name = entry.key().and_then(|(name, _)| name.strip_prefix("log/"));
+    matches!(entry.place, Place::Log(_)) && name.is_some_and(|it| it.starts_with(KEY_LOG))
+}
+
+/// Returns whether an entry is the key that marks a space as sealed.
+pub(super) fn is_mark(entry: &Entry) -> bool {
+    entry.key().and_then(|(name, _)| name.strip_prefix("key/")) == Some(MARK)
+}

@@ -1,0 +1,172 @@
+//! Writes the entries of a backup into one space.
+//!
+//! Each tuple is written by a swap. The `out` of a killed process can take effect at any later time, because a faulty replica can
+//! hold it back. A swap cannot, once the next restore has removed its placeholder.
+
+use std::pin::pin;
+
+use bts_core::ids::PublicKey;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, TryStreamExt};
+
+use super::entry::{Entry, Place};
+use super::outcome::Summary;
+use super::scan::{entry_of, get};
+use crate::error::Error;
+use crate::large::placeholder;
+use crate::space::{Sealed, Space};
+
+/// Number of entries that the client writes at the same time.
+const CONCURRENT: usize = 32;
+
+/// The space to write into.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub(super) raw: &'a Space,
+    /// The handle that seals the tuples, if they need that.
+    pub(super) sealed: Option<&'a Space<Sealed>>,
+}
+
+/// The result of writing an entry.
+enum Written {
+    New(Place),
+    /// The key has this value already.
+    Equal,
+    /// The entry was not written, for this reason.
+    Skipped(String),
+}
+
+/// The writes that are in progress.
+pub(super) struct Writes<'a> {
+    target: Target<'a>,
+    running: FuturesUnordered<BoxFuture<'a, Result<Written, Error>>>,
+    /// The hash of the name of the last log in which a value was skipped. Its later values must not be appended.
+    broken_log: Option<PublicKey>,
+}
+
+impl<'a> Writes<'a> {
+    pub(super) fn new(target: Target<'a>) -> Self {
+        Self {
+            target,
+            running: FuturesUnordered::new(),
+            broken_log: None,
+        }
+    }
+
+    pub(super) async fn add(&mut self, entry: Entry, summary: &mut Summary) -> Result<(), Error> {
+        if let (Place::Log(_), Some(id)) = (entry.place, entry.key_id()) {
+            // Replicas accept a value of a log only after the previous one.
+            let log = Some(*id.origin());
+            if log != self.broken_log {
+                let written = self.target.write(entry).await?;
+                if matches!(written, Written::Skipped(_)) {
+                    self.broken_log = log;
+                }
+                self.record(written, summary);
+            }
+            return Ok(());
+        }
+        // Only one large tuple is in memory at a time.
+        let limit = if entry.large.is_empty() {
+            CONCURRENT
+        } else {
+            0
+        };
+        self.running.push(Box::pin(self.target.write(entry)));
+        self.wait(limit, summary).await
+    }
+
+    /// Waits until at most `limit` writes are in progress.
+    pub(super) async fn wait(&mut self, limit: usize, summary: &mut Summary) -> Result<(), Error> {
+        while self.running.len() > limit
+            && let Some(written) = self.running.next().await
+        {
+            self.record(written?, summary);
+        }
+        Ok(())
+    }
+
+    fn record(&self, written: Written, summary: &mut Summary) {
+        match written {
+            Written::New(place) => summary.count(place),
+            Written::Equal => {}
+            Written::Skipped(reason) => summary.problem(&self.target.raw.name, reason),
+        }
+    }
+}
+
+/// Removes the placeholders of this client. Afterwards, no write of an interrupted restore can take effect in the space.
+pub(super) async fn cancel_earlier_writes(space: &Space) -> Result<(), Error> {
+    let mut placeholders = pin!(space.list_with_placeholders(placeholder().into()));
+    while let Some(found) = placeholders.try_next().await? {
+        if found.author == space.shared.public_key() {
+            space.compare_and_swap(&found.id, found.hash, None).await?;
+        }
+    }
+    Ok(())
+}
+
+impl Target<'_> {
+    async fn write(self, entry: Entry) -> Result<Written, Error> {
+        let written = match entry.place {
+            Place::Tuple => self.write_tuple(entry).await,
+            Place::Key(_) | Place::Log(_) => self.write_key(entry).await,
+        };
+        match written {
+            // One entry of a malicious client must not stop the others.
+            Err(error @ Error::Malformed(_)) => Ok(Written::Skipped(error.to_string())),
+            written => written,
+        }
+    }
+
+    async fn write_tuple(self, entry: Entry) -> Result<Written, Error> {
+        let (large, readers) = (entry.large.clone(), entry.read.clone());
+        let mut new = entry.into_content();
+        if let Some(sealed) = self.sealed {
+            let (new, uploads) = sealed.encode(new).await?;
+            sealed.write_by_swap(new, uploads).await?;
+            return Ok(Written::New(Place::Tuple));
+        }
+        // The same fields go into pieces as before. So a task keeps the room for its notes.
+        let mut uploads = Vec::new();
+        for position in large {
+            let field = &mut new.tuple.0[position];
+            uploads.push(self.raw.upload(field, readers.clone()).await?);
+        }
+        self.raw.write_by_swap(new, uploads).await?;
+        Ok(Written::New(Place::Tuple))
+    }
+
+    /// Sets a key, unless it has a value.
+    async fn write_key(self, entry: Entry) -> Result<Written, Error> {
+        let (Some(id), Some((name, _))) = (entry.key_id(), entry.key()) else {
+            return Err(Error::Malformed("a key has no name or no value".into()));
+        };
+        let name: String = name.chars().take(100).collect();
+        let (place, fingerprint) = (entry.place, entry.fingerprint());
+        let mut new = Some(entry.into_content());
+        loop {
+            let current = get(self.raw, id.clone()).await?;
+            let existing = entry_of(&current);
+            if existing.as_ref().map(Entry::fingerprint) == Some(fingerprint) {
+                return Ok(Written::Equal);
+            }
+            // A deleted key can have an access list too.
+            let attributes = current.content.and_then(|it| it.attributes);
+            let writers = attributes.and_then(|it| it.take);
+            let may_write = writers.is_none_or(|it| it.contains(&self.raw.shared.public_key()));
+            if existing.is_some() || !may_write || new.is_none() {
+                let reason = format!("{name:?} has another value in the cluster, and keeps it");
+                return Ok(Written::Skipped(reason));
+            }
+            // The write of an interrupted restore may win instead, so the client reads the key again after a loss.
+            let swap = self
+                .raw
+                .compare_and_swap(&current.id, current.hash, new.take());
+            if swap.await?.is_some() {
+                return Ok(Written::New(place));
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! The knowledge about the tuples of tasks that backups need.
+
+use super::find;
+use super::task_tuple::{KINDS, State, TaskTuple};
+use crate::template::{Query, Template};
+use crate::tuple::{Field, Tuple, from_tuple, to_tuple};
+
+/// Number of fields in the tuple of a task.
+pub(crate) const FIELDS: usize = 10;
+/// Maximum length of the queue's name and the id in [`template_of`]. A malicious client can write much longer ones.
+const NAMES_BYTES_MAX: usize = 512;
+
+/// Returns the queue, the id and the input, if the tuple is a task. No step changes these fields.
+pub(crate) fn constant_fields(tuple: &Tuple) -> Option<[&Field; 3]> {
+    match tuple.fields() {
+        [Field::Text(kind), queue, _, _, id, _, _, input, _, _] if KINDS.contains(&&**kind) => {
+            Some([queue, id, input])
+        }
+        _ => None,
+    }
+}
+
+/// Returns the template that finds this task in any state, if the tuple is a task.
+pub(crate) fn template_of(tuple: &Tuple) -> Option<Template> {
+    let [Field::Text(queue), Field::Text(id), _] = constant_fields(tuple)? else {
+        return None;
+    };
+    (queue.len() + id.len() <= NAMES_BYTES_MAX).then(|| find::with_id(id, queue).template())
+}
+
+/// Returns the task without its worker or reader, if the tuple is a task that has one.
+pub(crate) fn released(tuple: &Tuple) -> Option<Tuple> {
+    constant_fields(tuple)?;
+    let task = TaskTuple::from_row(from_tuple(tuple.clone()).ok()?)?;
+    if !matches!(task.state, State::Running | State::Reading) {
+        return None;
+    }
+    let released = to_tuple(&task.returned().to_row()).ok()?;
+    released.check().is_ok().then_some(released)
+}
