@@ -13,6 +13,7 @@ use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
 use crate::authors::ShowAuthors;
+use crate::backup::{self, Backup, Restore};
 use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
@@ -37,7 +38,7 @@ Exit codes:
   0  success; status: all replicas answer, and none is full or faulty
   1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
      not match; status: degraded, but with a quorum; evidence: none was found, or the
-     file proves nothing
+     file proves nothing; backup, restore: done, but some data was left out
   2  mistake in the arguments, the settings or a file
   3  timeout; if a limit was reached, the message names it
   4  refused: by the policy, by a closed queue, by a permanent or held key, by a
@@ -143,6 +144,10 @@ pub(crate) enum Command {
     Seal(SealCommand),
     /// Save the conflicting signed statements of replicas that have lied, or check saved ones
     Evidence(Evidence),
+    /// Save the tuples, tasks, keys and logs of all spaces in a new file
+    Backup(Backup),
+    /// Write the data of a backup into the cluster. Run it again if it was interrupted
+    Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     Status,
     /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
@@ -320,7 +325,10 @@ impl Args {
 
     /// Refuses `--sealed` for commands that would write their data unencrypted.
     pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
-        let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
+        let can_seal = matches!(
+            self.command,
+            Command::Tuples(_) | Command::Seal(_) | Command::Backup(_) | Command::Restore(_)
+        );
         match self.sealed.is_none() || can_seal {
             true => Ok(()),
             false => Err(Failure::new(
@@ -333,6 +341,16 @@ impl Args {
     /// Returns the space that all commands except `bench` use.
     pub(crate) fn space(&self) -> &str {
         self.space.as_deref().unwrap_or("default")
+    }
+
+    /// Returns the global options that `backup` and `restore` need.
+    pub(crate) fn for_backup(&self) -> backup::Globals<'_> {
+        backup::Globals {
+            space: self.space.as_deref(),
+            sealed: self.sealed.as_deref(),
+            raw: self.raw,
+            size_limit: self.size_limit,
+        }
     }
 
     /// Returns the log level, unless `RUST_LOG` is set. `bench` and `up` log only errors, because their replicas may be faulty on purpose.

@@ -4,6 +4,7 @@
 mod admin;
 mod args;
 mod authors;
+mod backup;
 mod console;
 mod dump;
 mod evidence;
@@ -180,6 +181,8 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Barrier { name, parties } => {
             output.value(Some(space.barrier(name, *parties).wait().await?.into()))
         }
+        Command::Backup(it) => it.run(client, args.for_backup(), output).await,
+        Command::Restore(it) => it.run(client, args.for_backup(), output).await,
         Command::Status => status::run(client, args.status_timeout(), output).await,
         Command::Console(options) => console::run(client, *options, output).await,
         Command::DemoWorker => up::demo::work(&space).await,
