@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bts_core::client::Outcome;
+use bts_core::client::{Op, Outcome};
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, ReplyBody};
 
@@ -14,7 +14,7 @@ use super::steps::play;
 use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
-use crate::sim::cluster::{Cluster, out, read, swap, take, template, tuple};
+use crate::sim::cluster::{Cluster, out, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -27,6 +27,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     read_after_fast_take,
     read_after_recovered_take,
     reads_during_indexing,
+    listing_beside_a_replica_that_ignores_parts,
     a7_replacement_is_written_back_with_its_decision
 ];
 
@@ -328,4 +329,38 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.world.release(unheard);
     assert_eq!(c.rdp(reader, template("x *")), None, "what was taken");
     c.check_history();
+}
+
+/// One report is enough to list the replacement of a swap. The colluder reports all of them in each part of a listing, but the
+/// reader returns each only once.
+fn listing_beside_a_replica_that_ignores_parts() {
+    let (mut c, _) = colluder::cluster();
+    let [writer, reader] = [(); 2].map(|()| c.client());
+    for number in 0..6 {
+        c.out(writer, tuple("todo 1"));
+        let swapping = c.start_swap(
+            writer,
+            template("todo 1"),
+            tuple(&format!("doing {number}")),
+        );
+        c.finish(swapping);
+    }
+    c.run_ms(1_000);
+    let (mut listed, mut next) = (0, Some(None));
+    while let Some(after) = next {
+        let (space, template) = (space(), template("doing *"));
+        let part = c.start(
+            reader,
+            Op::List {
+                space,
+                template,
+                after,
+            },
+        );
+        let Outcome::Listed(found, end) = c.finish(part) else {
+            panic!("the listing has failed");
+        };
+        (listed, next) = (listed + found.len(), end.map(Some));
+    }
+    assert_eq!(listed, 6, "a listing returns each entry once");
 }

@@ -1,5 +1,6 @@
 //! Builds the changed copy of the workspace, runs it for each mutant, several at once, and makes the table.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -139,25 +140,28 @@ fn copy_workspace() -> Result<PathBuf, Failure> {
         .ok_or("the package lies in no workspace")?;
     let target = root.join("target").join("mutants");
     let source = target.join("source");
-    let changed = mutated_core(&root.join("bts-core/src"), &all())?;
+    let core = root.join("bts-core/src");
+    let changed = mutated_core(&core, &all())?;
+    let changed = changed
+        .into_iter()
+        .map(|(file, text)| (core.join(file), text))
+        .collect();
     let copied = fs::create_dir_all(&source).and_then(|()| {
         let mut parts = COPIED.iter();
-        parts.try_for_each(|part| copy(&root.join(part), &source.join(part)))
-    });
-    let mut written = changed.iter().map(|(file, text)| {
-        let path = source.join("bts-core/src").join(file);
-        write_if_new(&path, text.as_bytes())
+        parts.try_for_each(|part| copy(&root.join(part), &source.join(part), &changed))
     });
     let mark = target.join("CACHEDIR.TAG");
     copied
-        .and_then(|()| written.try_for_each(|it| it))
         .and_then(|()| write_if_new(&mark, CACHE_MARK))
         .map_err(|error| format!("{}: {error}", source.display()))?;
     Ok(target)
 }
 
-/// Copies a file or a folder. Does not write files that are already the same, so that cargo does not build them again.
-fn copy(from: &Path, to: &Path) -> io::Result<()> {
+/// Copies a file or a folder, with the texts of `changed` in place of the originals. Does not write files that are already the same, so that cargo does not build them again.
+fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result<()> {
+    if let Some(text) = changed.get(from) {
+        return write_if_new(to, text.as_bytes());
+    }
     if !from.is_dir() {
         return write_if_new(to, &fs::read(from)?);
     }
@@ -173,7 +177,7 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
     }
     for entry in fs::read_dir(from)? {
         let entry = entry?;
-        copy(&entry.path(), &to.join(entry.file_name()))?;
+        copy(&entry.path(), &to.join(entry.file_name()), changed)?;
     }
     Ok(())
 }
