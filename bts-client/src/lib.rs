@@ -79,8 +79,3 @@ pub use stream::ResultStream;
 pub use template::{Authored, Query, Template, TypedTemplate};
 pub use tuple::{Field, Tuple, from_tuple, to_tuple};
 pub use watch::{Event, WatchOptions};
-
-/// Compiles the examples of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;

@@ -26,3 +26,8 @@ pub use command::{Lab, Result, Target, exit_code, run};
 #[doc = include_str!("../../docs/guide/locks.md")]
 #[doc = include_str!("../../docs/guide/clients.md")]
 struct Guide;
+
+/// Compiles the examples of the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;
