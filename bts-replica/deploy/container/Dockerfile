@@ -1,0 +1,7 @@
+# The image of BTS. The script bts-replica/deploy/release makes rootfs.tar, and packs it together with this file.
+FROM scratch
+ADD rootfs.tar /
+USER 65532:65532
+WORKDIR /var/lib/bts
+EXPOSE 7400/udp
+CMD ["bts-replica", "--config", "replica.toml"]
