@@ -1,6 +1,5 @@
 //! A faulty replica that agrees with all others. It claims to have stored every entry, and repeats to each replica the votes that
-//! this replica gave. To readers it names an entry that it knows, even if that was taken, or none. In each part of
-//! a listing it names all entries.
+//! this replica gave. To readers it names an entry that it knows, even if that was taken, or none.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,14 +38,13 @@ pub fn forgetful_cluster() -> (Cluster, Arc<AtomicBool>) {
 }
 
 fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster {
-    let mut setup = Setup {
+    let setup = Setup {
         // Attacks take longer than a client usually waits before it repeats a request.
         resend: Span::from_millis(2_000),
         // The colluder gives votes, but no promises. So the replicas must decide in ballot 0.
         ballot_timeout: Span::from_millis(1_000),
         ..Setup::calm(4, 1)
     };
-    setup.limits.page_entries = 2;
     let configuration = setup.configuration();
     let key = setup.replica_key(COLLUDER);
     let forge = ReplicaForge::new(&configuration, ReplicaId(COLLUDER), key);
@@ -112,10 +110,6 @@ impl Colluder {
                 ReplyBody::Ack
             }
             ClientBody::Read(read) => self.found(&read.template),
-            ClientBody::List { template, .. } => ReplyBody::Page {
-                candidates: self.matching(template).collect(),
-                next: None,
-            },
             ClientBody::StillEmpty { check, nonce } => ReplyBody::EmptySince {
                 nonce: *nonce,
                 check: *check,
@@ -147,23 +141,20 @@ impl Colluder {
         Some(())
     }
 
-    fn matching(&self, template: &Template) -> impl Iterator<Item = Candidate> {
+    fn found(&self, template: &Template) -> ReplyBody {
         let matching = self
             .known
             .iter()
             .filter(|(_, _, tuple)| template.matches(tuple));
-        matching.map(|(id, hash, _)| Candidate {
+        let named = matching.map(|(id, hash, _)| Candidate {
             id: id.clone(),
             hash: *hash,
             full: None,
             status: holding(*hash),
-        })
-    }
-
-    fn found(&self, template: &Template) -> ReplyBody {
+        });
         let candidates: Vec<_> = match self.is_empty.load(Ordering::Relaxed) {
             true => Vec::new(),
-            false => self.matching(template).take(1).collect(),
+            false => named.take(1).collect(),
         };
         ReplyBody::Found {
             check: candidates.is_empty().then_some(AbsenceCheckId(1)),

@@ -12,7 +12,9 @@ use super::attackers::beside;
 use super::colluder::{self, COLLUDER};
 use super::steps::play;
 use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
+use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::rng::Rng;
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
@@ -27,7 +29,8 @@ pub(super) const ALL: &[Schedule] = schedules![
     read_after_fast_take,
     read_after_recovered_take,
     reads_during_indexing,
-    listing_beside_a_replica_that_ignores_parts,
+    listing_after_a_fast_swap,
+    listing_beside_a_replica_with_longer_pages,
     a7_replacement_is_written_back_with_its_decision
 ];
 
@@ -331,10 +334,16 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.check_history();
 }
 
-/// One report is enough to list the replacement of a swap. The colluder reports all of them in each part of a listing, but the
-/// reader returns each only once.
-fn listing_beside_a_replica_that_ignores_parts() {
-    let (mut c, _) = colluder::cluster();
+/// One report is enough to list the replacement of a swap. One replica has longer pages, so it reports replacements of later
+/// parts. The reader returns each only once.
+fn listing_beside_a_replica_with_longer_pages() {
+    let mut setup = Setup::calm(4, 1);
+    let configuration = setup.configuration();
+    let options = setup.replica_options(&configuration, 0);
+    let long =
+        FaultKind::Liar(Vec::new()).machine(options, Adversaries::new(configuration), Rng::new(7));
+    setup.limits.page_entries = 2;
+    let mut c = Cluster::with(setup, vec![(0, long)]);
     let [writer, reader] = [(); 2].map(|()| c.client());
     for number in 0..6 {
         c.out(writer, tuple("todo 1"));
@@ -363,4 +372,32 @@ fn listing_beside_a_replica_that_ignores_parts() {
         (listed, next) = (listed + found.len(), end.map(Some));
     }
     assert_eq!(listed, 6, "a listing returns each entry once");
+}
+
+/// A client has decided its swap with first votes, but no replica knows that yet. A listing that begins now must contain the
+/// replacement.
+fn listing_after_a_fast_swap() {
+    let mut c = Cluster::of(Setup::calm(4, 1), &[]);
+    let [writer, reader] = [(); 2].map(|()| c.client());
+    c.out(writer, tuple("todo 1"));
+    c.run_ms(1_000);
+    let between_replicas = c.world.hold(|f| matches!(f.message, Message::Peer(_)));
+    let swapping = c.start_swap(writer, template("todo 1"), tuple("doing 1"));
+    c.finish(swapping);
+    let (space, template, after) = (space(), template("doing *"), None);
+    let listing = c.start(
+        reader,
+        Op::List {
+            space,
+            template,
+            after,
+        },
+    );
+    c.run_ms(100);
+    c.world.release(between_replicas);
+    let listed = c.finish(listing);
+    assert!(
+        matches!(&listed, Outcome::Listed(found, None) if found.len() == 1),
+        "{listed:?}"
+    );
 }
