@@ -54,6 +54,8 @@ pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 pub const WAITING_BYTES_PER_CLIENT_MAX: usize = 16 * 1024 * 1024;
 /// Bytes that a blocked operation or an absence check needs besides its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;
+/// Maximum number of spaces that a report lists.
+pub const REPORTED_SPACES_MAX: usize = 1000;
 /// Maximum number of blocked operations that a report lists.
 pub const REPORTED_BLOCKED_MAX: usize = 128;
 /// Maximum number of template shapes of one client key's blocked operations in a space.

@@ -1,18 +1,16 @@
 //! The names and sizes of the spaces, from the reports of a quorum. Faulty replicas can neither hide a space nor inflate its size.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bts_core::ids::SpaceName;
+use bts_core::limits::REPORTED_SPACES_MAX;
 use bts_core::message::Report;
 use bts_core::quorum::{ClusterSize, reached_by};
 
 use super::outcome::BackupError;
 use crate::client::Client;
 
-/// Maximum number of spaces in the report of a correct replica.
-const REPORTED_MAX: usize = 1000;
 /// How long each attempt waits for replicas that do not report. The next attempt is made only if there was no quorum.
 const WAITS: [Duration; 2] = [Duration::from_secs(7), Duration::from_secs(30)];
 
@@ -39,9 +37,14 @@ impl Census {
         let mut partial = 0;
         for report in reports {
             // A faulty replica may name a space twice.
-            let spaces: BTreeMap<_, _> = report.spaces.iter().take(REPORTED_MAX).cloned().collect();
+            let spaces: BTreeMap<_, _> = report
+                .spaces
+                .iter()
+                .take(REPORTED_SPACES_MAX)
+                .cloned()
+                .collect();
             let listed = spaces.values().copied().fold(0, u64::saturating_add);
-            partial += usize::from(listed < report.entries || spaces.len() == REPORTED_MAX);
+            partial += usize::from(listed < report.entries || spaces.len() == REPORTED_SPACES_MAX);
             for (space, entries) in spaces {
                 claims.entry(space).or_default().push(entries);
             }
@@ -57,16 +60,6 @@ impl Census {
             is_partial: partial >= size.weak_quorum(),
         }
     }
-}
-
-/// Returns a number of entries that a quorum of the replicas does not exceed in this space.
-pub(super) async fn size_at_most(client: &Client, space: &SpaceName) -> Result<u64, BackupError> {
-    let (reports, size) = reports(client).await?;
-    let sizes = reports.iter().filter_map(|report| {
-        let (_, entries) = report.spaces.iter().find(|(name, _)| name == space)?;
-        Some(Reverse(*entries))
-    });
-    Ok(reached_by(size.quorum(), sizes).map_or(u64::MAX, |it| it.0))
 }
 
 /// Returns the reports of at least a quorum.

@@ -5,19 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::{KeyVersion, Op, Outcome};
 use bts_core::codec;
 use bts_core::content::NewTuple;
 use bts_core::ids::{EntryId, PublicKey, SpaceName};
-use bts_core::limits::{FIELDS_MAX, INDEX_CHUNK};
+use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{FoundEntry, TupleChange};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
-use super::census::size_at_most;
 use super::entry::{Entry, Place};
 use super::outcome::BackupError;
 use crate::call::Ended;
@@ -30,8 +28,6 @@ use crate::tasks::backup as tasks;
 use crate::template::{Pattern, Template};
 use crate::watch::{Observed, Watch, WatchOptions};
 
-/// How long a listing may take at least. Each length needs its own index, and replicas pause before they build one more.
-const INDEX_TIMEOUT: Duration = Duration::from_secs(600);
 /// Number of keys or tasks that the client reads at the same time.
 const CONCURRENT_READS: usize = 64;
 /// How long the watch continues after a listing, because its events arrive later than the pages.
@@ -58,27 +54,17 @@ pub(super) async fn scan(
     if space.name.holds_keys() {
         return scan_keys(space, sink).await;
     }
-    // The watch keeps the usual timeout, so a lost quorum still ends the listings in time.
-    let patient = &match space.timeout.duration() {
-        Some(limit) => space.with_deadline(limit.max(INDEX_TIMEOUT)),
-        None => space.clone(),
-    };
     let mut visitor = Visitor {
-        space: patient,
+        space,
         seen: HashSet::new(),
         uploads: HashSet::new(),
     };
     let listing = async {
         // A template matches tuples of one length only.
-        let mut lengths = BTreeSet::new();
         for length in 0..=FIELDS_MAX {
-            let mut all = pin!(patient.list(any(length)));
+            let mut all = pin!(space.list(any(length)));
             while let Some(found) = all.try_next().await? {
-                lengths.insert(length);
                 visitor.visit(found).await?.map_or(Ok(()), &mut sink)?;
-            }
-            if lengths.contains(&length) && visitor.has_seen_all(&lengths).await? {
-                break;
             }
         }
         Ok(())
@@ -91,7 +77,7 @@ pub(super) async fn scan(
     };
     while_watching(space, tasks::FIELDS, note, listing).await?;
     changed.retain(|id, _| !visitor.seen.contains(&short_hash(id)));
-    let missed = stream::iter(changed.into_values()).map(|task| patient.find(task, false));
+    let missed = stream::iter(changed.into_values()).map(|task| space.find(task, false));
     let mut missed = missed.buffered(CONCURRENT_READS);
     while let Some(found) = missed.try_next().await? {
         if let Some(found) = found {
@@ -164,12 +150,12 @@ async fn while_watching(
     mut note: impl FnMut(TupleChange),
     listing: impl Future<Output = Result<(), BackupError>>,
 ) -> Result<(), BackupError> {
-    let mut patient = space.clone();
+    let mut without_wait_limit = space.clone();
     if let Timeout::Total(limit) = space.timeout {
-        patient.timeout = Timeout::ExceptWaiting(limit);
+        without_wait_limit.timeout = Timeout::ExceptWaiting(limit);
     }
     let (name, options) = (space.name.clone(), WatchOptions::default());
-    let mut watch = Watch::start(&patient, name, any(length), options).await?;
+    let mut watch = Watch::start(&without_wait_limit, name, any(length), options).await?;
     let mut listing = pin!(async {
         listing.await?;
         space.shared.sleep(WATCH_LAG).await;
@@ -196,28 +182,6 @@ struct Visitor<'a> {
 }
 
 impl Visitor<'_> {
-    /// Returns whether a large space has only the tuples that were visited, which have these lengths. The client can then skip
-    /// the other lengths, whose indexes would take much longer than a second listing.
-    async fn has_seen_all(&self, lengths: &BTreeSet<usize>) -> Result<bool, BackupError> {
-        if self.seen.len() <= INDEX_CHUNK {
-            return Ok(false);
-        }
-        let shared = Arc::clone(&self.space.shared);
-        let size = size_at_most(&Client { shared }, &self.space.name).await?;
-        if size > self.seen.len() as u64 {
-            return Ok(false);
-        }
-        // Only the entries that are still present count. Otherwise taken ones could make up for others that were not visited.
-        let mut present = HashSet::<&[u8; 16]>::new();
-        for length in lengths {
-            let mut all = pin!(self.space.list(any(*length)));
-            while let Some(found) = all.try_next().await? {
-                present.extend(self.seen.get(&short_hash(&found.id.at(0))));
-            }
-        }
-        Ok(size <= present.len() as u64)
-    }
-
     /// Returns `None` if the entry was visited before, or if it was taken meanwhile.
     async fn visit(&mut self, found: FoundEntry) -> Result<Option<Scanned>, Error> {
         if !self.seen.insert(short_hash(&found.id.at(0))) {

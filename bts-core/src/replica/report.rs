@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey};
+use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::Report;
 
 impl Replica {
@@ -73,7 +74,7 @@ impl Replica {
         Report {
             spaces: spaces
                 .map(|(name, size)| (name.clone(), size as u64))
-                .take(1000)
+                .take(REPORTED_SPACES_MAX)
                 .collect(),
             blocked: self
                 .readers

@@ -424,3 +424,27 @@ fn crowds_h1_listing_of_a_closed_space_is_refused() {
     let is_refused = matches!(answer, Some(ReplyBody::Refused(Refused::Forbidden(_))));
     assert!(is_refused, "{answer:?}");
 }
+
+/// Listing a whole space takes one template for each length. If each needed an index, they would evict all others of the client.
+#[test]
+fn crowds_wildcards_of_all_lengths_share_one_index() {
+    let mut world = World::with_real(&[0]);
+    let client = world.client(1);
+    for length in 1..=20 {
+        write(
+            &mut world,
+            &client,
+            length,
+            Tuple(vec![Field::Bool(true); length as usize]),
+            None,
+        );
+    }
+    for length in 0..=64 {
+        let template = Template(vec![Pattern::Any; length]);
+        let answer = world.ask(&client, 0, read(template, ReadMode::Rd));
+        let Some(ReplyBody::Found { candidates, .. }) = answer else {
+            panic!("length {length} has no answer at once: {answer:?}");
+        };
+        assert_eq!(candidates.len(), usize::from((1..=20).contains(&length)));
+    }
+}
