@@ -14,7 +14,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::monitor::{self, HealthError};
-use crate::{Liar, Settings, replica, serve};
+use crate::{Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
 ///
@@ -36,9 +36,6 @@ struct Cli {
     /// Exit when standard input closes, so that the replica ends with the process that started it.
     #[arg(long, requires = "config")]
     end_with_stdin: bool,
-    /// Lie to clients, and sign conflicting votes. The console of `bts up` uses this.
-    #[arg(long, requires = "config", hide = true)]
-    lie: bool,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -118,11 +115,7 @@ fn start(cli: Cli) -> Result<ExitCode, Failed> {
     if cli.end_with_stdin {
         end_with_stdin();
     }
-    let served = match cli.lie {
-        true => serve(settings, Liar::signing_twice),
-        false => serve(settings, replica),
-    };
-    served.map_err(|error| (1, error.into()))?;
+    serve(settings, replica).map_err(|error| (1, error.into()))?;
     Ok(ExitCode::SUCCESS)
 }
 

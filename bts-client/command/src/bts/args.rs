@@ -21,7 +21,7 @@ use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::seal::{self, SealCommand};
 use crate::tasks;
-use crate::up::{Up, demo};
+use crate::up::{LIAR_COMMAND, Up, demo};
 use crate::value::Ttl;
 
 /// How long `status` waits for replicas that do not answer. Attempts to connect fail after 5 seconds, with a reason.
@@ -95,6 +95,8 @@ pub(crate) enum Command {
     Up(Up),
     #[command(name = demo::WORKER_COMMAND, hide = true)]
     DemoWorker,
+    #[command(name = LIAR_COMMAND, hide = true)]
+    DemoLiar,
     #[command(flatten)]
     Tuples(TupleCommand),
     /// Add tasks to a queue, run a program for each of them, and read the results

@@ -84,6 +84,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
                 "write `bts replica` first, and its options after it",
             ));
         }
+        Command::DemoLiar => return up::lie(&args.config),
         Command::Completions { shell } => return manual::completions(*shell),
         Command::Man { directory } => return manual::pages(directory),
         _ => {}
@@ -188,6 +189,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::DemoWorker => up::demo::work(&space).await,
         Command::Admin(_)
         | Command::Up(_)
+        | Command::DemoLiar
         | Command::Bench(_)
         | Command::Completions { .. }
         | Command::Man { .. }

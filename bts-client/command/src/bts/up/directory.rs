@@ -89,6 +89,11 @@ impl Directory {
     }
 }
 
+/// Returns whether these settings are in a directory of `bts up`.
+pub(super) fn contains(settings: &Path) -> bool {
+    settings.with_file_name(LOCK).exists()
+}
+
 /// Creates the files of a cluster. The lock file comes last, because it marks the directory as complete.
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;

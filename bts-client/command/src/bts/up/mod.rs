@@ -10,12 +10,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bts_client::Client;
+use bts_replica::{Liar, Settings};
 use serde_json::json;
 
 use crate::console::{Console, ConsoleOptions};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use directory::{Directory, USER};
+pub(crate) use playground::LIAR_COMMAND;
 use playground::Playground;
 
 /// Maximum time for finishing operations after Ctrl-C. Without a quorum they would never finish.
@@ -73,6 +75,21 @@ pub(crate) async fn run(
         ));
     }
     ended
+}
+
+/// Runs a replica that lies. Its signatures become evidence against it, so it must belong to a cluster of `bts up`.
+pub(crate) fn lie(settings: &Path) -> Result<Exit, Failure> {
+    if !directory::contains(settings) {
+        return Err(Failure::new(
+            Exit::Usage,
+            "only the replicas of `bts up` can lie",
+        ));
+    }
+    let settings = Settings::load(settings).map_err(|error| Failure::new(Exit::Usage, error))?;
+    bts_replica::command::end_with_stdin();
+    let served = bts_replica::serve(settings, Liar::signing_twice);
+    served.map_err(|error| Failure::new(Exit::Failed, error))?;
+    Ok(Exit::Done)
 }
 
 fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {

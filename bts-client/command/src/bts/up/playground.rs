@@ -16,6 +16,9 @@ use super::directory::{Directory, PRODUCER, REPLICAS, WORKERS};
 use crate::console::{Button, Controls};
 use crate::exit::{Exit, Failure};
 
+/// The hidden command that runs a lying replica.
+pub(crate) const LIAR_COMMAND: &str = "demo-liar";
+
 /// Time between two checks of the processes.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time until a quorum of replicas has started.
@@ -109,7 +112,7 @@ impl<'a> Playground<'a> {
         Ok(())
     }
 
-    /// Obeys the buttons, replaces workers, and publishes the state for the page.
+    /// Handles the buttons, replaces workers, and publishes the state for the page.
     pub(super) async fn run(&mut self) -> Infallible {
         loop {
             self.check_processes();
@@ -118,7 +121,7 @@ impl<'a> Playground<'a> {
                 .send_if_modified(|shown| std::mem::replace(shown, state.clone()) != state);
             if let Ok(Some((button, answer))) = timeout(INTERVAL, self.pressed.recv()).await {
                 // This fails if the page was closed.
-                let _ = answer.send(self.obey(button).await.map_err(|it| it.message));
+                let _ = answer.send(self.on_button(button).await.map_err(|it| it.message));
             }
         }
     }
@@ -135,7 +138,7 @@ impl<'a> Playground<'a> {
         join_all(processes.map(Child::stop)).await;
     }
 
-    async fn obey(&mut self, button: Button) -> Result<(), Failure> {
+    async fn on_button(&mut self, button: Button) -> Result<(), Failure> {
         let refused = |why| Err(Failure::new(Exit::Refused, why));
         let (index, lies) = match button {
             Button::StartDemo => return self.start_demo(),
@@ -211,9 +214,11 @@ impl<'a> Playground<'a> {
 
 impl Replica {
     fn start(directory: &Directory, index: u32, lies: bool) -> Result<Self, Failure> {
-        let mut arguments = vec!["replica", "--end-with-stdin"];
-        arguments.extend(lies.then_some("--lie"));
-        let process = Child::start(&arguments, &directory.settings(&replica_name(index)))?;
+        let arguments: &[_] = match lies {
+            true => &[LIAR_COMMAND],
+            false => &["replica", "--end-with-stdin"],
+        };
+        let process = Child::start(arguments, &directory.settings(&replica_name(index)))?;
         Ok(Self {
             process: Some(process),
             lies,
