@@ -82,6 +82,15 @@ fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
     console.wait_for("overview", |it| {
         it["answered"] == 4 && it["spaces"][0]["count"] == 1
     });
+
+    // Without a quorum, the console must not claim that the space is empty.
+    assert_eq!([stop, r#"{"stop":1}"#].map(|it| press(&up, it)), [200; 2]);
+    let mut events = 0;
+    console.wait_for("space", |it| {
+        assert!(it["error"].is_string(), "{it}");
+        events += 1;
+        events == 2
+    });
 }
 
 /// A counter that always shows 0 would prove nothing. So a client steals a task, and copies a result.
@@ -171,7 +180,7 @@ impl Running {
         head[9..].parse().expect("a status code")
     }
 
-    fn wait_for(&self, event: &str, is_wanted: impl Fn(&Value) -> bool) {
+    fn wait_for(&self, event: &str, mut is_wanted: impl FnMut(&Value) -> bool) {
         let events = self.request(
             &format!("GET /events?space=default&token={}", self.token),
             "",

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use bts_client::evidence::Proof;
 use bts_client::text::{escape, show_template};
 use bts_client::{Blocked, Client, Error, PublicKey, ReplicaStatus, Report, SpaceName};
-use bts_core::quorum::ClusterSize;
+use bts_core::counters;
+use bts_core::quorum::{ClusterSize, reached_by};
 use bts_link::hex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -133,7 +134,9 @@ impl Charts {
     fn add(&mut self, replica: &ReplicaStatus, agreed_entries: Option<u64>) {
         let report = replica.report.as_ref();
         let counter = |name: &str| Some(report?.counters.iter().find(|it| it.0 == name)?.1);
-        let now = report.map(|it| it.uptime_us).zip(counter("requests"));
+        let now = report
+            .map(|it| it.uptime_us)
+            .zip(counter(counters::REQUESTS));
         let throughput = self.last.zip(now).and_then(|(last, now)| {
             let micros = now.0.checked_sub(last.0).filter(|micros| *micros > 0)?;
             Some(now.1.checked_sub(last.1)? as f64 * 1e6 / micros as f64)
@@ -146,8 +149,8 @@ impl Charts {
             "latency": replica.latency.map(|it| it.as_secs_f64() * 1e3),
             "lag": report.zip(agreed_entries).map(|(it, agreed)| it.entries.abs_diff(agreed)),
             "throughput": throughput,
-            "disk": counter("store_bytes"),
-            "memory": counter("memory_bytes"),
+            "disk": counter(counters::STORE_BYTES),
+            "memory": counter(counters::MEMORY_BYTES),
         }));
     }
 }
@@ -184,9 +187,9 @@ fn agreed<T: Ord>(
 }
 
 /// Returns the `f+1`-th largest of a quorum of numbers. It lies between the numbers of two correct replicas.
-fn agreed_number(size: ClusterSize, mut numbers: Vec<u64>) -> Option<u64> {
-    numbers.sort_unstable_by(|one, other| other.cmp(one));
-    (numbers.len() >= size.quorum()).then(|| numbers[size.faults()])
+fn agreed_number(size: ClusterSize, numbers: Vec<u64>) -> Option<u64> {
+    let has_quorum = numbers.len() >= size.quorum();
+    reached_by(size.weak_quorum(), numbers).filter(|_| has_quorum)
 }
 
 #[cfg(test)]

@@ -71,14 +71,17 @@ pub(super) fn contents(
 
 impl Lister {
     async fn next(&mut self) -> Result<Value, Error> {
-        let lengths: Vec<_> = match self.next_search <= Instant::now() {
-            true => {
-                self.next_search = Instant::now() + SEARCH_INTERVAL;
-                (0..=FIELDS_MAX).collect()
-            }
+        let is_search = self.next_search <= Instant::now();
+        let lengths = match is_search {
+            true => (0..=FIELDS_MAX).collect(),
             false => self.lengths.iter().copied().collect(),
         };
         let (tuples, is_complete) = list(&self.space, lengths).await?;
+        if is_search {
+            self.next_search = Instant::now() + SEARCH_INTERVAL;
+            // With a length to list, the console notices a lost quorum even in an empty space.
+            self.lengths = [0].into();
+        }
         self.lengths
             .extend(tuples.iter().map(|it| it.value.arity()));
         if self.overview.has_changed().unwrap_or(false) {
