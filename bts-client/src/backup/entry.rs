@@ -23,7 +23,7 @@ pub(super) type Fingerprint = [u8; 32];
 pub(super) struct Entry {
     /// The space in which replicas store the entry. Keys and logs are in `NAME#keys`.
     pub(super) space: SpaceName,
-    pub(super) place: Place,
+    pub(super) kind: EntryKind,
     pub(super) author: PublicKey,
     /// The tuple, with its large values instead of references.
     pub(super) tuple: Tuple,
@@ -40,13 +40,13 @@ pub(super) struct Entry {
 
 /// The kind of an entry, with the index of a key or of a value in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Place {
+pub(super) enum EntryKind {
     Tuple,
     Key(u64),
     Log(u64),
 }
 
-impl Place {
+impl EntryKind {
     pub(super) fn of(id: &EntryId) -> Self {
         match (id.is_key(), id.session()) {
             (false, _) => Self::Tuple,
@@ -70,7 +70,7 @@ impl Entry {
         });
         let mut entry = Self {
             space: id.space().clone(),
-            place: Place::of(id),
+            kind: EntryKind::of(id),
             author,
             tuple: content.tuple,
             large: Vec::new(),
@@ -86,17 +86,17 @@ impl Entry {
 
     /// Returns the name and the value, if the entry is a key or a value of a log.
     pub(super) fn key(&self) -> Option<(&str, &Field)> {
-        let (name, value) = key::parse(&self.tuple).filter(|_| self.place != Place::Tuple)?;
+        let (name, value) = key::parse(&self.tuple).filter(|_| self.kind != EntryKind::Tuple)?;
         Some((name, value?))
     }
 
     /// Returns the id of version 0, if the entry is a key or a value of a log.
     pub(super) fn key_id(&self) -> Option<EntryId> {
         let (name, _) = self.key()?;
-        match self.place {
-            Place::Tuple => None,
-            Place::Key(index) => Some(key::id(&self.space, name, index)),
-            Place::Log(index) => Some(key::log_id(&self.space, name, index)),
+        match self.kind {
+            EntryKind::Tuple => None,
+            EntryKind::Key(index) => Some(key::id(&self.space, name, index)),
+            EntryKind::Log(index) => Some(key::log_id(&self.space, name, index)),
         }
     }
 
@@ -124,7 +124,7 @@ impl Entry {
 
     /// Hashes everything that a restore preserves. A task has the same fingerprint in all its states.
     pub(super) fn fingerprint(&self) -> Fingerprint {
-        let rest = (self.place, &self.read, &self.take, self.deadline_ms);
+        let rest = (self.kind, &self.read, &self.take, self.deadline_ms);
         let mut hash = Sha256::new_with_prefix(codec::encode(&rest));
         let fields = match tasks::constant_fields(&self.tuple) {
             Some(fields) => {

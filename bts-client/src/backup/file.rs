@@ -29,7 +29,7 @@ const CHECKSUM_BYTES: u64 = 32;
 pub(super) struct Header {
     pub(super) cluster: ClusterId,
     /// The client that made the backup.
-    pub(super) maker: PublicKey,
+    pub(super) creator: PublicKey,
     /// The names of the clients in the cluster file.
     pub(super) names: BTreeMap<String, PublicKey>,
     /// When the backup began, in milliseconds since 1970. It gives each backup its own checksum.
@@ -231,7 +231,7 @@ mod tests {
     fn begin(path: &Path) -> Result<Writer, BackupError> {
         let header = Header {
             cluster: ClusterId([2; 32]),
-            maker: MAKER,
+            creator: MAKER,
             names: [("ann".into(), MAKER)].into(),
             began_ms: 3,
         };

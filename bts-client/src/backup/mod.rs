@@ -2,7 +2,6 @@
 //!
 //! Both functions block the calling thread while they access the file. `docs/operations.md` says what a backup contains.
 
-mod census;
 mod entry;
 mod file;
 mod outcome;
@@ -10,6 +9,7 @@ mod restore;
 mod save;
 mod scan;
 mod sealed;
+mod space_sizes;
 mod write;
 
 pub use outcome::{BackupError, Summary};

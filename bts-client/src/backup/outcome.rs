@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use bts_core::ids::SpaceName;
 use thiserror::Error;
 
-use super::entry::Place;
+use super::entry::EntryKind;
 use crate::client::Client;
 use crate::error::{Error, LinkState};
 
@@ -69,11 +69,11 @@ pub enum BackupError {
 }
 
 impl Summary {
-    pub(super) fn count(&mut self, place: Place) {
-        *match place {
-            Place::Tuple => &mut self.tuples,
-            Place::Key(_) => &mut self.keys,
-            Place::Log(_) => &mut self.log_values,
+    pub(super) fn count(&mut self, kind: EntryKind) {
+        *match kind {
+            EntryKind::Tuple => &mut self.tuples,
+            EntryKind::Key(_) => &mut self.keys,
+            EntryKind::Log(_) => &mut self.log_values,
         } += 1;
     }
 

@@ -17,7 +17,7 @@ use super::entry::{Entry, Fingerprint};
 use super::file::{Header, Reader};
 use super::outcome::{BackupError, Summary, name_for_users};
 use super::scan::{Scanned, raw_space, scan};
-use super::sealed::{OldKey, SealedTuples, is_mark, is_record, looks_sealed};
+use super::sealed::{OldKey, SealedTuples, is_record, is_sealed_flag, looks_sealed};
 use super::write::{Target, Writes, cancel_earlier_writes};
 use crate::client::Client;
 use crate::error::Error;
@@ -76,7 +76,7 @@ pub async fn restore(
     };
     let mut open = Vec::new();
     for (name, position) in restore.survey(&mut file, &mut summary)? {
-        match restore.is_open(&name).await {
+        match restore.needs_restore(&name).await {
             Ok(true) => open.push((name, position)),
             Ok(false) => summary.notes.push(format!(
                 "skipped {:?}, which was restored from this backup before",
@@ -108,7 +108,7 @@ struct Restore<'a> {
     checksum: [u8; 32],
     /// The new public keys of clients, by their old ones.
     clients: BTreeMap<PublicKey, PublicKey>,
-    /// The spaces that have the log of a key in the backup, by the names under which replicas store their keys.
+    /// The sealed spaces in the backup, each as `NAME#keys`.
     sealed_spaces: BTreeSet<SpaceName>,
     /// The size of the largest tuple in the backup. The client need not download larger ones to compare them.
     largest: u64,
@@ -156,7 +156,7 @@ impl Restore<'_> {
     }
 
     /// Returns whether a space still has to be restored. Fails if the space has data from elsewhere.
-    async fn is_open(&self, name: &SpaceName) -> Result<bool, BackupError> {
+    async fn needs_restore(&self, name: &SpaceName) -> Result<bool, BackupError> {
         if self.options.merge {
             return Ok(true);
         }
@@ -165,7 +165,7 @@ impl Restore<'_> {
         }
         if !self.has_marker(name, BEGUN).await? {
             let refuse = |scanned: Scanned| match scanned {
-                Ok(it) if it.is_held || is_mark(&it) || !self.is_wanted(&it) => Ok(()),
+                Ok(it) if it.is_held || is_sealed_flag(&it) || !self.is_wanted(&it) => Ok(()),
                 _ => Err(BackupError::NotEmpty(name_for_users(name).into())),
             };
             scan(&raw_space(self.client, name), refuse).await?;
@@ -309,13 +309,13 @@ fn counterparts(
     for (name, old) in header.names.iter().filter(|(_, old)| !is_known(old)) {
         match names.get(name) {
             Some(new) => clients.extend([(*old, *new)]),
-            None if *old == header.maker => {}
+            None if *old == header.creator => {}
             None => unknown.push(name.as_str()),
         }
     }
-    // All lists of readers in the backup contain its maker. Without a counterpart, nobody might be able to restore these tuples.
-    if !is_known(&header.maker) {
-        clients.entry(header.maker).or_insert(client.public_key());
+    // Every read list contains the client that made the backup. Mapping that client to this one keeps those tuples restorable.
+    if !is_known(&header.creator) {
+        clients.entry(header.creator).or_insert(client.public_key());
     }
     if !unknown.is_empty() {
         summary.notes.push(format!(

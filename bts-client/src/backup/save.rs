@@ -5,10 +5,10 @@ use std::path::Path;
 
 use bts_core::ids::SpaceName;
 
-use super::census::Census;
 use super::file::{Header, Writer};
 use super::outcome::{BackupError, Summary};
 use super::scan::{Scanned, raw_space, scan};
+use super::space_sizes::SpaceSizes;
 use crate::client::Client;
 use crate::tasks::now_ms;
 
@@ -28,12 +28,12 @@ pub async fn save(
     let cluster = client.cluster();
     let header = Header {
         cluster: cluster.id(),
-        maker: client.public_key(),
+        creator: client.public_key(),
         names: cluster.configuration().policy().names.clone(),
         began_ms: now_ms(),
     };
     let (mut file, mut summary) = (Writer::create(path, &header)?, Summary::default());
-    let before = Census::take(client).await?;
+    let before = SpaceSizes::take(client).await?;
     if spaces.is_empty() && before.is_partial {
         summary.problems.insert(PARTIAL.into(), 1);
     }
@@ -43,7 +43,7 @@ pub async fn save(
             match scanned {
                 Ok(entry) if entry.is_held => held += 1,
                 Ok(entry) => {
-                    summary.count(entry.place);
+                    summary.count(entry.kind);
                     file.add(entry)?;
                 }
                 Err(reason) => summary.problem(&name, reason),
@@ -56,7 +56,7 @@ pub async fn save(
         }
     }
     // Access lists hide entries without an error. Only the sizes in the reports reveal such entries.
-    let after = Census::take(client).await?;
+    let after = SpaceSizes::take(client).await?;
     for (name, count) in listed {
         let size = before.size_of(&name).min(after.size_of(&name));
         if size > count {
@@ -78,12 +78,12 @@ pub async fn save(
 
 /// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the
 /// key of each sealed tuple.
-fn to_save(client: &Client, named: &[SpaceName], census: &Census) -> BTreeSet<SpaceName> {
+fn to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
     let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
     if named.is_empty() {
-        spaces.extend(census.sizes.keys().cloned());
+        spaces.extend(sizes.sizes.keys().cloned());
     }
-    if named.is_empty() && census.is_partial {
+    if named.is_empty() && sizes.is_partial {
         // A malicious client can crowd spaces out of the reports, but not out of the cluster file.
         let (cluster, me) = (client.cluster(), client.public_key());
         let policy = cluster.configuration().policy();

@@ -16,7 +16,7 @@ use bts_core::message::{FoundEntry, TupleChange};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
-use super::entry::{Entry, Place};
+use super::entry::{Entry, EntryKind};
 use super::outcome::BackupError;
 use crate::call::Ended;
 use crate::client::Client;
@@ -133,10 +133,10 @@ fn without_gaps(ids: BTreeSet<EntryId>) -> Vec<EntryId> {
     let mut kept: Vec<EntryId> = Vec::new();
     for id in ids {
         let follows = |last: &EntryId, index: u64| {
-            last.origin() == id.origin() && Place::of(last) == Place::Log(index - 1)
+            last.origin() == id.origin() && EntryKind::of(last) == EntryKind::Log(index - 1)
         };
-        match Place::of(&id) {
-            Place::Log(index @ 1..) if !kept.last().is_some_and(|it| follows(it, index)) => {}
+        match EntryKind::of(&id) {
+            EntryKind::Log(index @ 1..) if !kept.last().is_some_and(|it| follows(it, index)) => {}
             _ => kept.push(id),
         }
     }

@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey;
 
-use super::entry::{Entry, Place};
+use super::entry::{Entry, EntryKind};
 use super::file::{Header, failed};
 use super::outcome::BackupError;
 use super::scan::raw_space;
@@ -22,7 +22,7 @@ use crate::reference::bytes_of;
 use crate::seal::{KEY_LOG, MARK};
 use crate::space::{Sealed, Space};
 
-/// How a restore treats sealed tuples. It writes either them or all other data, because they need a member's key.
+/// How a restore treats sealed tuples. Sealed tuples need a member's key, so they are restored in a separate run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum SealedTuples {
     /// Restores all other data, and reports the sealed spaces as problems.
@@ -82,7 +82,7 @@ impl OldKey {
 
     /// Applies an entry of the backup, if it is a record of this key.
     pub(super) fn apply(&self, entry: &Entry) {
-        if let (Place::Log(index), Some((name, value))) = (entry.place, entry.key())
+        if let (EntryKind::Log(index), Some((name, value))) = (entry.kind, entry.key())
             && name == self.log
             && entry.space == self.keyring.space.keys()
         {
@@ -152,16 +152,16 @@ impl OldKey {
 
 /// Returns whether an entry is a tuple with the form of a sealed one.
 pub(super) fn looks_sealed(entry: &Entry) -> bool {
-    entry.place == Place::Tuple && has_envelope(&entry.tuple)
+    entry.kind == EntryKind::Tuple && has_envelope(&entry.tuple)
 }
 
 /// Returns whether an entry is in the log of the key of a sealed space.
 pub(super) fn is_record(entry: &Entry) -> bool {
     let name = entry.key().and_then(|(name, _)| name.strip_prefix("log/"));
-    matches!(entry.place, Place::Log(_)) && name.is_some_and(|it| it.starts_with(KEY_LOG))
+    matches!(entry.kind, EntryKind::Log(_)) && name.is_some_and(|it| it.starts_with(KEY_LOG))
 }
 
 /// Returns whether an entry is the key that marks a space as sealed.
-pub(super) fn is_mark(entry: &Entry) -> bool {
+pub(super) fn is_sealed_flag(entry: &Entry) -> bool {
     entry.key().and_then(|(name, _)| name.strip_prefix("key/")) == Some(MARK)
 }

@@ -1,7 +1,7 @@
 //! Writes the entries of a backup into one space.
 //!
 //! Each tuple is written by a swap. The `out` of a killed process can take effect at any later time, because a faulty replica can
-//! hold it back. A swap cannot, once the next restore has removed its placeholder.
+//! hold it back. A delayed swap has no effect, because the next restore first removes its placeholder.
 
 use std::pin::pin;
 
@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
 
-use super::entry::{Entry, Place};
+use super::entry::{Entry, EntryKind};
 use super::outcome::Summary;
 use super::scan::{entry_of, get};
 use crate::error::Error;
@@ -30,7 +30,7 @@ pub(super) struct Target<'a> {
 
 /// The result of writing an entry.
 enum Written {
-    New(Place),
+    New(EntryKind),
     /// The key has this value already.
     Equal,
     /// The entry was not written, for this reason.
@@ -55,7 +55,7 @@ impl<'a> Writes<'a> {
     }
 
     pub(super) async fn add(&mut self, entry: Entry, summary: &mut Summary) -> Result<(), Error> {
-        if let (Place::Log(_), Some(id)) = (entry.place, entry.key_id()) {
+        if let (EntryKind::Log(_), Some(id)) = (entry.kind, entry.key_id()) {
             // Replicas accept a value of a log only after the previous one.
             let log = Some(*id.origin());
             if log != self.broken_log {
@@ -89,7 +89,7 @@ impl<'a> Writes<'a> {
 
     fn record(&self, written: Written, summary: &mut Summary) {
         match written {
-            Written::New(place) => summary.count(place),
+            Written::New(kind) => summary.count(kind),
             Written::Equal => {}
             Written::Skipped(reason) => summary.problem(&self.target.raw.name, reason),
         }
@@ -109,9 +109,9 @@ pub(super) async fn cancel_earlier_writes(space: &Space) -> Result<(), Error> {
 
 impl Target<'_> {
     async fn write(self, entry: Entry) -> Result<Written, Error> {
-        let written = match entry.place {
-            Place::Tuple => self.write_tuple(entry).await,
-            Place::Key(_) | Place::Log(_) => self.write_key(entry).await,
+        let written = match entry.kind {
+            EntryKind::Tuple => self.write_tuple(entry).await,
+            EntryKind::Key(_) | EntryKind::Log(_) => self.write_key(entry).await,
         };
         match written {
             // One entry of a malicious client must not stop the others.
@@ -126,7 +126,7 @@ impl Target<'_> {
         if let Some(sealed) = self.sealed {
             let (new, uploads) = sealed.encode(new).await?;
             sealed.write_by_swap(new, uploads).await?;
-            return Ok(Written::New(Place::Tuple));
+            return Ok(Written::New(EntryKind::Tuple));
         }
         // The same fields go into pieces as before. So a task keeps the room for its notes.
         let mut uploads = Vec::new();
@@ -135,7 +135,7 @@ impl Target<'_> {
             uploads.push(self.raw.upload(field, readers.clone()).await?);
         }
         self.raw.write_by_swap(new, uploads).await?;
-        Ok(Written::New(Place::Tuple))
+        Ok(Written::New(EntryKind::Tuple))
     }
 
     /// Sets a key, unless it has a value.
@@ -144,7 +144,7 @@ impl Target<'_> {
             return Err(Error::Malformed("a key has no name or no value".into()));
         };
         let name: String = name.chars().take(100).collect();
-        let (place, fingerprint) = (entry.place, entry.fingerprint());
+        let (kind, fingerprint) = (entry.kind, entry.fingerprint());
         let mut new = Some(entry.into_content());
         loop {
             let current = get(self.raw, id.clone()).await?;
@@ -165,7 +165,7 @@ impl Target<'_> {
                 .raw
                 .compare_and_swap(&current.id, current.hash, new.take());
             if swap.await?.is_some() {
-                return Ok(Written::New(place));
+                return Ok(Written::New(kind));
             }
         }
     }

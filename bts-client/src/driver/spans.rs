@@ -105,7 +105,7 @@ fn name_of(op: &Op) -> Option<&'static str> {
         (Op::List { .. }, _) => "list",
         (Op::Get { .. }, _) => "get",
         (Op::CompareAndSwap { .. }, _) => "compare_and_swap",
-        (Op::Watch { .. } | Op::Inspect | Op::End { .. }, _) => return None,
+        _ => return None,
     })
 }
 

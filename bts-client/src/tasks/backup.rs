@@ -1,4 +1,4 @@
-//! The knowledge about the tuples of tasks that backups need.
+//! Recognizes the tuples of tasks, for backups.
 
 use super::find;
 use super::task_tuple::{KINDS, State, TaskTuple};

@@ -2,7 +2,7 @@
 
 use super::ClientBody;
 
-/// The kind of a request. `Other` stands for those about sessions, and for those without a reply.
+/// The kind of a request. `Other` stands for those about sessions, those without a reply, and new ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
     Out,
@@ -45,10 +45,7 @@ impl RequestKind {
             ClientBody::List { .. } => Self::List,
             ClientBody::Watch(_) => Self::Watch,
             ClientBody::Inspect => Self::Inspect,
-            ClientBody::Dropped { .. }
-            | ClientBody::Cancel { .. }
-            | ClientBody::EndSession(_)
-            | ClientBody::Sessions => Self::Other,
+            _ => Self::Other,
         }
     }
 

@@ -47,7 +47,9 @@ impl Observations {
 
     pub(super) fn on_request(&mut self, client: ClientRef, request: &ClientRequest) {
         let kind = RequestKind::of(&request.body);
-        self.requests[kind as usize] += 1;
+        if let Some(count) = self.requests.get_mut(kind as usize) {
+            *count += 1;
+        }
         if let Some(spans) = &mut self.spans {
             spans.on_request(client, request);
         }

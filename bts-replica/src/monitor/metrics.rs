@@ -127,7 +127,7 @@ impl Metrics<'_> {
         self.gauge("bts_kept_decisions", help, report.kept_decisions)?;
         let help = "Operations that wait for a tuple";
         self.gauge("bts_blocked_operations", help, report.waiters)?;
-        self.gauge("bts_sessions", "Connected clients", report.sessions)?;
+        self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";
         self.gauge("bts_store_bytes", help, usage.bytes)?;
         let help = "Room for new tuples, at the last commit";

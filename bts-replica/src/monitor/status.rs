@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::shared::LOG_REJECTED;
 use crate::store::Usage;
 
-/// The driver is stuck if its last sample is this old, and the disk if one commit takes this long.
+/// Maximum age of the last sample, and maximum duration of a commit.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// What the process does.

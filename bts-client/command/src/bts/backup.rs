@@ -12,7 +12,7 @@ use crate::output::Output;
 pub(crate) struct Backup {
     /// The file to create
     file: PathBuf,
-    /// Save only these spaces, and that of --space
+    /// Save only these spaces; --space adds one more
     #[arg(value_name = "SPACE")]
     spaces: Vec<String>,
 }
@@ -21,7 +21,7 @@ pub(crate) struct Backup {
 pub(crate) struct Restore {
     /// A file that `bts backup` has created
     file: PathBuf,
-    /// Restore only these spaces, and that of --space
+    /// Restore only these spaces; --space adds one more
     #[arg(value_name = "SPACE")]
     spaces: Vec<String>,
     /// Add what is missing to spaces that have data. Tuples that were taken since the backup come back. Keys keep their values

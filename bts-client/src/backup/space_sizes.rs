@@ -15,14 +15,14 @@ use crate::client::Client;
 const WAITS: [Duration; 2] = [Duration::from_secs(7), Duration::from_secs(30)];
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Census {
+pub(super) struct SpaceSizes {
     /// The spaces, each with a number of entries that at least one correct replica has.
     pub(super) sizes: BTreeMap<SpaceName, u64>,
     /// Whether a correct replica may have further spaces: the client may not read them, or the report was full.
     pub(super) is_partial: bool,
 }
 
-impl Census {
+impl SpaceSizes {
     pub(super) async fn take(client: &Client) -> Result<Self, BackupError> {
         let (reports, size) = reports(client).await?;
         Ok(Self::of(&reports, size))
@@ -90,29 +90,29 @@ mod tests {
         }
     }
 
-    fn census(reports: &[Report]) -> String {
-        let Census { sizes, is_partial } =
-            Census::of(reports, ClusterSize::new(4, 1).expect("a size"));
+    fn sizes(reports: &[Report]) -> String {
+        let SpaceSizes { sizes, is_partial } =
+            SpaceSizes::of(reports, ClusterSize::new(4, 1).expect("a size"));
         let sizes: Vec<_> = sizes.iter().map(|(it, n)| format!("{it}={n}")).collect();
         format!("{} {is_partial}", sizes.join(","))
     }
 
     #[test]
-    fn census_finds_a_space_that_one_replica_hides_and_one_lacks() {
+    fn sizes_finds_a_space_that_one_replica_hides_and_one_lacks() {
         let (has, lacks) = (report(5, &[("a", 5)]), report(0, &[]));
-        assert_eq!(census(&[lacks.clone(), lacks, has]), "a=0 false");
+        assert_eq!(sizes(&[lacks.clone(), lacks, has]), "a=0 false");
     }
 
     #[test]
-    fn census_ignores_what_one_of_four_replicas_invents() {
+    fn sizes_ignores_what_one_of_four_replicas_invents() {
         let has = report(5, &[("a", 5)]);
         let liar = report(u64::MAX, &[("a", 99), ("b", 1), ("b", 1)]);
-        assert_eq!(census(&[liar, has.clone(), has.clone(), has]), "a=5 false");
+        assert_eq!(sizes(&[liar, has.clone(), has.clone(), has]), "a=5 false");
     }
 
     #[test]
-    fn census_notices_spaces_that_the_reports_leave_out() {
+    fn sizes_notices_spaces_that_the_reports_leave_out() {
         let more = report(6, &[("a", 5)]);
-        assert_eq!(census(&[report(0, &[]), more.clone(), more]), "a=5 true");
+        assert_eq!(sizes(&[report(0, &[]), more.clone(), more]), "a=5 true");
     }
 }
