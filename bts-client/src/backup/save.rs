@@ -55,25 +55,52 @@ pub async fn save(
             Err(error) => summary.tolerate(client, &name, error)?,
         }
     }
-    // Access lists hide entries without an error. Only the sizes in the reports reveal such entries.
-    let after = SpaceSizes::take(client).await?;
-    for (name, count) in listed {
-        let size = before.size_of(&name).min(after.size_of(&name));
-        if size > count {
-            let missing = size - count;
-            let why = "their access lists exclude this client, or they changed during the backup";
-            summary.problem(
-                &name,
-                format!("{missing} of {size} entries are missing: {why}"),
-            );
-        }
+    let is_listed = |name: &SpaceName| listed.get(name).is_some_and(|count| *count > 0);
+    for name in spaces
+        .iter()
+        .filter(|it| !is_listed(it) && !is_listed(&it.keys()))
+    {
+        summary.problem(name, "no data was found: check the name".to_owned());
     }
+    check_counts(
+        listed,
+        [before, SpaceSizes::take(client).await?],
+        &mut summary,
+    );
     if held > 0 {
         let note = format!("left out {held} leases, locks and barriers of running processes");
         summary.notes.push(note);
     }
     file.finish(summary.problems.is_empty())?;
     Ok(summary)
+}
+
+/// Compares the numbers of listed entries with the sizes before and after the backup. Access lists hide entries without an error,
+/// so only these sizes reveal such entries.
+fn check_counts(
+    listed: BTreeMap<SpaceName, u64>,
+    [before, after]: [SpaceSizes; 2],
+    summary: &mut Summary,
+) {
+    for (name, count) in listed {
+        let size = before.size_of(&name).min(after.size_of(&name));
+        let is_unreported = |sizes: &SpaceSizes| sizes.is_full && sizes.size_of(&name) == 0;
+        if size > count {
+            let missing = size - count;
+            let why = "their access lists exclude this client, they changed during the backup, or they are placeholders";
+            summary.problem(
+                &name,
+                format!("{missing} of {size} entries are missing: {why}"),
+            );
+        } else if is_unreported(&before) || is_unreported(&after) {
+            let why =
+                "the cluster has 1000 or more spaces, so the replicas have not reported its size";
+            summary.problem(
+                &name,
+                format!("cannot check whether access lists hide entries: {why}"),
+            );
+        }
+    }
 }
 
 /// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the

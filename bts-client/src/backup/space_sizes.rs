@@ -20,6 +20,8 @@ pub(super) struct SpaceSizes {
     pub(super) sizes: BTreeMap<SpaceName, u64>,
     /// Whether a correct replica may have further spaces: the client may not read them, or the report was full.
     pub(super) is_partial: bool,
+    /// Whether the report of a correct replica was full.
+    pub(super) is_full: bool,
 }
 
 impl SpaceSizes {
@@ -34,7 +36,7 @@ impl SpaceSizes {
 
     fn of(reports: &[Report], size: ClusterSize) -> Self {
         let mut claims = BTreeMap::<SpaceName, Vec<u64>>::new();
-        let mut partial = 0;
+        let (mut partial, mut full) = (0, 0);
         for report in reports {
             // A faulty replica may name a space twice.
             let spaces: BTreeMap<_, _> = report
@@ -45,6 +47,7 @@ impl SpaceSizes {
                 .collect();
             let listed = spaces.values().copied().fold(0, u64::saturating_add);
             partial += usize::from(listed < report.entries || spaces.len() == REPORTED_SPACES_MAX);
+            full += usize::from(spaces.len() == REPORTED_SPACES_MAX);
             for (space, entries) in spaces {
                 claims.entry(space).or_default().push(entries);
             }
@@ -58,6 +61,7 @@ impl SpaceSizes {
                 .map(|(space, sizes)| (space, certain(sizes)))
                 .collect(),
             is_partial: partial >= size.weak_quorum(),
+            is_full: full >= size.weak_quorum(),
         }
     }
 }
@@ -91,8 +95,9 @@ mod tests {
     }
 
     fn sizes(reports: &[Report]) -> String {
-        let SpaceSizes { sizes, is_partial } =
-            SpaceSizes::of(reports, ClusterSize::new(4, 1).expect("a size"));
+        let SpaceSizes {
+            sizes, is_partial, ..
+        } = SpaceSizes::of(reports, ClusterSize::new(4, 1).expect("a size"));
         let sizes: Vec<_> = sizes.iter().map(|(it, n)| format!("{it}={n}")).collect();
         format!("{} {is_partial}", sizes.join(","))
     }

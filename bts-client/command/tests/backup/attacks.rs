@@ -87,9 +87,13 @@ async fn backup_finds_spaces_that_are_crowded_out_of_the_reports() -> Outcome {
     );
     site.expect(
         "ann",
-        "backup both named other",
-        0,
-        &["saved 1 tuples, 1 keys"],
+        "backup both named other typo",
+        1,
+        &[
+            "saved 1 tuples, 1 keys",
+            "cannot check whether",
+            "check the name",
+        ],
     );
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! The tuples and tasks of the space that the page shows. The client lists them like `rd_all`, so it checks each of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bts_client::tasks::{TaskInfo, TaskState};
@@ -117,7 +117,7 @@ async fn list(space: &Space, lengths: Vec<usize>) -> Result<(Vec<Authored<Tuple>
 fn show(client: &Client, mut listed: Vec<Authored<Tuple>>, is_complete: bool) -> Value {
     listed
         .sort_unstable_by(|one, other| (&one.value, one.author).cmp(&(&other.value, other.author)));
-    let (mut tuples, mut tasks) = (Vec::new(), BTreeMap::new());
+    let (mut tuples, mut tasks) = (Vec::new(), Vec::new());
     for Authored { author, value } in listed {
         let author = short_name(client, author);
         let Some(task) = TaskInfo::from_tuple(&value) else {
@@ -138,10 +138,12 @@ fn show(client: &Client, mut listed: Vec<Authored<Tuple>>, is_complete: bool) ->
             "restarts": task.lost_claims,
             "author": author,
         });
-        // A listing can contain a task both before and after a swap. Ids begin with the time, so the oldest task comes first.
-        tasks.entry((task.queue, task.id)).or_insert(shown);
+        tasks.push((task.id, shown));
     }
-    json!({ "tuples": tuples, "tasks": tasks.into_values().collect::<Value>(), "complete": is_complete })
+    // Ids begin with the time, so the oldest task comes first. Two tuples with one id both stay, because one may be forged.
+    tasks.sort_by(|one, other| one.0.cmp(&other.0));
+    let tasks: Value = tasks.into_iter().map(|(_, shown)| shown).collect();
+    json!({ "tuples": tuples, "tasks": tasks, "complete": is_complete })
 }
 
 /// Returns the beginning of a text, without characters that could mislead a reader.
