@@ -24,7 +24,12 @@ pub(crate) async fn run(
     if output.json {
         output.line(&as_json(&replicas, health, size.quorum()).to_string())?;
     } else {
-        output.line(&as_text(&replicas, &accusations, size.quorum()))?;
+        output.line(&as_text(
+            &replicas,
+            &accusations,
+            size.quorum(),
+            size.weak_quorum(),
+        ))?;
         if let number @ 1.. = client.cluster().configuration().number() {
             output.line(&format!("this is configuration {number} of the cluster"))?;
         }
@@ -98,10 +103,23 @@ const TITLES: [&str; 12] = [
     "SESSIONS", "PEERS", "REFUSED",
 ];
 
-fn as_text(replicas: &[ReplicaStatus], accusations: &[Accusation], quorum: usize) -> String {
+fn as_text(
+    replicas: &[ReplicaStatus],
+    accusations: &[Accusation],
+    quorum: usize,
+    weak_quorum: usize,
+) -> String {
     let progress = |replica: &ReplicaStatus| progress(replica, replicas, quorum);
     let mut rows = vec![TITLES.map(String::from)];
-    rows.extend(replicas.iter().map(|one| row(one, progress(one))));
+    rows.extend(replicas.iter().map(|one| {
+        let proves = |it: &Accusation| it.accused == one.key && it.by.len() >= weak_quorum;
+        let state = if accusations.iter().any(proves) {
+            "faulty"
+        } else {
+            state(one)
+        };
+        row(one, state, progress(one))
+    }));
     let width = |column: usize| {
         rows.iter()
             .map(|row| row[column].chars().count())
@@ -157,14 +175,14 @@ pub(crate) fn state(replica: &ReplicaStatus) -> &'static str {
     }
 }
 
-fn row(replica: &ReplicaStatus, progress: Option<Progress>) -> [String; 12] {
+fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 12] {
     let of =
         |value: fn(&Report) -> String| replica.report.as_ref().map_or_else(|| "-".into(), value);
     [
         replica.replica.to_string(),
         replica.name.clone(),
         replica.address.clone(),
-        state(replica).into(),
+        state.into(),
         progress.map_or_else(|| "-".into(), Progress::shown),
         of(|report| {
             report
@@ -342,6 +360,9 @@ mod tests {
             health_of(&four([accuser(), accuser(), ok(), ok()])),
             Exit::NotFound
         );
+        let accused = four([accuser(), accuser(), ok(), ok()]);
+        let text = as_text(&accused, &accusations(&accused), 3, 2);
+        assert!(text.contains("10.0.0.2:7400  faulty"), "{text}");
         let of_client = || report(&[(9, 7)]);
         assert_eq!(
             health_of(&four([of_client(), of_client(), ok(), ok()])),
@@ -355,7 +376,7 @@ mod tests {
     #[test]
     fn status_table_names_silent_and_accused_replicas() {
         let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
-        let text = as_text(&replicas, &accusations(&replicas), 3);
+        let text = as_text(&replicas, &accusations(&replicas), 3, 2);
         let expected = "\
 REPLICA  NAME       ADDRESS        STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
 s0       replica-0  10.0.0.0:7400  ok           cut off  0.1.0    1m1s  12       0        0         0      0
@@ -371,7 +392,7 @@ s1 relayed forged messages: seen by s0 (7)";
         let troubled = replicas[1].report.as_mut().expect("it has one");
         troubled.trouble = Some("no room\nok".into());
         assert_eq!(health_of(&replicas), Exit::NotFound);
-        let text = as_text(&replicas, &[], 3);
+        let text = as_text(&replicas, &[], 3, 2);
         assert!(text.contains("in trouble"), "{text}");
         assert!(text.ends_with("\ns1: no room ok"), "{text}");
         let json = as_json(&replicas, Exit::NotFound, 3);
@@ -420,7 +441,7 @@ s1 relayed forged messages: seen by s0 (7)";
         let all: Vec<_> = (0..4).map(shown).collect();
         let expected = ["up to date", "up to date", "cut off", "catching up, 42%"];
         assert_eq!(all, expected);
-        let text = as_text(&replicas, &[], 3);
+        let text = as_text(&replicas, &[], 3, 2);
         let line = "s3: catching up with s1: compared 20 of its own 90 entries, fetched 64 missing ones, is fetching 7; 0 may have been taken meanwhile";
         assert!(text.ends_with(line), "{text}");
         let json = as_json(&replicas, Exit::Done, 3);
