@@ -169,7 +169,9 @@ fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Resu
     // Cargo would also build the files that remain from an earlier commit.
     for entry in fs::read_dir(to)? {
         let entry = entry?;
-        match (from.join(entry.file_name()).exists(), entry.path().is_dir()) {
+        let original = from.join(entry.file_name());
+        let is_wanted = original.exists() || changed.contains_key(&original);
+        match (is_wanted, entry.path().is_dir()) {
             (true, _) => {}
             (false, true) => fs::remove_dir_all(entry.path())?,
             (false, false) => fs::remove_file(entry.path())?,
@@ -178,6 +180,11 @@ fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Resu
     for entry in fs::read_dir(from)? {
         let entry = entry?;
         copy(&entry.path(), &to.join(entry.file_name()), changed)?;
+    }
+    // The mutants also add a file.
+    for (file, text) in changed.iter().filter(|it| it.0.parent() == Some(from)) {
+        let name = file.file_name().unwrap_or_default();
+        write_if_new(&to.join(name), text.as_bytes())?;
     }
     Ok(())
 }
