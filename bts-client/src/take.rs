@@ -66,6 +66,31 @@ impl<M: Mode> Space<M> {
         Ok(Some(consumed))
     }
 
+    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. So the function may block or
+    /// fail, and a small tuple needs one more round trip. If the function fails, the tuple stays. Waits for a match if `wait` is
+    /// set. Returns the old tuple or the function's error, or `None` if nothing matches.
+    pub async fn try_swap<Q: Query, P: Serialize, E>(
+        &self,
+        query: Q,
+        wait: bool,
+        mut with: impl FnMut(Q::Found) -> Result<P, E>,
+    ) -> Result<Option<Result<Q::Found, E>>, Error> {
+        let (template, began) = (query.template(), Instant::now());
+        let decline = |_| TakeCallback::Check(Box::new(|_| false));
+        while let Attempt::Left(old) = self.attempt(&template, wait, decline, began).await? {
+            let new = match with(read_tuple::<Q>(&old.tuple, old.author)?) {
+                Ok(new) => self.options.apply(to_tuple(&new)?),
+                Err(error) => return Ok(Some(Err(error))),
+            };
+            let (new, uploads) = Box::pin(self.encode(new)).await?;
+            if Box::pin(self.publish((&old.id, old.hash), new, uploads, old.id.next())).await? {
+                return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author)?)));
+            }
+            self.check_deadline(began, wait)?;
+        }
+        Ok(None)
+    }
+
     /// Takes a tuple that can be converted to the caller's type.
     pub(crate) async fn take_one<Q: Query>(
         &self,

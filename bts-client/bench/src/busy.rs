@@ -1,6 +1,5 @@
 //! Processes that keep a CPU busy, to simulate other programs on a replica's machine.
 
-use std::env;
 use std::hint::spin_loop;
 use std::io::{self, Read};
 use std::process::{Command, Stdio};
@@ -13,8 +12,9 @@ pub const COMMAND: &str = "busy";
 
 /// Starts a busy process. It ends when its stdin is closed, so it also ends if the benchmark is killed.
 pub(crate) fn start() -> io::Result<Process> {
-    let mut command = Command::new(env::current_exe()?);
-    command.arg(COMMAND).stdin(Stdio::piped());
+    let bts = crate::program::command()?;
+    let mut command = Command::new(&bts[0]);
+    command.args(&bts[1..]).arg(COMMAND).stdin(Stdio::piped());
     command.spawn().map(Process)
 }
 

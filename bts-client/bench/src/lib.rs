@@ -14,6 +14,7 @@ mod measure;
 mod node;
 mod options;
 mod plot;
+pub mod program;
 mod recorder;
 mod report;
 mod setting;

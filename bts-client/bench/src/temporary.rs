@@ -132,8 +132,10 @@ fn command_of(options: &Bench, replica: ReplicaId) -> Result<Vec<String>, BenchE
     if let Some(other) = of_replica.or_else(of_all) {
         return Ok(other.command.clone());
     }
-    let program = env::current_exe().map_err(BenchError::failed)?;
+    let bts = crate::program::command().map_err(BenchError::failed)?;
+    let bts = bts.iter().map(|it| it.to_string_lossy().into_owned());
     // The replica must also end if the benchmark is killed.
-    let command = [&*program.to_string_lossy(), "replica", "--end-with-stdin"];
-    Ok(command.map(String::from).into())
+    Ok(bts
+        .chain(["replica".into(), "--end-with-stdin".into()])
+        .collect())
 }

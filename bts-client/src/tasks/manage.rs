@@ -8,6 +8,7 @@ use super::error::TaskError;
 use super::find;
 use super::queue::Queue;
 use super::task_tuple::{FAILED, KINDS, RESULT, Row, State, TaskTuple};
+use super::work::until_done;
 use crate::error::Error;
 use crate::tuple::{Field, Tuple, from_tuple};
 
@@ -177,6 +178,11 @@ impl<T, R> Tasks<T, R> {
     /// Closes the queue. It accepts no more tasks, and workers and readers end when nothing is left.
     pub async fn close(&self) -> Result<(), TaskError> {
         Ok(self.queue_with_deadline().close().await?)
+    }
+
+    /// Waits until the queue is closed and no task is unfinished. A program that [claims](Self::claim) tasks can then end.
+    pub async fn wait_until_done(&self) -> Result<(), TaskError> {
+        until_done(&self.queue, false).await
     }
 
     /// Removes all tasks and results, and opens the queue if it was closed. Returns how many tasks were removed. Do not

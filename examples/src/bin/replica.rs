@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use bts_client::text::parse_tuples;
 use bts_examples::Result;
-use bts_examples::faults::Liar;
+use bts_examples::faults::{Collusion, Liar, Lie};
 use bts_replica::{Settings, replica, serve};
 use clap::Parser;
 
@@ -17,6 +18,9 @@ struct Arguments {
     /// Hide all data from clients, and deny their takes.
     #[arg(long)]
     lie: bool,
+    /// Answer reads and takes from this JSON list of tuples, like the faulty servers of the example `thesis`.
+    #[arg(long, value_name = "FILE", conflicts_with = "lie")]
+    wrong_file: Option<PathBuf>,
 }
 
 fn main() -> ExitCode {
@@ -25,6 +29,16 @@ fn main() -> ExitCode {
 
 fn run(arguments: &Arguments) -> Result {
     let settings = Settings::load(&arguments.config)?;
+    if let Some(file) = &arguments.wrong_file {
+        let collusion = Collusion::new(
+            Lie::WrongFile,
+            &parse_tuples(&std::fs::read_to_string(file)?)?,
+        );
+        collusion.set_cluster(&settings.cluster);
+        return Ok(serve(settings, |start| {
+            Ok(collusion.corrupt(replica(start)?))
+        })?);
+    }
     match arguments.lie {
         true => serve(settings, |start| replica(start).map(Liar::new))?,
         false => serve(settings, replica)?,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use bts_client::{Config, Tuple};
+use bts_client::Tuple;
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
@@ -14,6 +14,7 @@ use bts_core::message::{
 };
 use bts_core::replica::{Input, Outgoing, Outputs, Replica};
 use bts_core::time::Time;
+use bts_link::cluster::Cluster;
 use bts_replica::StateMachine;
 
 /// The absence check of a false "nothing matches". No correct replica uses this id.
@@ -58,8 +59,8 @@ impl Collusion {
     }
 
     /// Names the cluster, because the hashes of forged tuples depend on its id. Call this before a client reads.
-    pub fn set_cluster(&self, config: &Config) {
-        let context = config.cluster().configuration().signing_context();
+    pub fn set_cluster(&self, cluster: &Cluster) {
+        let context = cluster.configuration().signing_context();
         self.context.get_or_init(|| *context);
     }
 }

@@ -113,7 +113,7 @@ async fn measure_embedded(
         false => Box::new(replica),
     })?;
     let settings = cluster.settings(CLIENT);
-    collusion.set_cluster(&Config::load(&settings)?);
+    collusion.set_cluster(Config::load(&settings)?.cluster());
     let (one, other) = tokio::try_join!(connect(&settings), connect(&settings))?;
     // A read can hang only if too many replicas are faulty, and correct ones contradict them.
     let may_hang = TOLERATED < faulty && faulty < REPLICAS;

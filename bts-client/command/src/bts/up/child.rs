@@ -25,7 +25,9 @@ impl Child {
     pub(super) fn start(arguments: &[&str], settings: &Path) -> Result<Self, Failure> {
         let log = settings.with_extension("log");
         let spawn = || {
-            let mut command = Command::new(std::env::current_exe()?);
+            let bts = bts_bench::program::command()?;
+            let mut command = Command::new(&bts[0]);
+            command.args(&bts[1..]);
             command.args(arguments).arg("--config").arg(settings);
             command.stdin(Stdio::piped()).stdout(Stdio::null());
             command.stderr(File::options().create(true).append(true).open(&log)?);

@@ -97,8 +97,9 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
     if as_json {
         return json!({ "console": console, "config": config.to_string_lossy() }).to_string();
     }
-    let program = std::env::current_exe().unwrap_or_default();
-    let folder = program.parent().unwrap_or(Path::new("."));
+    let command = bts_bench::program::command().unwrap_or_default();
+    let folder = command.first().and_then(|it| Path::new(it).parent());
+    let folder = folder.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let add_to_path = match std::env::split_paths(&path).any(|it| it == folder) {
         true => String::new(),

@@ -1,0 +1,230 @@
+//! The command `bts`: a tuple space for the shell. Results go to stdout, and everything else to stderr. Scripts can use the exit
+//! code.
+
+mod admin;
+mod args;
+mod authors;
+mod backup;
+mod console;
+mod dump;
+mod evidence;
+mod exit;
+mod hold;
+mod keys;
+mod load;
+mod manual;
+mod output;
+mod pipe;
+mod process_tree;
+mod progress;
+mod seal;
+mod status;
+mod tasks;
+mod tuples;
+mod up;
+mod value;
+mod watch;
+
+use std::ffi::OsString;
+use std::io::Write;
+use std::process::ExitCode;
+
+use bts_bench::BenchError;
+use bts_client::{Client, Config, Space};
+use clap::Parser;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use args::{Args, Command, HeldValue, Hold};
+use evidence::Evidence;
+use exit::{Exit, Failure};
+use output::{Output, Stderr};
+
+pub use bts_bench::program::set_command;
+
+/// Runs the command. The first of the `arguments` is the name of the program.
+pub fn main(arguments: Vec<OsString>) -> ExitCode {
+    // The replica has options of its own, and none of the global ones.
+    if arguments.get(1).is_some_and(|it| it == "replica") {
+        return bts_replica::command::main("bts replica", arguments.into_iter().skip(1));
+    }
+    let args = match Args::try_parse_from(arguments) {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() => {
+            // Nothing can be done if stderr is closed.
+            let _ = Stderr.write_all(error.to_string().as_bytes());
+            return Exit::Usage.into();
+        }
+        Err(help) => help.exit(),
+    };
+    log_to_stderr(args.logs());
+    let output = Output { json: args.json };
+    let exit = run(args, &output).unwrap_or_else(|failure| {
+        output.message(&failure.message);
+        failure.exit
+    });
+    exit.into()
+}
+
+fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    args.check_sealed()?;
+    match &args.command {
+        Command::Evidence(Evidence {
+            check: Some(check), ..
+        }) => return evidence::check(check, &args.config, output),
+        Command::Busy => {
+            bts_bench::busy::run();
+            return Ok(Exit::Done);
+        }
+        Command::Replica => {
+            return Err(Failure::new(
+                Exit::Usage,
+                "write `bts replica` first, and its options after it",
+            ));
+        }
+        Command::DemoLiar => return up::lie(&args.config),
+        Command::Completions { shell } => return manual::completions(*shell),
+        Command::Man { directory } => return manual::pages(directory),
+        _ => {}
+    }
+    // The worker thread sends heartbeats while the main thread waits for a slow reader of its output.
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::new(Exit::Failed, error))?;
+    if let Command::Bench(options) = &args.command {
+        let print = |line: &str| {
+            let printed = output.line(line);
+            printed.map_err(|failure| BenchError::Failed(failure.message))
+        };
+        let context = args.bench_context()?;
+        runtime.block_on(bts_bench::run(options, context, print, interrupted))?;
+        return Ok(Exit::Done);
+    }
+    if let Command::Up(options) = &args.command {
+        return runtime.block_on(up::run(options, interrupted(), output));
+    }
+    let config = Config::load(&args.config).map_err(Failure::of_config)?;
+    let config = args.limit()(config);
+    runtime.block_on(async {
+        if let Command::Admin(command) = &args.command {
+            return tokio::select! {
+                done = admin::run(&config, command, output) => done,
+                () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
+            };
+        }
+        let client = match args.command {
+            Command::Status | Command::Evidence(_) | Command::Console(_) | Command::DemoWorker => Client::start(config)?,
+            _ => Client::connect(config).await?,
+        };
+        let done = tokio::select! {
+            done = execute(&args, &client, output) => done,
+            () = interrupted(), if !args.command.handles_interruption() => {
+                Err(Failure::new(Exit::Interrupted, "interrupted"))
+            }
+        };
+        // Finishes interrupted operations. If one of them has taken a tuple, the client writes it again.
+        client.close().await;
+        done
+    })
+}
+
+async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
+    let space = client.space(args.space());
+    let space = space.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let space = space.with_size_limit(args.size_limit);
+    match &args.command {
+        Command::Tuples(command) => match &args.sealed {
+            Some(founder) => {
+                let key = space.open_key(authors::resolve(client, founder)?).await?;
+                tuples::run(client, &space.sealed(&key), command, output).await
+            }
+            None if args.raw => tuples::run(client, &space.raw(), command, output).await,
+            None => {
+                tuples::check_not_sealed(&space, command).await?;
+                tuples::run(client, &space, command, output).await
+            }
+        },
+        Command::Seal(command) => {
+            seal::run(client, &space, args.sealed.as_deref(), command, output).await
+        }
+        Command::Evidence(options) => {
+            evidence::save(client, options, args.status_timeout(), output).await
+        }
+        Command::Tasks(command) => tasks::run(&space, command, output).await,
+        Command::Key(command) => keys::key(client, &space, command, output).await,
+        Command::Counter(command) => keys::counter(&space, command, output).await,
+        Command::Log(command) => keys::log(client, &space, command, output).await,
+        Command::Lock(lock) => lock.run(&space).await,
+        Command::Semaphore {
+            name,
+            permits,
+            program,
+        } => {
+            let acquire = async |it: Space| it.semaphore(name, *permits).acquire().await;
+            program.run(&space, acquire).await
+        }
+        Command::Hold(Hold::Tuple { tuple, program }) => {
+            program.run(&space, async |it| it.hold(tuple).await).await
+        }
+        Command::Hold(Hold::Key(HeldValue { new, program })) => {
+            let hold = async |it: Space| it.key(&new.name).hold(&new.value).await;
+            program.run(&space, hold).await
+        }
+        Command::Elect(HeldValue { new, program }) => {
+            let campaign = async |it: Space| it.election(&new.name).campaign(&new.value).await;
+            program.run(&space, campaign).await
+        }
+        Command::Leader { name, follow } => keys::leader(&space, name, *follow, output).await,
+        Command::Barrier { name, parties } => {
+            output.value(Some(space.barrier(name, *parties).wait().await?.into()))
+        }
+        Command::Backup(it) => it.run(client, args.for_backup(), output).await,
+        Command::Restore(it) => it.run(client, args.for_backup(), output).await,
+        Command::Status => status::run(client, args.status_timeout(), output).await,
+        Command::Console(options) => console::run(client, *options, output).await,
+        Command::DemoWorker => up::demo::work(&space).await,
+        Command::Admin(_)
+        | Command::Up(_)
+        | Command::DemoLiar
+        | Command::Bench(_)
+        | Command::Completions { .. }
+        | Command::Man { .. }
+        | Command::Replica
+        | Command::Busy => {
+            unreachable!("it needs no client, and was run without one")
+        }
+    }
+}
+
+/// Waits for SIGTERM or Ctrl-C.
+async fn interrupted() {
+    #[cfg(unix)]
+    if let Ok(mut terminated) =
+        tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
+    {
+        tokio::select! {
+            _ = terminated.recv() => {}
+            _ = tokio::signal::ctrl_c() => {}
+        }
+        return;
+    }
+    let _ = tokio::signal::ctrl_c().await;
+}
+
+fn log_to_stderr(usual: &str) {
+    let set = std::env::var("RUST_LOG")
+        .ok()
+        .and_then(|set| set.parse().ok());
+    let filter: Targets = set.unwrap_or_else(|| {
+        let usual = format!("bts_client={usual},bts_link={usual}");
+        usual.parse().expect("these are valid filters")
+    });
+    let format = tracing_subscriber::fmt::layer().with_ansi(false);
+    tracing_subscriber::registry()
+        .with(format.with_writer(|| Stderr))
+        .with(filter)
+        .init();
+}
