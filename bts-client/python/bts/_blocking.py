@@ -1,0 +1,437 @@
+"""The blocking client. generate.py derives this file from aio.py: do not edit it."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Callable, Iterable, Sequence
+from typing import Any, Literal, TypeVar, cast
+
+from . import _calls, _native
+from ._calls import wait
+from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found
+from .errors import ClosedError, MissedEventsError
+
+__all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SpaceKey", "Stream", "connect"]
+
+_T = TypeVar("_T")
+
+
+def connect(config: str | os.PathLike[str] | None = None) -> Client:
+    """Connect to a quorum of the replicas. `config` is the path of the client's settings, by default ``$BTS_CONFIG``.
+
+    Use the client in ``with``, or close it. Threads and tasks can share it, but each process needs its own.
+    """
+    return Client(config)._begin()
+
+
+class Client:
+    """A connection to all replicas of a cluster. Create it with `connect`."""
+
+    def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+        self._config = config or os.environ.get("BTS_CONFIG", "client.toml")
+        self._native: _native.Client | None = None
+
+    @property
+    def name(self) -> str:
+        """The name under which others see this client as an author."""
+        return self._connected().name()
+
+    def space(
+        self,
+        name: str = "default",
+        *,
+        timeout: float | None = None,
+        ttl: float | None = None,
+        readers: Sequence[str] | None = None,
+        takers: Sequence[str] | None = None,
+    ) -> Space:
+        """Return the space with this name. You need not create it.
+
+        timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
+        ttl: the seconds after which the tuples and keys that this handle writes expire.
+        readers, takers: the only clients that may read or take them, as names or public keys.
+        """
+        return Space(self._connected().space(name, timeout, ttl, readers, takers))
+
+    def close(self) -> None:
+        """Put back the tuples of cancelled takes, and disconnect."""
+        if self._native:
+            wait(self._native.close())
+        _calls.open_clients.pop(self, None)
+
+    def __enter__(self) -> Client:
+        return self._start()
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _begin(self) -> Client:
+        return self._start()
+
+    def _start(self) -> Client:
+        if not self._native:
+            self._native = _calls.open_clients[self] = wait(_native.connect(_calls.runtime(), self._config))
+        return self
+
+    def _connected(self) -> _native.Client:
+        if not self._native:
+            raise ClosedError("the client is not connected: await it first")
+        return self._native
+
+
+class Space:
+    """A separate set of tuples, keys and queues. Get it from `Client.space`.
+
+    A field of a tuple is an int, float, bool, str or bytes, of any size. A template matches the tuples of the same
+    length. In a template, a value matches itself, a type matches any value of it, and ``...`` matches anything.
+    """
+
+    def __init__(self, native: _native.Space) -> None:
+        self._native = native
+
+    def out(self, *fields: Field) -> None:
+        """Write a tuple. Once this returns, every reader finds it until somebody takes it."""
+        self.out_all([fields])
+
+    def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
+        """Write many tuples, several at a time. After an error, some of them may be in the space."""
+        wait(self._native.out_all(list(tuples)))
+
+    def rd(self, *template: Pattern) -> Tuple:
+        """Wait for a matching tuple, and return it. It stays in the space."""
+        return found(wait(self._native.read(template, True)))
+
+    def rdp(self, *template: Pattern) -> Tuple | None:
+        """Return a matching tuple, or None if a quorum has proved that nothing matched at some instant."""
+        return _maybe(wait(self._native.read(template, False)))
+
+    def take(self, *template: Pattern) -> Tuple:
+        """Wait for a matching tuple, and remove and return it. Nobody else gets it. Linda calls this ``in``."""
+        return found(wait(self._native.take(template, True)))
+
+    def inp(self, *template: Pattern) -> Tuple | None:
+        """Remove and return a matching tuple, or return None like `rdp`."""
+        return _maybe(wait(self._native.take(template, False)))
+
+    def swap(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple:
+        """Wait for a matching tuple, replace it by ``replace(old)`` in one atomic step, and return the old one.
+
+        If another client is faster, `replace` is called again with another match. If it raises, the tuple stays.
+        """
+        return found(wait(self._native.swap(template, lambda old: replace(found(old)), True)))
+
+    def swapp(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple | None:
+        """Replace a matching tuple like `swap`, or return None like `rdp`."""
+        return _maybe(wait(self._native.swap(template, lambda old: replace(found(old)), False)))
+
+    def take_up_to(self, limit: int, *template: Pattern) -> list[Tuple]:
+        """Remove and return up to `limit` matching tuples, without waiting for matches."""
+        return [found(it) for it in wait(self._native.take_up_to(limit, template))]
+
+    def count(self, *template: Pattern) -> int:
+        """Return the number of matching tuples. The time grows with this number."""
+        return cast(int, wait(self._native.count(template)))
+
+    def purge(self, *template: Pattern) -> int:
+        """Remove the matching tuples that cause `UnreadableError`, and return their number."""
+        return cast(int, wait(self._native.purge(template)))
+
+    def rd_all(self, *template: Pattern) -> Stream[Tuple]:
+        """Iterate over all matching tuples. Those that are written or taken meanwhile may be missing."""
+        return Stream(self._native.rd_all(template), found)._begin()
+
+    def watch(self, *template: Pattern, existing: bool = False, taken: bool = False) -> Stream[Tuple]:
+        """Iterate over the matching tuples that clients write from now on, even if others take them at once.
+
+        existing: first yield the tuples that already exist.
+        taken: also yield removed tuples, with `Tuple.is_taken` set.
+
+        The stream raises `MissedEventsError` if it may have left out tuples.
+        """
+        return Stream(self._native.watch(template, existing, taken), _event)._begin()
+
+    def queue(
+        self, name: str, *, lease: float = 30, retries: int = 2, order: Literal["any", "priority", "oldest"] = "any"
+    ) -> Queue:
+        """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
+
+        lease: the seconds without a heartbeat after which a task goes to another worker.
+        retries: how often a task that fails is tried again.
+        order: which task this handle claims next.
+        """
+        return Queue(self._native.queue(name, lease, retries + 1, order))
+
+    def key(self, name: str) -> Key:
+        """Return the key with this name. No template matches keys."""
+        return Key(self._native.keys(), name)
+
+    def log(self, name: str) -> Log:
+        """Return the append-only log with this name."""
+        return Log(self._native.keys().log(name))
+
+    def lock(self, name: str, *, shared: bool = False, lease: float = 15) -> Lease:
+        """Return a lock to enter with ``with``. Several processes can hold a `shared` lock at once."""
+        return Lease(lambda: self._native.keys().lock(name, shared, lease))
+
+    def semaphore(self, name: str, permits: int, *, lease: float = 15) -> Lease:
+        """Return one of several permits, to enter with ``with``. All processes must pass the same number."""
+        return Lease(lambda: self._native.keys().semaphore(name, permits, lease))
+
+    def hold(self, *fields: Field, lease: float = 15) -> Lease:
+        """Keep a tuple in the space during ``with``."""
+        return Lease(lambda: self._native.keys().hold_tuple(fields, lease))
+
+    def elect(self, name: str, value: Field, *, lease: float = 15) -> Lease:
+        """Be the leader during ``with``, and publish a value such as an address."""
+        return Lease(lambda: self._native.keys().campaign(name, value, lease))
+
+    def leader(self, name: str) -> Any:
+        """Return the value that the leader has published, or None if there is no leader."""
+        return wait(self._native.keys().leader(name))
+
+    def barrier(self, name: str, parties: int) -> int:
+        """Wait until this many processes have arrived, and return the number of the round."""
+        return cast(int, wait(self._native.keys().barrier(name, parties)))
+
+    def create_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SpaceKey:
+        """Create a key for `sealed`, and share it with the `members`. `layout` protects the first fields; others are secret."""
+        return SpaceKey(wait(self._native.create_key(layout, members)))
+
+    def open_key(self, founder: str) -> SpaceKey:
+        """Return the key that the client `founder` has created for this space."""
+        return SpaceKey(wait(self._native.open_key(founder)))
+
+    def sealed(self, key: SpaceKey) -> Space:
+        """Return a handle that hides its tuples from the replicas. It has no queues, keys, logs or locks."""
+        return Space(self._native.sealed(key._native))
+
+
+class Stream(Iterator[_T]):
+    """An iterator over results from the cluster. `close` or the garbage collector ends it."""
+
+    def __init__(self, start: _native.Call, convert: Callable[[Any], _T]) -> None:
+        self._call: _native.Call | None = start
+        self._native: Any = None
+        self._convert = convert
+
+    def close(self) -> None:
+        """End the stream."""
+        self._call = self._native = None
+
+    def __next__(self) -> _T:
+        self._start()
+        if not self._native or (item := wait(self._native.next())) is None:
+            raise StopIteration
+        return self._convert(item)
+
+    def __enter__(self) -> Stream[_T]:
+        return self._start()
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def _begin(self) -> Stream[_T]:
+        return self._start()
+
+    def _start(self) -> Stream[_T]:
+        if self._call:
+            self._native, self._call = wait(self._call), None
+        return self
+
+
+class Results(Stream[Finished]):
+    """The results of a queue, in no order. Ends when the queue is closed and all results are confirmed.
+
+    Reading a result confirms the previous one, and `close` confirms the last one. An unconfirmed result is delivered
+    again, so use ``with`` if you stop early. An exception in its block leaves the last result unconfirmed.
+    """
+
+    def close(self, confirm: bool = True) -> None:
+        """End the stream, and confirm the last result unless `confirm` is false."""
+        if self._native:
+            wait(self._native.close(confirm))
+        super().close()
+
+    def __exit__(self, *exception: object) -> None:
+        self.close(confirm=exception[0] is None)
+
+
+class Queue:
+    """A queue that loses no task. Each task has exactly one result, but may run more than once. Get it from `Space.queue`.
+
+    Tasks and results are fields. Rust programs store their structs as JSON text, so use the module `json` for those.
+    """
+
+    def __init__(self, native: _native.Queue) -> None:
+        self._native = native
+
+    def push(self, task: Field, *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()) -> str:
+        """Add a task, and return its id. It starts only when the tasks with the ids `after` have finished."""
+        return (self.push_all([task], priority=priority, after=after))[0]
+
+    def push_all(
+        self, tasks: Iterable[Field], *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()
+    ) -> list[str]:
+        """Add many tasks like `push`, and return their ids."""
+        return cast("list[str]", wait(self._native.push_all(list(tasks), priority, after)))
+
+    def claim(self) -> Claim | None:
+        """Wait for a task. Return None if the queue is closed and all tasks are done."""
+        claimed = wait(self._native.claim())
+        return Claim(*claimed) if claimed else None
+
+    def results(self) -> Results:
+        """Iterate over the results. Readers share them: each goes to one reader, which need not have pushed the task."""
+        return Results(self._native.results(), lambda it: Finished(*it))
+
+    def tasks(self) -> list[TaskInfo]:
+        """Return all tasks whose results are not confirmed, and the failed ones. The oldest comes first."""
+        return [TaskInfo(*it) for it in wait(self._native.list())]
+
+    def retry(self, *ids: str) -> int:
+        """Return these failed tasks to the queue, or all failed tasks if there are no ids. Return their number."""
+        return cast(int, wait(self._native.retry(ids)))
+
+    def cancel(self, id: str) -> bool:
+        """Let an unfinished task fail. Return False if it has finished."""
+        return cast(bool, wait(self._native.cancel(id)))
+
+    def close(self) -> None:
+        """Accept no more tasks, so that workers and readers end when all are done."""
+        wait(self._native.close())
+
+    def clear(self) -> int:
+        """Remove all tasks and results, return their number, and open the queue again. Stop the workers first."""
+        return cast(int, wait(self._native.clear()))
+
+
+class Claim:
+    """A task that this process works on. A background thread sends heartbeats, even while your code holds the GIL."""
+
+    def __init__(self, id: str, task: Any, native: _native.Claim) -> None:
+        self.id = id
+        self.task = task
+        self._native = native
+
+    def deliver(self, result: Field) -> None:
+        """Deliver the result. Raise `LeaseLostError` if the task was cancelled, or given to another worker."""
+        wait(self._native.deliver(result))
+
+    def fail(self, error: str) -> None:
+        """Report a failure. The task is tried again, unless it has no retries left."""
+        wait(self._native.fail(error))
+
+    def abandon(self) -> None:
+        """Stop the heartbeats, so that another worker gets the task after the lease."""
+        self._native.abandon()
+
+
+class Key:
+    """A named value of at most 64 KiB, with a version. Get it from `Space.key`."""
+
+    def __init__(self, keys: _native.Keys, name: str) -> None:
+        self._keys, self._name = keys, name
+
+    def get(self) -> Versioned:
+        """Return the value and the version."""
+        return Versioned(*wait(self._keys.get(self._name)))
+
+    def set(self, value: Field) -> int:
+        """Set the value, and return the new version."""
+        return cast(int, wait(self._keys.set(self._name, value)))
+
+    def compare_and_set(self, version: int, value: Field) -> bool:
+        """Set the value only if the key has this version. Return whether it had."""
+        return cast(bool, wait(self._keys.compare_and_set(self._name, version, value)))
+
+    def once(self, value: Field) -> Any:
+        """Set a permanent value, unless another client was first. Return the permanent value."""
+        return wait(self._keys.once(self._name, value))
+
+    def add(self, amount: int = 1) -> int:
+        """Use the key as a counter: add a number atomically, and return the new count."""
+        return cast(int, wait(self._keys.add(self._name, amount)))
+
+    def delete(self) -> bool:
+        """Delete the value, and return whether there was one."""
+        return cast(bool, wait(self._keys.delete(self._name)))
+
+    def watch(self) -> Stream[Versioned]:
+        """Iterate over the versions, from the current one. A slow reader sees gaps in their numbers."""
+        return Stream(self._keys.watch(self._name), lambda it: Versioned(*it))._begin()
+
+    def hold(self, value: Field, *, lease: float = 15) -> Lease:
+        """Wait until the key has no value, and keep this one during ``with``."""
+        return Lease(lambda: self._keys.hold_key(self._name, value, lease))
+
+
+class Log:
+    """A list of values in an order on which all clients agree. Get it from `Space.log`."""
+
+    def __init__(self, native: _native.Log) -> None:
+        self._native = native
+
+    def append(self, value: Field) -> int:
+        """Append a value, and return its index."""
+        return cast(int, wait(self._native.append(value)))
+
+    def read(self, start: int = 0, *, follow: bool = False) -> Stream[tuple[int, Any]]:
+        """Iterate over pairs of index and value. With `follow`, wait for further values."""
+        return Stream(self._native.read(start, follow), lambda it: it)
+
+
+class Lease:
+    """A lock, or something else that this process holds during ``with``. Use each `Lease` in one block at a time.
+
+    A background thread renews it. If the process dies, it ends after the seconds of the argument `lease`. Leaving the
+    block raises `LeaseLostError` if it may have ended early.
+    """
+
+    def __init__(self, acquire: Callable[[], _native.Call]) -> None:
+        self._acquire = acquire
+        self._native: _native.Lease | None = None
+
+    @property
+    def token(self) -> int | None:
+        """The fencing token, which is higher for each later holder. None if several processes can hold the lease."""
+        return self._native.token if self._native else None
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lease is certainly still held."""
+        return bool(self._native and self._native.is_held())
+
+    def __enter__(self) -> Lease:
+        self._native = wait(self._acquire())
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        if self._native:
+            wait(self._native.release())
+
+
+class SpaceKey:
+    """The key of a sealed space. Get it from `Space.create_key` or `Space.open_key`."""
+
+    def __init__(self, native: _native.SpaceKey) -> None:
+        self._native = native
+
+    def replace(self, *, add: Sequence[str] = (), remove: Sequence[str] = ()) -> None:
+        """Replace the key, and change the members. Removed members cannot read later tuples."""
+        wait(self._native.replace(add, remove))
+
+    def members(self) -> list[str]:
+        """Return the names or public keys of the members."""
+        return cast("list[str]", wait(self._native.members()))
+
+
+def _maybe(native: Any) -> Tuple | None:
+    return found(native) if native else None
+
+
+def _event(native: Any) -> Tuple:
+    if native[1] is None:
+        raise MissedEventsError("the watch may have left out tuples: list them with rd_all, and continue to read the watch")
+    event = found(native[1])
+    event.is_taken = native[0]
+    return event

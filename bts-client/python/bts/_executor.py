@@ -1,0 +1,201 @@
+"""An executor that runs its calls as tasks."""
+
+import asyncio
+import builtins
+import concurrent.futures
+import contextlib
+import functools
+import importlib
+import itertools
+import secrets
+import sys
+import tempfile
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any, ParamSpec, TypeVar
+
+from . import aio
+from ._blocking import connect
+from ._tasks import Tasks, _decode
+from ._values import Finished
+from ._workers import Config, Pool, Worker, task_of
+from .errors import TaskError, UnreadableError
+
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+# Seconds between two looks for new calls, dead workers and the end.
+_INTERVAL = 0.02
+# Maximum number of calls in the queue. Later ones wait in this process, where they can be cancelled.
+_QUEUED_MAX = 256
+
+
+class Executor(concurrent.futures.Executor):
+    """A replacement for `concurrent.futures.ProcessPoolExecutor` whose calls survive the death of a worker.
+
+        with bts.Executor(4, config="lab/alice.toml") as executor:
+            print(list(executor.map(pow, [2, 3], [10, 10])))
+
+    It starts `max_workers` processes on this machine, by default one for each processor. To use other machines too,
+    pass a `Tasks` with the functions, and call its method `work` there. Then `max_workers` may be 0. Only one
+    executor at a time may use the queue of a `Tasks`, because the executor reads all its results.
+
+    A function must be defined at the top level of a module, and may run more than once. Its arguments and result must
+    be plain data, as for `Tasks`. Built-in exceptions keep their type, and others become `TaskError`.
+    """
+
+    def __init__(
+        self, max_workers: int | None = None, mp_context: Any = None, *, config: Config = None, tasks: Tasks | None = None
+    ) -> None:
+        if max_workers is not None and max_workers < (0 if tasks else 1):
+            raise ValueError("max_workers must be at least 1, or 0 if other machines work on `tasks`")
+        self._config, self._is_private = config, tasks is None
+        self._tasks = tasks or Tasks(f"executor-{secrets.token_hex(8)}", lease=10, retries=0)
+        with connect(config) as client:
+            self._tasks.queue(client)
+        # Other clients can push tasks too. So workers run only the functions whose names `submit` has written here.
+        self._allowed = tempfile.NamedTemporaryFile("w", prefix="bts-functions-", buffering=1)
+        self._names: set[str] = set()
+        find = functools.partial(_find_allowed, self._allowed.name) if self._is_private else self._tasks._find
+        worker = Worker(config, self._tasks.space, self._tasks.name, self._tasks.lease, self._tasks.retries, find)
+        self._start_pool = functools.partial(Pool, worker, max_workers, mp_context)
+        self._lock = threading.Lock()
+        self._tickets = (f"{prefix}-{number}" for prefix in [secrets.token_hex(8)] for number in itertools.count())
+        self._unsent: dict[str, tuple[str, Future[Any]]] = {}
+        self._sent: dict[str, Future[Any]] = {}
+        self._thread: threading.Thread | None = None
+        self._is_shut_down = False
+        self._failure: BaseException | None = None
+
+    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+        """Schedule ``fn(*args, **kwargs)``, and return its future."""
+        if isinstance(fn, functools.partial):
+            return self.submit(fn.func, *fn.args, *args, **{**fn.keywords, **kwargs})
+        name = _name_of(fn) if self._is_private else self._tasks._find(fn.__name__).__name__
+        future: Future[_T] = Future()
+        with self._lock:
+            if self._failure:
+                raise concurrent.futures.BrokenExecutor(f"the executor has stopped: {self._failure}")
+            if self._is_shut_down:
+                raise RuntimeError("cannot schedule new futures after shutdown")
+            ticket = next(self._tickets)
+            task = task_of(name, args, kwargs, ticket=ticket)
+            if name not in self._names:
+                self._names.add(name)
+                print(name, file=self._allowed)
+            if not self._thread:
+                self._thread = threading.Thread(target=self._run, args=(self._start_pool(),), name="bts-executor")
+                self._thread.start()
+            self._unsent[ticket] = task, future
+        return future
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Stop the workers when all calls have ended. `cancel_futures` cancels the calls that are not in the queue yet."""
+        with self._lock:
+            self._is_shut_down = True
+            cancelled = [future for _, future in self._unsent.values() if cancel_futures]
+        for future in cancelled:
+            future.cancel()
+        if not self._thread:
+            self._allowed.close()
+        elif wait:
+            self._thread.join()
+
+    def __exit__(self, kind: type[BaseException] | None, *exception: Any) -> None:
+        try:
+            if kind is not KeyboardInterrupt:
+                self.shutdown()
+        except KeyboardInterrupt as interrupt:
+            kind = type(interrupt)
+            raise
+        finally:
+            if kind is KeyboardInterrupt:
+                self._failure = KeyboardInterrupt("interrupted")
+                self.shutdown()
+
+    def _run(self, pool: Pool) -> None:
+        try:
+            asyncio.run(self._serve(pool))
+        except Exception as error:
+            self._failure = error
+        finally:
+            pool.stop()
+            self._allowed.close()
+            with self._lock:
+                unsent, self._unsent = self._unsent, {}
+            started = [future for _, future in unsent.values() if future.set_running_or_notify_cancel()]
+            for future in [*started, *self._sent.values()]:
+                future.set_exception(concurrent.futures.BrokenExecutor(f"the executor has stopped: {self._failure}"))
+
+    async def _serve(self, pool: Pool) -> None:
+        async with aio.connect(self._config) as client:
+            queue = client.space(self._tasks.space).queue(self._tasks.name, lease=self._tasks.lease)
+            async with queue.results() as results:
+                reading = asyncio.create_task(self._read(results))
+                for turn in itertools.count():
+                    if (tasks := self._next_tasks()) is None:
+                        break
+                    if tasks:
+                        await queue.push_all(tasks)
+                    if turn % 50 == 0:
+                        pool.replace_dead()
+                    if (await asyncio.wait([reading], timeout=_INTERVAL))[0]:
+                        raise reading.exception() or RuntimeError("somebody has closed the queue")
+                reading.cancel()
+                await asyncio.wait([reading])
+            pool.stop()
+            if self._is_private:
+                await queue.clear()
+
+    def _next_tasks(self) -> list[str] | None:
+        """Return the tasks to push now, or None if the executor can end."""
+        with self._lock:
+            is_ending = self._is_shut_down or not threading.main_thread().is_alive()
+            if self._failure or (is_ending and not self._unsent and not self._sent):
+                self._is_shut_down = True
+                return None
+            tickets = list(itertools.islice(self._unsent, _QUEUED_MAX - len(self._sent)))
+            calls = {ticket: self._unsent.pop(ticket) for ticket in tickets}
+        started = {ticket: call for ticket, call in calls.items() if call[1].set_running_or_notify_cancel()}
+        self._sent.update((ticket, future) for ticket, (_, future) in started.items())
+        return [task for task, _ in started.values()]
+
+    async def _read(self, results: aio.Stream[Finished]) -> None:
+        while True:
+            with contextlib.suppress(UnreadableError):
+                async for finished in results:
+                    task = _decode(finished.task)
+                    # The result of an earlier executor has no future here, and neither has one that is delivered again.
+                    if future := self._sent.pop(str(task.get("ticket")) if isinstance(task, dict) else "", None):
+                        _complete(future, finished)
+                return
+
+
+def _complete(future: Future[Any], finished: Finished) -> None:
+    if not finished.errors:
+        return future.set_result(_decode(finished.value))
+    name, _, message = finished.errors[-1].partition(": ")
+    error: Exception = TaskError(finished.errors[-1])
+    kind = getattr(builtins, name, None)
+    if isinstance(kind, type) and issubclass(kind, Exception):
+        # Some exceptions need further arguments.
+        with contextlib.suppress(TypeError):
+            error = kind(message)
+    future.set_exception(error)
+
+
+def _name_of(function: Callable[..., Any]) -> str:
+    module, name = getattr(function, "__module__", None) or "", getattr(function, "__name__", "")
+    if getattr(sys.modules.get(module), name, None) is not function:
+        raise TypeError(f"workers cannot find {function!r} by its name: define it with `def` at the top level of a module")
+    return f"{module}:{name}"
+
+
+def _find_allowed(allowed: str, name: str) -> Callable[..., Any]:
+    if name not in Path(allowed).read_text().splitlines():
+        raise LookupError(f"the executor has not submitted the function {name!r}")
+    module, _, attribute = name.partition(":")
+    function: Callable[..., Any] = getattr(importlib.import_module(module), attribute)
+    return function

@@ -1,0 +1,92 @@
+"""Functions that run as tasks."""
+
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, ParamSpec, TypeVar
+
+from . import _data
+from ._blocking import Client, Queue, connect
+from ._values import Finished
+from ._workers import Config, Pool, Worker, task_of
+
+_P = ParamSpec("_P")
+_F = TypeVar("_F", bound=Callable[..., Any])
+
+
+class Tasks:
+    """A queue of calls of registered functions. The tasks of a dead worker come back, so a task may run more than once.
+
+        tasks = bts.Tasks("rebuild", lease=60, retries=3)
+
+        @tasks.register
+        def rebuild(package: str, version: str) -> str: ...
+
+        tasks.work("lab/alice.toml", processes=4)      # on each worker machine
+        tasks.push(client, rebuild, "curl", "8.11")    # anywhere
+
+    Arguments and results are plain data: None, bool, int, float, str, bytes, and lists, tuples, sets and dicts of them.
+    A task is the JSON text ``{"function": NAME, "args": [...], "kwargs": {...}}``, and its result is JSON too.
+
+    lease: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
+    retries: how often a task that raises an exception is tried again.
+    """
+
+    def __init__(self, name: str, *, lease: float = 30, retries: int = 2, space: str = "default") -> None:
+        self.name, self.lease, self.retries, self.space = name, lease, retries, space
+        self._functions: dict[str, Callable[..., Any]] = {}
+
+    def register(self, function: _F) -> _F:
+        """Let tasks call this function, under its name. Workers run no other functions."""
+        self._functions[function.__name__] = function
+        return function
+
+    def push(self, client: Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> str:
+        """Add the task ``function(*args, **kwargs)``, and return its id."""
+        return self.queue(client).push(task_of(self._find(function.__name__).__name__, args, kwargs))
+
+    def push_all(self, client: Client, function: Callable[..., Any], arguments: Iterable[Iterable[Any]]) -> list[str]:
+        """Add the task ``function(*args)`` for each element of `arguments`, and return their ids."""
+        name = self._find(function.__name__).__name__
+        return self.queue(client).push_all(task_of(name, args, {}) for args in arguments)
+
+    def results(self, client: Client) -> Iterator[Finished]:
+        """Iterate over the results like `Queue.results`. If you stop early, the last result is delivered again."""
+        with self.queue(client).results() as results:
+            for finished in results:
+                yield dataclasses.replace(finished, task=_decode(finished.task), value=_decode(finished.value))
+
+    def queue(self, client: Client) -> Queue:
+        """Return the underlying queue, for example to close it or to list its tasks."""
+        return client.space(self.space).queue(self.name, lease=self.lease, retries=self.retries)
+
+    def work(self, config: Config = None, processes: int | None = None, *, mp_context: Any = None) -> None:
+        """Run tasks until the queue is closed and all are done, or until Ctrl-C.
+
+        This starts a process for each processor, or `processes` of them, and replaces those that die. With
+        ``processes=0``, the tasks run in this process. As with `multiprocessing`, a script must call this below
+        ``if __name__ == "__main__":``.
+        """
+        worker = Worker(config, self.space, self.name, self.lease, self.retries, self._find)
+        if processes == 0:
+            return worker.run()
+        # Wrong settings raise here, and not again and again in the workers.
+        with connect(config) as client:
+            self.queue(client)
+        pool = Pool(worker, processes, mp_context)
+        try:
+            pool.wait()
+        finally:
+            pool.stop()
+
+    def _find(self, name: str) -> Callable[..., Any]:
+        if name not in self._functions:
+            raise LookupError(f"the function {name!r} is not registered: decorate it with @tasks.register")
+        return self._functions[name]
+
+
+def _decode(field: Any) -> Any:
+    """Return the data in a JSON text. Other programs may write any field, which is then returned as it is."""
+    try:
+        return _data.loads(field) if isinstance(field, str) else field
+    except (ValueError, TypeError, RecursionError):
+        return field

@@ -1,0 +1,69 @@
+"""The plain values that blocking and asyncio code share."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from types import EllipsisType
+from typing import Any, Literal, NamedTuple
+
+from .errors import TaskError
+
+Field = int | float | bool | str | bytes
+"""A field of a tuple. Integers range from -2**63 to 2**64-1."""
+
+Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes] | EllipsisType
+"""A field of a template: a value, a type, or ``...`` for anything. ``int`` matches the integers below 2**63."""
+
+
+class Tuple(tuple[Any, ...]):
+    """A tuple from a space, with the client that signed it. It is always true, so ``if found := space.rdp(...)`` works."""
+
+    author: str
+    """The name of the client in the cluster file, or else its public key."""
+    author_key: str
+    """The public key of the client, in hexadecimal."""
+    is_taken: bool = False
+    """Whether `Space.watch` reports the removal of this tuple."""
+
+    def __bool__(self) -> bool:
+        return True
+
+
+def found(native: tuple[Sequence[Field], str, str]) -> Tuple:
+    result = Tuple(native[0])
+    _, result.author, result.author_key = native
+    return result
+
+
+class Versioned(NamedTuple):
+    """The value of a key, or None if it has none, and the number of changes so far."""
+
+    value: Any
+    version: int
+
+
+class TaskInfo(NamedTuple):
+    """A task in a queue, with the errors of its attempts so far."""
+
+    id: str
+    task: Any
+    state: Literal["blocked", "waiting", "running", "finished", "failed"]
+    errors: list[str]
+
+
+@dataclass(frozen=True)
+class Finished:
+    """A task that has ended."""
+
+    id: str
+    """The id that `push` returned."""
+    task: Any
+    value: Any
+    """The result, or None if the task has failed."""
+    errors: list[str]
+    """The errors of all attempts if the task has failed, and otherwise empty."""
+
+    def result(self) -> Any:
+        """Return the result, or raise `TaskError`."""
+        if self.errors:
+            raise TaskError(f"task {self.id} has failed: {self.errors[-1]}")
+        return self.value

@@ -1,0 +1,118 @@
+"""Worker processes, which run a function for each task of a queue."""
+
+import logging
+import multiprocessing
+import multiprocessing.connection
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from multiprocessing.process import BaseProcess
+from typing import Any
+
+from . import _data
+from ._blocking import Claim, connect
+from .errors import LeaseLostError, MalformedError
+
+Config = str | os.PathLike[str] | None
+
+_log = logging.getLogger("bts")
+# Minimum seconds between two starts of one worker, so that a worker that cannot start does not spin.
+_RESTART_PAUSE = 1.0
+
+
+@dataclass
+class Worker:
+    """The settings of a worker. `find` returns the function with a name, or raises if tasks may not call it."""
+
+    config: Config
+    space: str
+    queue: str
+    lease: float
+    retries: int
+    find: Callable[[str], Callable[..., Any]]
+
+    def run(self) -> None:
+        """Run tasks until the queue is closed and all tasks are done."""
+        with connect(self.config) as client:
+            queue = client.space(self.space).queue(self.queue, lease=self.lease, retries=self.retries)
+            while claim := queue.claim():
+                try:
+                    self._execute(claim)
+                except (LeaseLostError, MalformedError) as error:
+                    _log.warning("%s", error)
+                finally:
+                    claim.abandon()
+
+    def _execute(self, claim: Claim) -> None:
+        try:
+            task = _data.loads(claim.task)
+            result = _data.dumps(self.find(task["function"])(*task.get("args", ()), **task.get("kwargs", {})))
+        except (Exception, SystemExit) as error:
+            _log.warning("task %s has failed", claim.id, exc_info=True)
+            text = f"{type(error).__name__}: {error.args[0] if isinstance(error, KeyError) and error.args else error}"
+            claim.fail(text.encode(errors="replace").decode())
+        else:
+            claim.deliver(result)
+
+
+class Pool:
+    """Processes that run a `Worker`. They end with this process."""
+
+    def __init__(self, worker: Worker, processes: int | None, context: Any = None) -> None:
+        count = (os.cpu_count() or 1) if processes is None else processes
+        # Other start methods cannot find the functions of a notebook.
+        is_interactive = not hasattr(sys.modules["__main__"], "__file__")
+        self._context = context or multiprocessing.get_context("fork" if is_interactive else None)
+        self._worker = worker
+        self._processes = [self._start() for _ in range(count)]
+
+    def replace_dead(self) -> None:
+        """Replace the processes that have crashed or were killed, and forget those that have finished."""
+        for index, process in enumerate(self._processes):
+            if process.exitcode:
+                _log.warning("worker %s has ended with code %s; starting another", process.pid, process.exitcode)
+                self._processes[index] = self._start()
+
+    def wait(self) -> None:
+        """Keep the processes running until the queue is done."""
+        while any(it.exitcode != 0 for it in self._processes):
+            running = [it.sentinel for it in self._processes if it.exitcode != 0]
+            multiprocessing.connection.wait(running)
+            time.sleep(_RESTART_PAUSE if any(it.exitcode for it in self._processes) else 0.01)
+            self.replace_dead()
+
+    def stop(self) -> None:
+        """End the processes. Their tasks return to the queue after the lease."""
+        for process in self._processes:
+            process.terminate()
+        for process in self._processes:
+            process.join(5)
+            process.kill()
+
+    def _start(self) -> BaseProcess:
+        process: BaseProcess = self._context.Process(target=_run_in_child, args=(self._worker,), name="bts-worker")
+        process.start()
+        return process
+
+
+def _run_in_child(worker: Worker) -> None:
+    # The parent handles Ctrl-C, and then terminates its workers.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    threading.Thread(target=_end_with_parent, daemon=True).start()
+    worker.run()
+
+
+def _end_with_parent() -> None:
+    if parent := multiprocessing.parent_process():
+        parent.join()
+        os._exit(1)
+
+
+def task_of(function: str, args: Any, kwargs: Any, **more: Any) -> str:
+    """Return the task that calls a function."""
+    return _data.dumps({"function": function, "args": list(args), "kwargs": kwargs, **more})

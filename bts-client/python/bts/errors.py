@@ -1,0 +1,85 @@
+"""The exceptions of BTS. They mirror the errors of the Rust client, and are also available as ``bts.NAME``."""
+
+import builtins
+
+
+class Error(Exception):
+    """The base class of all exceptions of BTS."""
+
+    may_take_effect: bool
+    """Whether the operation may have taken effect, or may still do so. If not, it is safe to repeat it."""
+
+    _advice = ""
+
+    def __init__(self, message: str, may_take_effect: bool = False) -> None:
+        super().__init__(message)
+        self.may_take_effect = may_take_effect
+
+    def __str__(self) -> str:
+        return f"{self.args[0]}\n{self._advice}".rstrip()
+
+
+class ConfigError(Error):
+    """The settings of the client, or a file that they name, cannot be used."""
+
+    _advice = "Pass the path of a client's settings, or set BTS_CONFIG. `python -m bts up` creates a cluster and prints this path."
+
+
+class NoQuorumError(Error, ConnectionError):
+    """Too few replicas answered in time."""
+
+    _advice = "Check that the replicas run and that UDP reaches them: `bts status` shows each one."
+
+
+class TimeoutError(Error, builtins.TimeoutError):
+    """The replicas answered, but the operation did not end in time. Usually nothing matched."""
+
+    _advice = "To wait longer, raise the timeout in `client.space(name, timeout=...)`."
+
+
+class RefusedError(Error):
+    """The cluster does not admit this client, or the client lacks a right."""
+
+    _advice = "`bts admin show` prints the clients and their rights."
+
+
+class MalformedError(Error, ValueError):
+    """A tuple, template or value breaks a limit, or does not fit the operation."""
+
+
+class UnreadableError(Error):
+    """A matching tuple is damaged or too large. It stays in the space; `Space.purge` removes damaged tuples."""
+
+
+class SpaceKeyError(Error):
+    """The key of a sealed space cannot be created or used."""
+
+
+class LeaseLostError(Error):
+    """A lock or a claim was not renewed in time, so another client may have it now."""
+
+
+class QueueClosedError(Error):
+    """The queue accepts no more tasks."""
+
+    _advice = "Use another queue, or remove all tasks and open it again with `Queue.clear`."
+
+
+class ClosedError(Error):
+    """The client is closed, or its session has ended."""
+
+    _advice = "Create a new client with `bts.connect`."
+
+
+class ForkedError(Error):
+    """The client belongs to the parent of this process."""
+
+    _advice = "Call `bts.connect` in each process."
+
+
+class MissedEventsError(Error):
+    """A watch fell behind, and may have left out events. You can continue to read the same stream."""
+
+
+class TaskError(Error):
+    """A task has failed in all its attempts."""

@@ -1,0 +1,70 @@
+"""The client interface of the bachelor thesis that first implemented BTS in Python.
+
+    with Client("lab/alice.toml") as client:
+        client.load("tuples.json")
+        client.out([1, 2, 3])
+        client.rd([1, None, None])     # [1, 2, 3]
+        client.in_([1, 2, 3])          # [1, 2, 3], and None the next time
+
+As in the thesis, tuples are lists, and `rd` and `in` do not wait. In a template, None matches anything.
+"""
+
+import json
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from ._blocking import connect
+from ._values import Field, Pattern
+
+# The maximum number of fields of a tuple.
+_FIELDS_MAX = 64
+
+
+class Client:
+    """A client of one space. ``in`` is a keyword of Python, so write ``client.in_`` or ``getattr(client, "in")``."""
+
+    def __init__(self, config: str | os.PathLike[str] | None = None, space: str = "thesis") -> None:
+        self._client = connect(config)
+        self._space = self._client.space(space)
+
+    def out(self, values: Sequence[Field]) -> None:
+        """Write a tuple."""
+        self._space.out(*values)
+
+    def rd(self, template: Sequence[Field | None]) -> list[Any] | None:
+        """Return a matching tuple, or None."""
+        found = self._space.rdp(*_patterns(template))
+        return list(found) if found else None
+
+    def in_(self, template: Sequence[Field | None]) -> list[Any] | None:
+        """Remove and return a matching tuple, or return None."""
+        found = self._space.inp(*_patterns(template))
+        return list(found) if found else None
+
+    def load(self, path: str | os.PathLike[str]) -> None:
+        """Write the tuples of a tuple-space file, which is a JSON list of lists."""
+        self._space.out_all(json.loads(Path(path).read_text()))
+
+    def save(self, path: str | os.PathLike[str]) -> None:
+        """Save all tuples in a tuple-space file. JSON has no bytes, so a tuple with bytes raises `TypeError`."""
+        tuples = [it for length in range(_FIELDS_MAX + 1) for it in self._space.rd_all(*_patterns([None] * length))]
+        Path(path).write_text(json.dumps(tuples))
+
+    def close(self) -> None:
+        """Disconnect."""
+        self._client.close()
+
+    def __enter__(self) -> "Client":
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+setattr(Client, "in", Client.in_)
+
+
+def _patterns(template: Sequence[Field | None]) -> list[Pattern]:
+    return [... if it is None else it for it in template]

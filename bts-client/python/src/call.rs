@@ -1,0 +1,229 @@
+//! Operations in progress.
+//!
+//! The Python thread that wants a result polls the Rust future itself. So no result waits between two threads, and cancelling
+//! an operation drops its future, which puts back a taken tuple. Rust's threads never enter Python: they only wake the poller.
+
+use std::io::{Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Wake, Waker};
+use std::thread::{self, Thread};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::PyRuntimeError;
+use pyo3::prelude::*;
+
+use crate::errors::Failure;
+
+/// Maximum time until a blocked thread notices Ctrl-C.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// A result that has yet to become a Python object.
+pub(crate) struct Output(Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>);
+
+/// The thread that sends heartbeats and runs timers. Each process needs its own, because threads do not survive a fork.
+#[pyclass(frozen, from_py_object, module = "bts._native")]
+#[derive(Clone, Copy)]
+pub(crate) struct Runtime {
+    tokio: &'static tokio::runtime::Runtime,
+    process: u32,
+}
+
+/// An operation. It makes progress only while it is polled.
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Call {
+    runtime: Runtime,
+    future: Mutex<Option<BoxFuture<'static, Result<Output, Failure>>>>,
+}
+
+/// A stream of results.
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Stream {
+    runtime: Runtime,
+    items: Arc<tokio::sync::Mutex<BoxStream<'static, Result<Output, Failure>>>>,
+}
+
+/// Tells an event loop which calls to poll: the socket becomes readable, and `take` returns their numbers.
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Wakeups(Arc<Channel>);
+
+struct Channel {
+    reader: UnixStream,
+    writer: UnixStream,
+    woken: Mutex<Vec<u64>>,
+}
+
+enum Poller {
+    Thread(Thread),
+    EventLoop(Arc<Channel>, u64),
+}
+
+#[pymethods]
+impl Runtime {
+    #[new]
+    fn new() -> PyResult<Self> {
+        let tokio = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("bts-python")
+            .enable_time()
+            .build()?;
+        // In a forked process, dropping the runtime would wait for a thread that does not exist.
+        let tokio = Box::leak(Box::new(tokio));
+        Ok(Self {
+            tokio,
+            process: std::process::id(),
+        })
+    }
+}
+
+impl Runtime {
+    pub(crate) fn call<T>(
+        self,
+        future: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    ) -> Call
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let future = Box::pin(async { future.await.map(Output::of) });
+        Call {
+            runtime: self,
+            future: Mutex::new(Some(future)),
+        }
+    }
+
+    pub(crate) fn stream<T>(
+        self,
+        items: impl futures_util::Stream<Item = Result<T, bts_client::Error>> + Send + 'static,
+    ) -> Stream
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let items = items.map_ok(Output::of).err_into().boxed();
+        Stream {
+            runtime: self,
+            items: Arc::new(items.into()),
+        }
+    }
+}
+
+#[pymethods]
+impl Call {
+    /// Waits for the result without holding the GIL. Raises the exception of a signal handler, such as `KeyboardInterrupt`.
+    fn wait(&self, py: Python<'_>) -> PyResult<Output> {
+        let waker = Arc::new(Poller::Thread(thread::current())).into();
+        loop {
+            py.check_signals()?;
+            if let Some(output) = py.detach(|| self.poll_with(&waker))? {
+                return Ok(output);
+            }
+            py.detach(|| thread::park_timeout(SIGNAL_INTERVAL));
+        }
+    }
+
+    /// Returns the result in a tuple, or `None`. In that case, `wakeups` reports `number` when it is time to poll again.
+    fn poll(&self, py: Python<'_>, wakeups: &Wakeups, number: u64) -> PyResult<Option<(Output,)>> {
+        let waker = Arc::new(Poller::EventLoop(wakeups.0.clone(), number)).into();
+        Ok(py.detach(|| self.poll_with(&waker))?.map(|it| (it,)))
+    }
+
+    /// Cancels the operation, unless it has ended.
+    fn cancel(&self, py: Python<'_>) {
+        let _within = self.runtime.tokio.enter();
+        py.detach(|| drop(lock(&self.future).take()));
+    }
+}
+
+impl Call {
+    fn poll_with(&self, waker: &Waker) -> Result<Option<Output>, Failure> {
+        let created_by = self.runtime.process;
+        if created_by != std::process::id() {
+            return Err(bts_client::Error::from(bts_client::Forked { created_by }).into());
+        }
+        let (_within, mut slot) = (self.runtime.tokio.enter(), lock(&self.future));
+        let future = slot
+            .as_mut()
+            .ok_or_else(|| PyRuntimeError::new_err("the operation has ended"))?;
+        let Poll::Ready(result) = future.as_mut().poll(&mut Context::from_waker(waker)) else {
+            return Ok(None);
+        };
+        *slot = None;
+        result.map(Some)
+    }
+}
+
+#[pymethods]
+impl Stream {
+    /// The result is the next item, or `None` at the end.
+    fn next(&self) -> Call {
+        let items = self.items.clone();
+        self.runtime
+            .call(async move { items.lock().await.try_next().await })
+    }
+}
+
+#[pymethods]
+impl Wakeups {
+    #[new]
+    fn new() -> PyResult<Self> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        writer.set_nonblocking(true)?;
+        Ok(Self(Arc::new(Channel {
+            reader,
+            writer,
+            woken: Mutex::default(),
+        })))
+    }
+
+    fn fileno(&self) -> RawFd {
+        self.0.reader.as_raw_fd()
+    }
+
+    fn take(&self) -> Vec<u64> {
+        let mut woken = lock(&self.0.woken);
+        // Invariant: the socket contains one byte if `woken` is not empty, and otherwise none.
+        let _ = (&self.0.reader).read(&mut [0]);
+        std::mem::take(&mut woken)
+    }
+}
+
+impl Wake for Poller {
+    fn wake(self: Arc<Self>) {
+        match &*self {
+            Self::Thread(thread) => thread.unpark(),
+            Self::EventLoop(channel, number) => {
+                let mut woken = lock(&channel.woken);
+                if woken.is_empty() {
+                    // This cannot fail: the socket is empty, and both its ends are open.
+                    let _ = (&channel.writer).write(&[0]);
+                }
+                woken.push(*number);
+            }
+        }
+    }
+}
+
+impl Output {
+    fn of(value: impl for<'py> IntoPyObject<'py> + Send + 'static) -> Self {
+        Self(Box::new(|py| value.into_py_any(py)))
+    }
+}
+
+impl<'py> IntoPyObject<'py> for Output {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        Ok(self.0(py)?.into_bound(py))
+    }
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

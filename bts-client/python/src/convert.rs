@@ -1,0 +1,119 @@
+//! Converts Python values to fields, templates and durations, and fields back.
+
+use std::time::Duration;
+
+use bts_client::template::Pattern;
+use bts_client::tuple::{FieldType, Int};
+use bts_client::{Field, Template, Tuple};
+use pyo3::IntoPyObjectExt;
+use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyByteArray, PyBytes, PyEllipsis, PyFloat, PyInt, PyString, PyType};
+
+/// A field, which Python sees as an int, float, bool, str or bytes.
+pub(crate) struct Value(pub(crate) Field);
+
+/// One field of a template: a value, a type, or `...`.
+pub(crate) struct Condition(Pattern);
+
+/// A duration, which Python gives in seconds.
+pub(crate) struct Seconds(pub(crate) Duration);
+
+pub(crate) fn tuple(values: Vec<Value>) -> Tuple {
+    Tuple(values.into_iter().map(|it| it.0).collect())
+}
+
+pub(crate) fn template(conditions: Vec<Condition>) -> Template {
+    conditions.into_iter().map(|it| it.0).collect()
+}
+
+impl FromPyObject<'_, '_> for Value {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        // A bool is also an int, so it comes first.
+        Ok(Self(if let Ok(flag) = object.cast::<PyBool>() {
+            Field::Bool(flag.is_true())
+        } else if let Ok(text) = object.cast::<PyString>() {
+            Field::Text(text.to_cow()?.into())
+        } else if let Ok(bytes) = object.cast::<PyBytes>() {
+            Field::Bytes(bytes.as_bytes().into())
+        } else if let Ok(bytes) = object.cast::<PyByteArray>() {
+            Field::Bytes(bytes.to_vec())
+        } else if let Ok(number) = object.cast::<PyFloat>() {
+            number.value().into()
+        } else if object.hasattr("__index__")? && !object.is_instance_of::<PyType>() {
+            let number = object
+                .call_method0("__index__")?
+                .extract()
+                .unwrap_or(i128::MAX);
+            Field::Int(
+                Int::try_from(number)
+                    .map_err(|error| PyOverflowError::new_err(error.to_string()))?,
+            )
+        } else {
+            let name = object.get_type().name()?;
+            return Err(PyTypeError::new_err(format!(
+                "a field must be an int, float, bool, str or bytes, not {name}: store other data as text, for example with json.dumps"
+            )));
+        }))
+    }
+}
+
+impl<'py> IntoPyObject<'py> for Value {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
+        match self.0 {
+            Field::Int(number) => i128::from(number).into_bound_py_any(py),
+            Field::Float(number) => f64::from(number).into_bound_py_any(py),
+            Field::Bool(flag) => flag.into_bound_py_any(py),
+            Field::Text(text) => text.into_bound_py_any(py),
+            Field::Bytes(bytes) => Ok(PyBytes::new(py, &bytes).into_any()),
+        }
+    }
+}
+
+impl FromPyObject<'_, '_> for Condition {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let py = object.py();
+        let types = [
+            (py.get_type::<PyInt>(), FieldType::Int),
+            (py.get_type::<PyFloat>(), FieldType::Float),
+            (py.get_type::<PyBool>(), FieldType::Bool),
+            (py.get_type::<PyString>(), FieldType::Text),
+            (py.get_type::<PyBytes>(), FieldType::Bytes),
+        ];
+        if let Some((_, field_type)) = types.iter().find(|(class, _)| object.is(class)) {
+            Ok(Self(Pattern::Typed(*field_type)))
+        } else if object.is_instance_of::<PyEllipsis>() {
+            Ok(Self(Pattern::Any))
+        } else if object.is_instance_of::<PyType>() || object.is_none() {
+            Err(PyTypeError::new_err(format!(
+                "{} cannot be in a template: use a value, one of the types int, float, bool, str and bytes, or ... for anything",
+                object.repr()?
+            )))
+        } else {
+            Ok(Self(Pattern::Exact(object.extract::<Value>()?.0)))
+        }
+    }
+}
+
+impl FromPyObject<'_, '_> for Seconds {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let seconds: f64 = object.extract()?;
+        // The upper limit keeps deadlines from overflowing.
+        match (0.0..=1e9).contains(&seconds) {
+            true => Ok(Self(Duration::from_secs_f64(seconds))),
+            false => Err(PyValueError::new_err(format!(
+                "a time must be between 0 and 1e9 seconds, not {seconds}"
+            ))),
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The module `bts._native`: the Rust client, with each operation as a [`call::Call`] that Python can wait for or cancel.
+//! The public interface is written in Python, in `bts/`.
+
+mod call;
+mod convert;
+mod errors;
+mod keys;
+mod space;
+mod tasks;
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use pyo3::prelude::*;
+
+#[pymodule]
+mod _native {
+    #[pymodule_export]
+    use super::{
+        call::{Call, Runtime, Stream, Wakeups},
+        command,
+        keys::{Keys, Lease, Log},
+        space::{Client, Space, SpaceKey, connect},
+        tasks::{Claim, Queue, Results},
+    };
+}
+
+/// Runs the command `bts`, and returns its exit code. The command starts further processes with `python -m bts`.
+#[pyfunction]
+fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
+    bts_command::set_command(python, &["-m", "bts"]);
+    let exit = py.detach(|| bts_command::main(arguments));
+    // An `ExitCode` does not reveal its number.
+    (0..=u8::MAX)
+        .find(|code| ExitCode::from(*code) == exit)
+        .unwrap_or(1)
+}

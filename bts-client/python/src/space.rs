@@ -1,0 +1,330 @@
+//! Clients, and the operations on tuples.
+
+use std::path::PathBuf;
+
+use bts_client::seal::Protection;
+use bts_client::{Access, Authored, Config, Event, PublicKey, Query, Sealed, Tuple, WatchOptions};
+use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use futures_util::TryStreamExt;
+use pyo3::exceptions::{PyTypeError, PyValueError};
+use pyo3::prelude::*;
+
+use crate::call::{Call, Runtime};
+use crate::convert::{Condition, Seconds, Value, template, tuple};
+use crate::keys::Keys;
+use crate::tasks::Queue;
+
+/// The fields of a tuple, the name of its author, and the author's public key.
+type Found = (Vec<Value>, String, String);
+
+#[pyclass(frozen, skip_from_py_object, module = "bts._native")]
+#[derive(Clone)]
+pub(crate) struct Client {
+    runtime: Runtime,
+    client: bts_client::Client,
+}
+
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Space {
+    client: Client,
+    plain: bts_client::Space,
+    /// If present, the operations on tuples use this handle.
+    sealed: Option<bts_client::Space<Sealed>>,
+}
+
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct SpaceKey {
+    client: Client,
+    key: bts_client::seal::SpaceKey,
+}
+
+/// Returns a call that runs `$body` with the client, and with the plain or the sealed space.
+macro_rules! call {
+    ($self:ident, |$client:ident, $space:ident| $body:expr) => {{
+        let (runtime, $client) = ($self.client.runtime, $self.client.clone());
+        match ($self.sealed.clone(), $self.plain.clone()) {
+            (Some($space), _) => runtime.call(async move { Ok($body) }),
+            (None, $space) => runtime.call(async move { Ok($body) }),
+        }
+    }};
+}
+
+#[pyfunction]
+pub(crate) fn connect(runtime: Runtime, config: PathBuf) -> Call {
+    runtime.call(async move {
+        let client = bts_client::Client::connect(Config::load(config)?).await?;
+        Ok(Client { runtime, client })
+    })
+}
+
+#[pymethods]
+impl Client {
+    fn space(
+        &self,
+        name: &str,
+        timeout: Option<Seconds>,
+        ttl: Option<Seconds>,
+        readers: Option<Vec<String>>,
+        takers: Option<Vec<String>>,
+    ) -> PyResult<Space> {
+        let mut plain = self
+            .client
+            .space(name)
+            .map_err(|error| PyValueError::new_err(error.to_string()))?;
+        if let Some(timeout) = timeout {
+            plain = plain.with_deadline(timeout.0);
+        }
+        if let Some(ttl) = ttl {
+            plain = plain.with_ttl(ttl.0);
+        }
+        let [read, take] =
+            [readers, takers].map(|it| it.map(|names| self.keys_of(&names)).transpose());
+        let plain = plain.with_access(Access {
+            read: read?,
+            take: take?,
+        });
+        Ok(Space {
+            client: self.clone(),
+            plain,
+            sealed: None,
+        })
+    }
+
+    fn name(&self) -> String {
+        self.name_of(self.client.public_key())
+    }
+
+    fn close(&self) -> Call {
+        let client = self.client.clone();
+        self.runtime.call(async move {
+            client.close().await;
+            Ok(())
+        })
+    }
+}
+
+impl Client {
+    fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
+        (
+            value.0.into_iter().map(Value).collect(),
+            self.name_of(author),
+            HEX.encode(&author.0),
+        )
+    }
+
+    fn name_of(&self, key: PublicKey) -> String {
+        let cluster = self.client.cluster();
+        let named = cluster
+            .configuration()
+            .policy()
+            .names
+            .iter()
+            .find(|it| *it.1 == key);
+        named.map_or_else(|| HEX.encode(&key.0), |it| it.0.clone())
+    }
+
+    /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.
+    fn keys_of(&self, clients: &[String]) -> PyResult<Vec<PublicKey>> {
+        let cluster = self.client.cluster();
+        let key_of = |text: &String| {
+            let given = HEX
+                .decode(text.as_bytes())
+                .ok()
+                .and_then(|it| it.try_into().ok());
+            let key = given
+                .map(PublicKey)
+                .or_else(|| cluster.configuration().policy().names.get(text).copied());
+            key.ok_or_else(|| {
+                PyValueError::new_err(format!(
+                    "the cluster file has no client named {text:?}: give its public key"
+                ))
+            })
+        };
+        clients.iter().map(key_of).collect()
+    }
+}
+
+#[pymethods]
+impl Space {
+    fn out_all(&self, tuples: Vec<Vec<Value>>) -> Call {
+        let tuples: Vec<_> = tuples.into_iter().map(tuple).collect();
+        call!(self, |_client, space| drop(space.out_all(tuples).await?))
+    }
+
+    fn read(&self, conditions: Vec<Condition>, wait: bool) -> Call {
+        let query = template(conditions).with_author();
+        call!(self, |client, space| match wait {
+            true => Some(client.found(space.rd(query).await?)),
+            false => space.rdp(query).await?.map(|it| client.found(it)),
+        })
+    }
+
+    fn take(&self, conditions: Vec<Condition>, wait: bool) -> Call {
+        let query = template(conditions).with_author();
+        call!(self, |client, space| match wait {
+            true => Some(client.found(space.take(query).await?)),
+            false => space.inp(query).await?.map(|it| client.found(it)),
+        })
+    }
+
+    fn swap(&self, conditions: Vec<Condition>, function: Py<PyAny>, wait: bool) -> Call {
+        let (query, names) = (template(conditions).with_author(), self.client.clone());
+        let replace = move |old| {
+            Python::attach(|py| {
+                function
+                    .call1(py, (names.found(old),))?
+                    .extract(py)
+                    .map(tuple)
+            })
+        };
+        call!(self, |client, space| {
+            let old = space.try_swap(query, wait, replace).await?;
+            old.transpose()?.map(|it| client.found(it))
+        })
+    }
+
+    fn take_up_to(&self, limit: usize, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions).with_author();
+        call!(self, |client, space| {
+            let taken = space.take_up_to(limit, query).await?.into_iter();
+            taken.map(|it| client.found(it)).collect::<Vec<_>>()
+        })
+    }
+
+    fn count(&self, conditions: Vec<Condition>) -> Call {
+        call!(self, |_client, space| space
+            .count(template(conditions))
+            .await?)
+    }
+
+    fn purge(&self, conditions: Vec<Condition>) -> Call {
+        call!(self, |_client, space| space
+            .purge(template(conditions))
+            .await?)
+    }
+
+    fn rd_all(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions).with_author();
+        call!(self, |client, space| {
+            let all = space.rd_all_stream(query);
+            client
+                .runtime
+                .stream(all.map_ok(move |it| client.found(it)))
+        })
+    }
+
+    /// Each item says whether the tuple was taken, and has no tuple if the watch has missed events.
+    fn watch(&self, conditions: Vec<Condition>, existing: bool, taken: bool) -> Call {
+        let (query, options) = (
+            template(conditions).with_author(),
+            WatchOptions { existing, taken },
+        );
+        call!(self, |client, space| {
+            let events = space.watch_with(query, options).await?;
+            client
+                .runtime
+                .stream(events.map_ok(move |event| match event {
+                    Event::Written(it) => (false, Some(client.found(it))),
+                    Event::Taken(it) => (true, Some(client.found(it))),
+                    Event::Missed => (false, None),
+                }))
+        })
+    }
+
+    fn create_key(&self, layout: Vec<String>, members: Vec<String>) -> PyResult<Call> {
+        let protection = |name: String| match name.as_str() {
+            "open" => Ok(Protection::Open),
+            "matchable" => Ok(Protection::Matchable),
+            "secret" => Ok(Protection::Secret),
+            _ => Err(PyValueError::new_err(format!(
+                "a field is \"open\", \"matchable\" or \"secret\", not {name:?}"
+            ))),
+        };
+        let layout: Vec<_> = layout
+            .into_iter()
+            .map(protection)
+            .collect::<PyResult<_>>()?;
+        let (client, space, members) = (
+            self.client.clone(),
+            self.plain.clone(),
+            self.client.keys_of(&members)?,
+        );
+        Ok(client.runtime.call(async move {
+            let key = space.create_key(&layout, &members).await?;
+            Ok(SpaceKey { client, key })
+        }))
+    }
+
+    fn open_key(&self, founder: String) -> PyResult<Call> {
+        let (client, space, founder) = (
+            self.client.clone(),
+            self.plain.clone(),
+            self.client.keys_of(&[founder])?[0],
+        );
+        Ok(client.runtime.call(async move {
+            let key = space.open_key(founder).await?;
+            Ok(SpaceKey { client, key })
+        }))
+    }
+
+    fn sealed(&self, key: &SpaceKey) -> Self {
+        Self {
+            client: self.client.clone(),
+            plain: self.plain.clone(),
+            sealed: Some(self.plain.sealed(&key.key)),
+        }
+    }
+
+    fn keys(&self) -> PyResult<Keys> {
+        Ok(Keys {
+            runtime: self.client.runtime,
+            space: self.unsealed()?.clone(),
+        })
+    }
+
+    fn queue(&self, name: &str, lease: Seconds, attempts: u32, order: &str) -> PyResult<Queue> {
+        Queue::new(
+            self.client.runtime,
+            self.unsealed()?
+                .tasks(name)
+                .heartbeat_timeout(lease.0)
+                .attempts(attempts),
+            order,
+        )
+    }
+}
+
+impl Space {
+    /// Fails for a sealed space, whose user expects that nothing is written unencrypted.
+    fn unsealed(&self) -> PyResult<&bts_client::Space> {
+        match self.sealed {
+            None => Ok(&self.plain),
+            Some(_) => Err(PyTypeError::new_err(
+                "a sealed space has only tuples: tasks, keys, logs and locks cannot be sealed",
+            )),
+        }
+    }
+}
+
+#[pymethods]
+impl SpaceKey {
+    fn replace(&self, add: Vec<String>, remove: Vec<String>) -> PyResult<Call> {
+        let (key, add, remove) = (
+            self.key.clone(),
+            self.client.keys_of(&add)?,
+            self.client.keys_of(&remove)?,
+        );
+        Ok(self
+            .client
+            .runtime
+            .call(async move { Ok(key.replace(&add, &remove).await?) }))
+    }
+
+    fn members(&self) -> Call {
+        let (key, client) = (self.key.clone(), self.client.clone());
+        client.runtime.call(async move {
+            let members = key.members().await?.into_iter();
+            Ok(members.map(|it| client.name_of(it)).collect::<Vec<_>>())
+        })
+    }
+}
