@@ -79,7 +79,7 @@ pub use error::TaskError;
 pub use manage::{TaskInfo, TaskState};
 pub use push::{Priority, Push};
 pub(crate) use queue::now_ms;
-pub use results::{Failed, Finished, Results};
+pub use results::{Failed, Finished, ResultClaim, Results};
 pub use work::{Progress, TaskOutput, Worked};
 
 use heartbeat::LazyReaper;

@@ -26,6 +26,7 @@ use crate::value::from_field;
 
 /// Number of results that a reader claims at the same time.
 const AHEAD: usize = 8;
+const UNREADABLE: &str = "a reader cannot read the task";
 
 /// A task that has ended.
 #[allow(missing_docs)]
@@ -97,6 +98,48 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
             types: PhantomData,
         }
     }
+
+    /// Claims one result, waiting for one. `None` means that the queue is closed and all results are confirmed. Dropping the
+    /// future has the same effect as for [`claim`](Self::claim). [`results`](Self::results) is faster, because it claims ahead.
+    pub async fn claim_result(&self) -> Result<Option<(Finished<T, R>, ResultClaim)>, TaskError> {
+        let holder = self.new_holder();
+        let claimer = Claimer::new(self.queue.clone(), State::Finished, holder, Order::Any);
+        self.reaper.begin(&self.queue, self.heartbeat_timeout / 2);
+        let Claimed {
+            tuple,
+            held,
+            values,
+        } = tokio::select! {
+            claimed = claim_one(&self.queue, &claimer) => claimed?,
+            done = until_done(&self.queue, true) => return done.map(|()| None),
+        };
+        let id = tuple.id.clone();
+        match decode(tuple, values) {
+            Ok(finished) => Ok(Some((finished, ResultClaim(held)))),
+            Err(reason) => {
+                let error = format!("{UNREADABLE}: {reason}");
+                held.end(|tuple| Some(tuple.unreadable(&error))).await?;
+                Err(TaskError::Unreadable { id, reason })
+            }
+        }
+    }
+}
+
+/// The claim on a result, from [`Tasks::claim_result`]. If it is dropped, the result returns to the queue after the heartbeat
+/// timeout.
+#[derive(Debug)]
+pub struct ResultClaim(HeldTask);
+
+impl ResultClaim {
+    /// Removes the result from the queue.
+    pub async fn confirm(self) -> Result<(), TaskError> {
+        self.0.end(TaskTuple::used).await
+    }
+
+    /// Returns the result to the queue.
+    pub async fn abandon(self) -> Result<(), TaskError> {
+        self.0.end(|tuple| Some(tuple.returned())).await
+    }
 }
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
@@ -132,24 +175,27 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
 
     fn read(&mut self, claimed: Claimed) -> Result<Finished<T, R>, TaskError> {
         self.current = Some(claimed.held);
-        let TaskTuple { id, notes, .. } = claimed.tuple;
-        let read = claimed.values.and_then(|[input, output]| {
-            let result = match notes.has_failed {
-                true => Err(Failed {
-                    errors: notes.errors,
-                }),
-                false => Ok(from_field(&output)?),
-            };
-            Ok((from_field(&input)?, result))
-        });
-        match read {
-            Ok((task, result)) => Ok(Finished { id, task, result }),
-            Err(reason) => {
-                self.use_current(Err(format!("a reader cannot read the task: {reason}")));
-                Err(TaskError::Unreadable { id, reason })
-            }
-        }
+        let id = claimed.tuple.id.clone();
+        decode(claimed.tuple, claimed.values).map_err(|reason| {
+            self.use_current(Err(format!("{UNREADABLE}: {reason}")));
+            TaskError::Unreadable { id, reason }
+        })
     }
+}
+
+fn decode<T: DeserializeOwned, R: DeserializeOwned>(
+    TaskTuple { id, notes, .. }: TaskTuple,
+    values: Result<[Field; 2], String>,
+) -> Result<Finished<T, R>, String> {
+    let [input, output] = values?;
+    let result = match notes.has_failed {
+        true => Err(Failed {
+            errors: notes.errors,
+        }),
+        false => Ok(from_field(&output)?),
+    };
+    let task = from_field(&input)?;
+    Ok(Finished { id, task, result })
 }
 
 impl<T, R> Drop for Results<T, R> {
@@ -221,23 +267,24 @@ async fn claim_all(
     claims: mpsc::Sender<Result<Claimed, TaskError>>,
 ) -> Result<Infallible, Error> {
     loop {
-        let tuple = claimer.next().await?;
-        let held = HeldTask::new(&queue, tuple.clone());
-        let mut values = [tuple.input.clone(), tuple.output.clone()];
-        let values = queue.space.download(&mut values).await?.map(|()| values);
-        if claims
-            .send(Ok(Claimed {
-                tuple,
-                held,
-                values,
-            }))
-            .await
-            .is_err()
-        {
+        let claimed = claim_one(&queue, &claimer).await?;
+        if claims.send(Ok(claimed)).await.is_err() {
             // The stream was dropped, so `Reader::run` is about to abort this future.
             std::future::pending::<()>().await;
         }
     }
+}
+
+async fn claim_one(queue: &Queue, claimer: &Claimer) -> Result<Claimed, Error> {
+    let tuple = claimer.next().await?;
+    let held = HeldTask::new(queue, tuple.clone());
+    let mut values = [tuple.input.clone(), tuple.output.clone()];
+    let values = queue.space.download(&mut values).await?.map(|()| values);
+    Ok(Claimed {
+        tuple,
+        held,
+        values,
+    })
 }
 
 async fn remove((held, result): Used, errors: mpsc::Sender<Result<Claimed, TaskError>>) {
