@@ -154,6 +154,8 @@ pub(crate) enum Command {
     Status,
     /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
     Console(ConsoleOptions),
+    /// Offer tuples, keys and tasks as HTTP and JSON on 127.0.0.1, for programs in other languages
+    Serve(crate::serve::Serve),
     /// Measure the speed of a temporary cluster on this machine, or of a running one
     Bench(Bench),
     /// Compute until stdin ends; `bench --busy` starts it

@@ -12,12 +12,14 @@ mod exit;
 mod hold;
 mod keys;
 mod load;
+mod loopback;
 mod manual;
 mod output;
 mod pipe;
 mod process_tree;
 mod progress;
 mod seal;
+mod serve;
 mod status;
 mod tasks;
 mod tuples;
@@ -185,6 +187,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Restore(it) => it.run(client, args.for_backup(), output).await,
         Command::Status => status::run(client, args.status_timeout(), output).await,
         Command::Console(options) => console::run(client, *options, output).await,
+        Command::Serve(it) => it.run(client, args.size_limit, output).await,
         Command::DemoWorker => up::demo::work(&space).await,
         Command::Admin(_)
         | Command::Up(_)

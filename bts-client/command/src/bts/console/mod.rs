@@ -7,7 +7,6 @@ mod overview;
 mod space;
 
 use std::convert::Infallible;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -18,15 +17,14 @@ use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use bts_client::Client;
-use bts_link::hex;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
-use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::exit::{Exit, Failure};
+use crate::loopback::{self, random_text};
 use crate::output::Output;
 use overview::Overview;
 
@@ -97,21 +95,9 @@ pub(crate) async fn run(
 
 impl Console {
     pub(crate) async fn bind(options: ConsoleOptions) -> Result<Self, Failure> {
-        let port = options.port.unwrap_or(0);
-        let failed = |error| {
-            let message = format!(
-                "the console cannot listen on port {port}: {error}\nchoose another one with --port"
-            );
-            Failure::new(Exit::Usage, message)
-        };
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-            .await
-            .map_err(failed)?;
+        let (listener, url) = loopback::listen("the console", options.port).await?;
         let token = random_text();
-        let address = format!(
-            "http://{}/?token={token}",
-            listener.local_addr().map_err(failed)?
-        );
+        let address = format!("{url}/?token={token}");
         Ok(Self {
             listener,
             token,
@@ -150,7 +136,7 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    if !bool::from(given.token.as_bytes().ct_eq(site.token.as_bytes())) {
+    if !loopback::is_token(&given.token, &site.token) {
         let why = "The token is wrong or missing. Open the whole address that bts has printed. It changes at each start.\n";
         return (StatusCode::FORBIDDEN, why).into_response();
     }
@@ -235,8 +221,4 @@ fn changes<T: Clone>(mut receiver: watch::Receiver<T>) -> impl Stream<Item = T> 
         let value = receiver.borrow_and_update().clone();
         Some((value, receiver))
     })
-}
-
-fn random_text() -> String {
-    hex(&rand::random::<[u8; 16]>())
 }

@@ -1,0 +1,239 @@
+//! The requests for tuples and keys.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Path, State};
+use axum::http::header;
+use axum::response::IntoResponse;
+use axum::routing::{get, post};
+use bts_client::text::{parse_replacement, parse_template, parse_tuple};
+use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions};
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::json::{Answer, Kind, Problem, Seconds, answer, field, list, of_field, of_tuple, parse};
+use super::{Server, Shared};
+use crate::authors;
+
+#[derive(Clone, Copy)]
+enum Search {
+    Rd,
+    Rdp,
+    In,
+    Inp,
+    All,
+    Count,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Out {
+    tuple: Vec<Value>,
+    ttl: Option<Seconds>,
+    timeout: Option<Seconds>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Find {
+    template: Vec<Value>,
+    timeout: Option<Seconds>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Swap {
+    template: Vec<Value>,
+    tuple: Vec<Value>,
+    ttl: Option<Seconds>,
+    timeout: Option<Seconds>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Watch {
+    template: Vec<Value>,
+    #[serde(default)]
+    existing: bool,
+    #[serde(default)]
+    taken: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Set {
+    value: Value,
+    if_version: Option<u64>,
+    ttl: Option<Seconds>,
+    timeout: Option<Seconds>,
+}
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    let search = |how| post(move |server, space, body| find(server, space, body, how));
+    let replace = |wait| post(move |server, space, body| swap(server, space, body, wait));
+    Router::new()
+        .route("/spaces/{space}/out", post(out))
+        .route("/spaces/{space}/rd", search(Search::Rd))
+        .route("/spaces/{space}/rdp", search(Search::Rdp))
+        .route("/spaces/{space}/in", search(Search::In))
+        .route("/spaces/{space}/inp", search(Search::Inp))
+        .route("/spaces/{space}/rd-all", search(Search::All))
+        .route("/spaces/{space}/count", search(Search::Count))
+        .route("/spaces/{space}/swap", replace(true))
+        .route("/spaces/{space}/swapp", replace(false))
+        .route("/spaces/{space}/watch", post(watch))
+        .route(
+            "/spaces/{space}/keys/{key}",
+            get(get_key).put(set_key).delete(delete_key),
+        )
+}
+
+async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
+    let Out {
+        tuple,
+        ttl,
+        timeout,
+    } = parse(&body)?;
+    let (space, tuple) = (
+        server.space(&space, timeout, ttl)?,
+        list(tuple, parse_tuple)?,
+    );
+    check_not_sealed(&space).await?;
+    space.out(tuple).await?;
+    answer(json!({}))
+}
+
+async fn find(
+    State(server): Shared,
+    Path(space): Path<String>,
+    body: Bytes,
+    how: Search,
+) -> Answer {
+    let Find { template, timeout } = parse(&body)?;
+    let space = server.space(&space, timeout, None)?;
+    let query = list(template, parse_template)?.with_author();
+    // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
+    answer(match how {
+        Search::Rd => found(&server, Some(space.rd(query).await?)),
+        Search::Rdp => found(&server, space.rdp(query).await?),
+        Search::In => found(&server, Some(space.take(query).await?)),
+        Search::Inp => found(&server, space.inp(query).await?),
+        Search::Count => json!({ "count": space.count(query).await? }),
+        Search::All => {
+            let all = space.rd_all(query).await?.into_iter();
+            json!({ "tuples": all.map(|it| found(&server, Some(it))).collect::<Value>() })
+        }
+    })
+}
+
+async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wait: bool) -> Answer {
+    let Swap {
+        template,
+        tuple,
+        ttl,
+        timeout,
+    } = parse(&body)?;
+    let space = server.space(&space, timeout, ttl)?;
+    let (template, new) = (
+        list(template, parse_template)?,
+        list(tuple, parse_replacement)?,
+    );
+    new.check(template.arity())
+        .map_err(|error| Kind::Invalid.because(error))?;
+    check_not_sealed(&space).await?;
+    let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
+    let old = match wait {
+        true => Some(space.swap(template.with_author(), fill).await?),
+        false => space.swapp(template.with_author(), fill).await?,
+    };
+    answer(found(&server, old))
+}
+
+async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
+    let Watch {
+        template,
+        existing,
+        taken,
+    } = parse(&body)?;
+    let space = server.space(&space, None, None)?;
+    let query = list(template, parse_template)?.with_author();
+    let events = space
+        .watch_with(query, WatchOptions { existing, taken })
+        .await?;
+    let events = events.map(move |event| {
+        let (name, mut line) = match event {
+            Ok(Event::Written(tuple)) => ("written", found(&server, Some(tuple))),
+            Ok(Event::Taken(tuple)) => ("taken", found(&server, Some(tuple))),
+            Ok(Event::Missed) => ("missed", json!({})),
+            Err(error) => ("error", json!(Problem::from(error))),
+        };
+        line["event"] = name.into();
+        line
+    });
+    let lines = stream::iter([json!({ "event": "started" })]).chain(events);
+    let body = Body::from_stream(lines.map(|line| Ok::<_, Infallible>(format!("{line}\n"))));
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+}
+
+async fn get_key(State(server): Shared, Path((space, key)): Path<(String, String)>) -> Answer {
+    let key = server.space(&space, None, None)?.key(&key);
+    let current = key.get_with_author::<Field>().await?;
+    let show = |it: Authored<Field>| (of_field(it.value), authors::json(&server.client, it.author));
+    let (value, author) = current.value.map(show).unzip();
+    answer(json!({ "value": value, "version": current.version, "author": author }))
+}
+
+async fn set_key(
+    State(server): Shared,
+    Path((space, key)): Path<(String, String)>,
+    body: Bytes,
+) -> Answer {
+    let Set {
+        value,
+        if_version,
+        ttl,
+        timeout,
+    } = parse(&body)?;
+    let (key, value) = (server.space(&space, timeout, ttl)?.key(&key), field(value)?);
+    let Some(version) = if_version else {
+        return answer(json!({ "version": key.set(value).await? }));
+    };
+    match key.compare_and_set(version, value).await? {
+        true => answer(json!({ "version": version + 1 })),
+        false => Err(Kind::Conflict.because(format!(
+            "the key does not have version {version}: read it again"
+        ))),
+    }
+}
+
+async fn delete_key(State(server): Shared, Path((space, key)): Path<(String, String)>) -> Answer {
+    let key = server.space(&space, None, None)?.key(&key);
+    answer(json!({ "deleted": key.delete().await? }))
+}
+
+fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
+    let show = |it: Authored<Tuple>| {
+        (
+            of_tuple(&it.value),
+            authors::json(&server.client, it.author),
+        )
+    };
+    let (tuple, author) = found.map(show).unzip();
+    json!({ "tuple": tuple, "author": author })
+}
+
+/// Refuses to write unencrypted tuples into a sealed space.
+async fn check_not_sealed(space: &Space) -> Result<(), Problem> {
+    match space.is_sealed().await {
+        // A client may have the right to write, but not to read.
+        Ok(false) | Err(Error::Refused { .. }) => Ok(()),
+        Ok(true) => Err(Kind::Refused.because(
+            "the space is sealed, and `bts serve` cannot seal tuples: use `bts --sealed`",
+        )),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,225 @@
+"""Tests `bts serve` with curl, and against its OpenAPI file with schemathesis."""
+
+import json
+import os
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import hypothesis
+import pytest
+import schemathesis
+from schemathesis.specs.openapi import checks
+
+GUIDE = Path(__file__).parents[3] / "docs/guide/http.md"
+TOKEN = "a-token-for-the-tests"
+PATIENCE = 60
+
+
+class Server:
+    def __init__(self, command, config, token, *options):
+        env = {name: value for name, value in os.environ.items() if name != "BTS_TOKEN"}
+        self.process = subprocess.Popen(
+            [*command, "serve", "--json", "--config", str(config), *options],
+            env=env | ({"BTS_TOKEN": token} if token else {}),
+            stdout=subprocess.PIPE,
+        )
+        self.printed = json.loads(self.process.stdout.readline())
+        self.url, self.token = self.printed["url"], token or self.printed["token"]
+
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        self.process.terminate()
+        self.process.communicate(timeout=PATIENCE)
+
+    def start(self, path, method="POST", token=None, **body):
+        """Starts curl, which prints the answer and then the status."""
+        command = ["curl", "-sSN", "--noproxy", "*", "-m", str(PATIENCE), "-w", "%{http_code}", "-X", method]
+        command += ["-H", f"Authorization: Bearer {self.token if token is None else token}"]
+        command += ["-d", json.dumps(body)] if body else []
+        return subprocess.Popen([*command, f"{self.url}/{path}"], stdout=subprocess.PIPE, text=True)
+
+    def call(self, *arguments, **body):
+        text = self.start(*arguments, **body).communicate()[0]
+        return int(text[-3:]), json.loads(text[:-3] or "null")
+
+    def ok(self, *arguments, **body):
+        status, answer = self.call(*arguments, **body)
+        assert status == 200, answer
+        return answer
+
+    def error(self, *arguments, **body):
+        status, answer = self.call(*arguments, **body)
+        assert answer["message"]
+        return status, answer["kind"]
+
+
+@pytest.fixture(scope="module")
+def server(bts_command, config):
+    with Server(bts_command, config, TOKEN) as server:
+        yield server
+
+
+def test_requests_need_the_token(server):
+    assert server.printed["token"] is None
+    for token in ["", TOKEN[:-1], TOKEN + "x"]:
+        assert server.error("spaces/serve-token/out", token=token, tuple=[1]) == (401, "unauthorized")
+    assert server.ok("spaces/serve-token/count", template=[1]) == {"count": 0}
+
+
+def test_weak_token_is_refused(bts_command, config):
+    command = [*bts_command, "serve", "--config", str(config)]
+    ended = subprocess.run(command, env=os.environ | {"BTS_TOKEN": ""}, capture_output=True, timeout=PATIENCE)
+    assert ended.returncode == 2 and b"BTS_TOKEN" in ended.stderr
+
+
+def test_random_token_authors_and_size_limit(server, bts_command, config):
+    with Server(bts_command, Path(config).with_name("producer.toml"), None, "--size-limit", "100") as other:
+        other.ok("spaces/serve-authors/out", tuple=[1])
+        assert other.error("spaces/serve-authors/out", tuple=["x" * 100]) == (413, "too_large")
+    assert server.ok("spaces/serve-authors/rd", template=[1])["author"]["name"] == "producer"
+
+
+def test_tuples(server):
+    space, nothing = "spaces/serve-tuples", {"tuple": None, "author": None}
+    fields = ["é\n", 2**64 - 1, 0.1, True, {"bytes": "00ff"}, {"float": "-inf"}]
+    server.ok(f"{space}/out", tuple=fields)
+    for operation in ["rd", "rdp", "inp"]:
+        assert server.ok(f"{space}/{operation}", template=[None] * 6)["tuple"] == fields
+    for operation in ["rdp", "inp"]:
+        assert server.ok(f"{space}/{operation}", template=[None] * 6) == nothing
+    swap = {"template": ["a", {"type": "int"}], "tuple": ["b", {"taken": 1}]}
+    assert server.ok(f"{space}/swapp", **swap) == nothing
+    for number, operation in enumerate(["swap", "swapp"]):
+        server.ok(f"{space}/out", tuple=["a", number])
+        assert server.ok(f"{space}/{operation}", **swap)["tuple"] == ["a", number]
+    found = server.ok(f"{space}/rd-all", template=[None, None])["tuples"]
+    assert sorted(it["tuple"] for it in found) == [["b", 0], ["b", 1]]
+    assert server.ok(f"{space}/in", template=["b", 0])["tuple"] == ["b", 0]
+    assert server.ok(f"{space}/count", template=["b", None]) == {"count": 1}
+
+
+def test_errors(server):
+    space = "spaces/serve-errors"
+    assert server.error(f"{space}/in", template=[1], timeout=1) == (504, "timeout")
+    assert server.error(f"{space}/queues/q/claim", timeout=0.1) == (504, "timeout")
+    assert server.error(f"{space}/out", tuple=[None]) == (400, "invalid")
+    assert server.error(f"{space}/in", template=[1], timeuot=1) == (400, "invalid")
+    assert server.error(f"{space}/swap", template=[1], tuple=[{"taken": 1}]) == (400, "invalid")
+    assert server.error("spaces/%ff/out", tuple=[1]) == (400, "invalid")
+    assert server.error(f"{space}/out", "GET") == (405, "wrong_method")
+    assert server.error("nothing") == (404, "no_such_path")
+
+
+def test_sealed_space_gets_no_plain_tuples(server, bts_command, config):
+    seal = ["seal", "create", "--fields", "secret", "--space", "serve-sealed"]
+    subprocess.run([*bts_command, *seal, "--config", str(config)], check=True)
+    assert server.error("spaces/serve-sealed/out", tuple=["secret"]) == (403, "refused")
+
+
+def test_take_of_a_caller_that_disconnects_loses_nothing(server):
+    space = "spaces/serve-disconnect"
+    takers = [server.start(f"{space}/in", template=[None]) for _ in range(3)]
+    # This gives the takers time to arrive. The test also passes if they are slower.
+    server.error(f"{space}/rd", template=[None], timeout=0.5)
+    for taker in takers:
+        taker.kill()
+        taker.communicate()
+    server.ok(f"{space}/out", tuple=[1])
+    server.error(f"{space}/rd", template=[2], timeout=0.3)
+    assert server.ok(f"{space}/in", template=[None], timeout=30)["tuple"] == [1]
+
+
+def test_watch(server):
+    with server.start("spaces/serve-watch/watch", template=[None], taken=True) as watch:
+        assert json.loads(watch.stdout.readline()) == {"event": "started"}
+        for operation, body, expected in [("out", {"tuple": [1]}, "written"), ("in", {"template": [1]}, "taken")]:
+            server.ok(f"spaces/serve-watch/{operation}", **body)
+            event = json.loads(watch.stdout.readline())
+            assert (event["event"], event["tuple"], event["author"]["name"]) == (expected, [1], "alice")
+        watch.kill()
+
+
+def test_keys(server):
+    key = "spaces/serve-keys/keys/a%2Fb"
+    assert server.ok(key, "GET") == {"value": None, "version": 0, "author": None}
+    assert server.ok(key, "PUT", value=1) == {"version": 1}
+    assert server.error(key, "PUT", value=2, if_version=0) == (409, "conflict")
+    assert server.ok(key, "PUT", value={"bytes": "03"}, if_version=1) == {"version": 2}
+    assert server.ok(key, "GET")["value"] == {"bytes": "03"}
+    assert [server.ok(key, "DELETE")["deleted"] for _ in range(2)] == [True, False]
+
+
+def test_claims_of_dead_callers_return(server):
+    queue = "spaces/serve-tasks/queues/dead"
+    task = server.ok(f"{queue}/push", task="work")["id"]
+    server.ok(f"{queue}/close")
+    assert server.error(f"{queue}/push", task="late") == (409, "queue_closed")
+    for operation, end, body in [("claim", "deliver", {"result": 7}), ("result", "confirm", {})]:
+        dead = server.ok(f"{queue}/{operation}", lease=0.1)
+        alive = server.ok(f"{queue}/{operation}", timeout=25)
+        assert dead["id"] == alive["id"] == task
+        assert server.error(f"claims/{dead['claim']}/{end}", **body) == (410, "claim_lost")
+        server.ok(f"claims/{alive['claim']}/{end}", **body)
+        assert server.call(f"{queue}/{operation}") == (204, None)
+    assert (alive["task"], alive["result"]) == ("work", 7)
+
+
+def test_renewed_claim_outlives_its_lease_and_can_fail(server):
+    queue = "spaces/serve-tasks/queues/slow"
+    server.ok(f"{queue}/push", task=1)
+    claim = "claims/" + server.ok(f"{queue}/claim", lease=2, attempts=1)["claim"]
+    assert server.error(f"{claim}/confirm") == (400, "invalid")
+    end = time.monotonic() + 2.5
+    while time.monotonic() < end:
+        server.ok(f"{claim}/renew")
+        time.sleep(0.1)
+    server.ok(f"{claim}/fail", error="too hard")
+    assert server.ok(f"{queue}/result")["error"] == "too hard"
+
+
+def test_commands_of_the_guide(server):
+    script = "".join(re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL))
+    env = os.environ | {"BTS_URL": server.url, "BTS_TOKEN": server.token, "no_proxy": "*"}
+    printed = subprocess.check_output(["bash", "-ec", script], env=env, text=True, timeout=PATIENCE)
+    shown = re.findall(r"\S +# (.*)", script)
+    assert shown
+    for answer in shown:
+        assert answer.removesuffix("...") in printed
+
+
+def test_answers_match_the_openapi_file(server):
+    schema = schemathesis.openapi.from_url(f"{server.url}/openapi.yaml")
+    schema.config.generation.update(with_security_parameters=False)
+    conformance = [checks.content_type_conformance, checks.response_schema_conformance]
+    for operation in (it.ok() for it in schema.get_all_operations()):
+        for mode in schemathesis.GenerationMode:
+            # A watch never ends. Only requests with a body have an invalid form.
+            is_valid = mode == schemathesis.GenerationMode.POSITIVE
+            if operation.path.endswith("/watch") or not (is_valid or operation.body):
+                continue
+
+            @hypothesis.given(operation.as_strategy(generation_mode=mode))
+            @hypothesis.settings(
+                max_examples=8,
+                derandomize=True,
+                deadline=None,
+                phases=[hypothesis.Phase.generate],
+                suppress_health_check=list(hypothesis.HealthCheck),
+            )
+            def check(case):
+                if "space" in case.path_parameters:
+                    case.path_parameters["space"] = "serve-generated"
+                if case.path.endswith(("/rd", "/in", "/swap", "/claim", "/result")):
+                    if not isinstance(case.body, dict) and is_valid:
+                        case.body, case.media_type = {}, "application/json"
+                    hypothesis.assume(isinstance(case.body, dict))
+                    case.body["timeout"] = 0.1
+                answer = case.call(headers={"Authorization": f"Bearer {server.token}"}, timeout=PATIENCE)
+                assert answer.status_code not in (401, 500), answer.text
+                case.validate_response(answer, checks=conformance)
+
+            check()
