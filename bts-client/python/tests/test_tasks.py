@@ -57,7 +57,7 @@ def fail():
 
 @pytest.fixture
 def tasks(name):
-    tasks = bts.Tasks("rebuild", space=name)
+    tasks = bts.Tasks("rebuild", lease=2, space=name)
     tasks.register(rebuild)
     return tasks
 
