@@ -66,8 +66,8 @@ impl<M: Mode> Space<M> {
         Ok(Some(consumed))
     }
 
-    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. So the function may block or
-    /// fail, and a small tuple needs one more round trip. If the function fails, the tuple stays. Waits for a match if `wait` is
+    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore block or
+    /// fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a match if `wait` is
     /// set. Returns the old tuple or the function's error, or `None` if nothing matches.
     pub async fn try_swap<Q: Query, P: Serialize, E>(
         &self,

@@ -26,7 +26,7 @@ from .errors import TaskError, UnreadableError
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
-# Seconds between two looks for new calls, dead workers and the end.
+# Polling interval in seconds. Every 50th poll also replaces dead workers.
 _INTERVAL = 0.02
 # Maximum number of calls in the queue. Later ones wait in this process, where they can be cancelled.
 _QUEUED_MAX = 256
@@ -35,7 +35,7 @@ _QUEUED_MAX = 256
 class Executor(concurrent.futures.Executor):
     """A replacement for `concurrent.futures.ProcessPoolExecutor` whose calls survive the death of a worker.
 
-        with bts.Executor(4, config="lab/alice.toml") as executor:
+        with bts.Executor(4, config="bts-data/alice.toml") as executor:
             print(list(executor.map(pow, [2, 3], [10, 10])))
 
     It starts `max_workers` processes on this machine, by default one for each processor. To use other machines too,
@@ -167,7 +167,7 @@ class Executor(concurrent.futures.Executor):
             with contextlib.suppress(UnreadableError):
                 async for finished in results:
                     task = _decode(finished.task)
-                    # The result of an earlier executor has no future here, and neither has one that is delivered again.
+                    # Ignore duplicate results and those of earlier executors.
                     if future := self._sent.pop(str(task.get("ticket")) if isinstance(task, dict) else "", None):
                         _complete(future, finished)
                 return

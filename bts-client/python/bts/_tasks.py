@@ -21,7 +21,7 @@ class Tasks:
         @tasks.register
         def rebuild(package: str, version: str) -> str: ...
 
-        tasks.work("lab/alice.toml", processes=4)      # on each worker machine
+        tasks.work("bts-data/alice.toml", processes=4)      # on each worker machine
         tasks.push(client, rebuild, "curl", "8.11")    # anywhere
 
     Arguments and results are plain data: None, bool, int, float, str, bytes, and lists, tuples, sets and dicts of them.

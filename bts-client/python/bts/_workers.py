@@ -71,7 +71,7 @@ class Pool:
         self._processes = [self._start() for _ in range(count)]
 
     def replace_dead(self) -> None:
-        """Replace the processes that have crashed or were killed, and forget those that have finished."""
+        """Replace the processes that have crashed or were killed."""
         for index, process in enumerate(self._processes):
             if process.exitcode:
                 _log.warning("worker %s has ended with code %s; starting another", process.pid, process.exitcode)

@@ -1,12 +1,12 @@
 """The client for asyncio. It has the same names as the blocking client.
 
-    async with bts.aio.connect("lab/alice.toml") as client:
+    async with bts.aio.connect("bts-data/alice.toml") as client:
         jobs = client.space("jobs")
         await jobs.out("task", 17)
         _, number = await jobs.take("task", int)
 
-If you cancel an operation that has taken a tuple, the client puts the tuple back. Clients and streams start when you
-await or enter them, and streams also when you first read them.
+If you cancel an operation that has taken a tuple, the client puts the tuple back. A client connects when you await
+or enter it. A stream starts when you await, enter or first read it.
 """
 
 # generate.py derives _blocking.py from this file. Run it after each change.
@@ -61,7 +61,7 @@ class Client:
 
         timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
         ttl: the seconds after which the tuples and keys that this handle writes expire.
-        readers, takers: the only clients that may read or take them, as names or public keys.
+        readers, takers: the only clients that may read or take what this handle writes, as names or public keys.
         """
         return Space(self._connected().space(name, timeout, ttl, readers, takers))
 
@@ -97,8 +97,10 @@ class Client:
 class Space:
     """A separate set of tuples, keys and queues. Get it from `Client.space`.
 
-    A field of a tuple is an int, float, bool, str or bytes, of any size. A template matches the tuples of the same
-    length. In a template, a value matches itself, a type matches any value of it, and ``...`` matches anything.
+    A field of a tuple is a 64-bit int, a float, bool, str or bytes. Readers accept up to 1 GiB per tuple.
+
+    A template matches the tuples of the same length. In a template,
+    a value matches itself, a type matches any value of it, and ``...`` matches anything.
     """
 
     def __init__(self, native: _native.Space) -> None:
@@ -148,7 +150,7 @@ class Space:
         return cast(int, await wait_async(self._native.count(template)))
 
     async def purge(self, *template: Pattern) -> int:
-        """Remove the matching tuples that cause `UnreadableError`, and return their number."""
+        """Remove the matching tuples that are damaged, and return their number. Tuples that are only too large stay."""
         return cast(int, await wait_async(self._native.purge(template)))
 
     def rd_all(self, *template: Pattern) -> Stream[Tuple]:
@@ -171,7 +173,7 @@ class Space:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
         lease: the seconds without a heartbeat after which a task goes to another worker.
-        retries: how often a task that fails is tried again.
+        retries: the maximum number of retries of a failed task.
         order: which task this handle claims next.
         """
         return Queue(self._native.queue(name, lease, retries + 1, order))
@@ -311,7 +313,7 @@ class Queue:
         return cast(int, await wait_async(self._native.retry(ids)))
 
     async def cancel(self, id: str) -> bool:
-        """Let an unfinished task fail. Return False if it has finished."""
+        """Let a task fail as cancelled. Return False if it has finished, or kept changing during the call."""
         return cast(bool, await wait_async(self._native.cancel(id)))
 
     async def close(self) -> None:
@@ -359,7 +361,7 @@ class Key:
         return cast(int, await wait_async(self._keys.set(self._name, value)))
 
     async def compare_and_set(self, version: int, value: Field) -> bool:
-        """Set the value only if the key has this version. Return whether it had."""
+        """Set the value only if the key has this version. Return whether the value was set."""
         return cast(bool, await wait_async(self._keys.compare_and_set(self._name, version, value)))
 
     async def once(self, value: Field) -> Any:
@@ -401,8 +403,8 @@ class Log:
 class Lease:
     """A lock, or something else that this process holds during ``async with``. Use each `Lease` in one block at a time.
 
-    A background thread renews it. If the process dies, it ends after the seconds of the argument `lease`. Leaving the
-    block raises `LeaseLostError` if it may have ended early.
+    A background thread renews it. If the process dies, it expires after `lease` seconds, clamped to between 1 and 600.
+    Leaving the block raises `LeaseLostError` if it may have ended early.
     """
 
     def __init__(self, acquire: Callable[[], _native.Call]) -> None:

@@ -56,7 +56,7 @@ class SpaceKeyError(Error):
 
 
 class LeaseLostError(Error):
-    """A lock or a claim was not renewed in time, so another client may have it now."""
+    """A lock or claim was not renewed in time, or the claimed task was cancelled."""
 
 
 class QueueClosedError(Error):
@@ -68,7 +68,7 @@ class QueueClosedError(Error):
 class ClosedError(Error):
     """The client is closed, or its session has ended."""
 
-    _advice = "Create a new client with `bts.connect`."
+    _advice = "If the client was closed, create a new one with `bts.connect`."
 
 
 class ForkedError(Error):
@@ -82,4 +82,4 @@ class MissedEventsError(Error):
 
 
 class TaskError(Error):
-    """A task has failed in all its attempts."""
+    """A task has failed permanently, or was cancelled."""

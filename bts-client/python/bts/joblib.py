@@ -2,7 +2,7 @@
 
     import bts.joblib
 
-    with joblib.parallel_config(backend="bts", n_jobs=4, config="lab/alice.toml"):
+    with joblib.parallel_config(backend="bts", n_jobs=4, config="bts-data/alice.toml"):
         joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in range(10))
 
 It runs the calls in a `bts.Executor`, so they may use only plain data. It accepts the arguments `config` and `tasks`.

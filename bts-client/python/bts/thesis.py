@@ -1,6 +1,6 @@
 """The client interface of the bachelor thesis that first implemented BTS in Python.
 
-    with Client("lab/alice.toml") as client:
+    with Client("bts-data/alice.toml") as client:
         client.load("tuples.json")
         client.out([1, 2, 3])
         client.rd([1, None, None])     # [1, 2, 3]

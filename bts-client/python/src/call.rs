@@ -1,6 +1,7 @@
 //! Operations in progress.
 //!
-//! The Python thread that wants a result polls the Rust future itself. So no result waits between two threads, and cancelling
+//! The Python thread that wants a result polls the Rust future itself. No result can be lost in a handoff between threads.
+//! Cancelling
 //! an operation drops its future, which puts back a taken tuple. Rust's threads never enter Python: they only wake the poller.
 
 use std::io::{Read, Write};

@@ -17,7 +17,7 @@ use crate::tasks::Queue;
 /// The fields of a tuple, the name of its author, and the author's public key.
 type Found = (Vec<Value>, String, String);
 
-#[pyclass(frozen, skip_from_py_object, module = "bts._native")]
+#[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
 pub(crate) struct Client {
     runtime: Runtime,

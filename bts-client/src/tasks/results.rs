@@ -131,7 +131,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
 pub struct ResultClaim(HeldTask);
 
 impl ResultClaim {
-    /// Removes the result from the queue.
+    /// Removes the result from the queue. A failed task stays, so that it can be retried.
     pub async fn confirm(self) -> Result<(), TaskError> {
         self.0.end(TaskTuple::used).await
     }

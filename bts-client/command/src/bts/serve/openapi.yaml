@@ -37,7 +37,7 @@ paths:
     post:
       operationId: take
       summary: Take a matching tuple, waiting for one
-      description: If the caller disconnects before the answer is sent, the tuple stays or is written again. An answer that is sent but never read loses the tuple.
+      description: If the caller disconnects before the answer is sent, the tuple stays or is written again. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
       requestBody: { $ref: '#/components/requestBodies/Find' }
       responses:
         '200': { $ref: '#/components/responses/Found' }
@@ -430,7 +430,7 @@ components:
                 enum: [invalid, unauthorized, refused, no_such_path, wrong_method, conflict, queue_closed, claim_lost,
                        too_large, unreadable, failed, no_quorum, timeout]
               message: { type: string }
-              may_take_effect: { type: boolean, description: Whether the operation may still take effect. }
+              may_take_effect: { type: boolean, description: Whether the operation may have taken effect or may still do so. }
   schemas:
     Field:
       description: Text, an integer (17), a float (17.0), a boolean, bytes in hexadecimal, or the float inf, -inf or nan.

@@ -35,7 +35,8 @@ type Names = (String, String);
 #[derive(Default)]
 pub(super) struct Claims {
     leases: Mutex<HashMap<String, Lease>>,
-    /// Handles, and their last use. Their reapers must outlive a request, to find the tasks of crashed processes.
+    /// Cached queue handles, with the time of last use. Caching keeps each reaper running between requests, so that it
+    /// requeues the tasks of crashed workers.
     queues: Mutex<HashMap<Names, (Queue, Instant)>>,
 }
 
