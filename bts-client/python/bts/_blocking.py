@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeVar, cast
 from . import _calls, _native
 from ._calls import wait
 from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found
-from .errors import ClosedError, MissedEventsError
+from .errors import ClosedError, Error, MissedEventsError
 
 __all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SpaceKey", "Stream", "connect"]
 
@@ -48,6 +48,7 @@ class Client:
         """Return the space with this name. You need not create it.
 
         timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
+            It does not limit the waits for tasks and results.
         ttl: the seconds after which the tuples and keys that this handle writes expire.
         readers, takers: the only clients that may read or take what this handle writes, as names or public keys.
         """
@@ -97,7 +98,8 @@ class Space:
 
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
         """Write many tuples, several at a time. After an error, some of them may be in the space."""
-        wait(self._native.out_all(list(tuples)))
+        batch = list(tuples)
+        _write_all(self._native.out_all(batch), len(batch))
 
     def rd(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and return it. It stays in the space."""
@@ -140,7 +142,7 @@ class Space:
 
     def rd_all(self, *template: Pattern) -> Stream[Tuple]:
         """Iterate over all matching tuples. Those that are written or taken meanwhile may be missing."""
-        return Stream(self._native.rd_all(template), found)._begin()
+        return Stream(lambda: self._native.rd_all(template), found)._begin()
 
     def watch(self, *template: Pattern, existing: bool = False, taken: bool = False) -> Stream[Tuple]:
         """Iterate over the matching tuples that clients write from now on, even if others take them at once.
@@ -150,7 +152,7 @@ class Space:
 
         The stream raises `MissedEventsError` if it may have left out tuples.
         """
-        return Stream(self._native.watch(template, existing, taken), _event)._begin()
+        return Stream(lambda: self._native.watch(template, existing, taken), _event)._begin()
 
     def queue(
         self, name: str, *, lease: float = 30, retries: int = 2, order: Literal["any", "priority", "oldest"] = "any"
@@ -203,6 +205,10 @@ class Space:
         """Return the key that the client `founder` has created for this space."""
         return SpaceKey(wait(self._native.open_key(founder)))
 
+    def is_sealed(self) -> bool:
+        """Return whether somebody has created a key here. A handle without that key still writes plain tuples."""
+        return cast(bool, wait(self._native.is_sealed()))
+
     def sealed(self, key: SpaceKey) -> Space:
         """Return a handle that hides its tuples from the replicas. It has no queues, keys, logs or locks."""
         return Space(self._native.sealed(key._native))
@@ -211,8 +217,8 @@ class Space:
 class Stream(Iterator[_T]):
     """An iterator over results from the cluster. `close` or the garbage collector ends it."""
 
-    def __init__(self, start: _native.Call, convert: Callable[[Any], _T]) -> None:
-        self._call: _native.Call | None = start
+    def __init__(self, start: Callable[[], _native.Call], convert: Callable[[Any], _T]) -> None:
+        self._call: Callable[[], _native.Call] | None = start
         self._native: Any = None
         self._convert = convert
 
@@ -237,7 +243,7 @@ class Stream(Iterator[_T]):
 
     def _start(self) -> Stream[_T]:
         if self._call:
-            self._native, self._call = wait(self._call), None
+            self._native, self._call = wait(self._call()), None
         return self
 
 
@@ -275,16 +281,17 @@ class Queue:
         self, tasks: Iterable[Field], *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()
     ) -> list[str]:
         """Add many tasks like `push`, and return their ids."""
-        return cast("list[str]", wait(self._native.push_all(list(tasks), priority, after)))
+        batch = list(tasks)
+        return cast("list[str]", _write_all(self._native.push_all(batch, priority, after), len(batch)))
 
     def claim(self) -> Claim | None:
-        """Wait for a task. Return None if the queue is closed and all tasks are done."""
+        """Wait for a task, without a timeout. Return None if the queue is closed and all tasks are done."""
         claimed = wait(self._native.claim())
         return Claim(*claimed) if claimed else None
 
     def results(self) -> Results:
         """Iterate over the results. Readers share them: each goes to one reader, which need not have pushed the task."""
-        return Results(self._native.results(), lambda it: Finished(*it))
+        return Results(lambda: self._native.results(), lambda it: Finished(*it))
 
     def tasks(self) -> list[TaskInfo]:
         """Return all tasks whose results are not confirmed, and the failed ones. The oldest comes first."""
@@ -360,7 +367,7 @@ class Key:
 
     def watch(self) -> Stream[Versioned]:
         """Iterate over the versions, from the current one. A slow reader sees gaps in their numbers."""
-        return Stream(self._keys.watch(self._name), lambda it: Versioned(*it))._begin()
+        return Stream(lambda: self._keys.watch(self._name), lambda it: Versioned(*it))._begin()
 
     def hold(self, value: Field, *, lease: float = 15) -> Lease:
         """Wait until the key has no value, and keep this one during ``with``."""
@@ -379,7 +386,7 @@ class Log:
 
     def read(self, start: int = 0, *, follow: bool = False) -> Stream[tuple[int, Any]]:
         """Iterate over pairs of index and value. With `follow`, wait for further values."""
-        return Stream(self._native.read(start, follow), lambda it: it)
+        return Stream(lambda: self._native.read(start, follow), lambda it: it)
 
 
 class Lease:
@@ -425,6 +432,15 @@ class SpaceKey:
     def members(self) -> list[str]:
         """Return the names or public keys of the members."""
         return cast("list[str]", wait(self._native.members()))
+
+
+def _write_all(call: _native.Call, count: int) -> Any:
+    try:
+        return wait(call)
+    except Error as error:
+        # The error is that of one write. Others may have succeeded.
+        error.may_take_effect |= count > 1
+        raise
 
 
 def _maybe(native: Any) -> Tuple | None:

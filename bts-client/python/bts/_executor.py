@@ -9,18 +9,16 @@ import importlib
 import itertools
 import secrets
 import sys
-import tempfile
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
 from . import aio
 from ._blocking import connect
 from ._tasks import Tasks, _decode
 from ._values import Finished
-from ._workers import Config, Pool, Worker, task_of
+from ._workers import Config, Pool, Worker, authenticate, task_of
 from .errors import TaskError, UnreadableError
 
 _P = ParamSpec("_P")
@@ -47,7 +45,14 @@ class Executor(concurrent.futures.Executor):
     """
 
     def __init__(
-        self, max_workers: int | None = None, mp_context: Any = None, *, config: Config = None, tasks: Tasks | None = None
+        self,
+        max_workers: int | None = None,
+        mp_context: Any = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: tuple[Any, ...] = (),
+        *,
+        config: Config = None,
+        tasks: Tasks | None = None,
     ) -> None:
         if max_workers is not None and max_workers < (0 if tasks else 1):
             raise ValueError("max_workers must be at least 1, or 0 if other machines work on `tasks`")
@@ -55,11 +60,11 @@ class Executor(concurrent.futures.Executor):
         self._tasks = tasks or Tasks(f"executor-{secrets.token_hex(8)}", lease=10, retries=0)
         with connect(config) as client:
             self._tasks.queue(client)
-        # Other clients can push tasks too. So workers run only the functions whose names `submit` has written here.
-        self._allowed = tempfile.NamedTemporaryFile("w", prefix="bts-functions-", buffering=1)
-        self._names: set[str] = set()
-        find = functools.partial(_find_allowed, self._allowed.name) if self._is_private else self._tasks._find
-        worker = Worker(config, self._tasks.space, self._tasks.name, self._tasks.lease, self._tasks.retries, find)
+        # Other clients can push tasks too. Unless functions are registered, workers therefore run only this executor's tasks.
+        self._secret = secrets.token_bytes(32) if self._is_private else None
+        find = _import if self._is_private else self._tasks._find
+        start = functools.partial(initializer, *initargs) if initializer else None
+        worker = Worker(config, self._tasks.space, self._tasks.name, self._tasks.lease, self._tasks.retries, find, self._secret, start)
         self._start_pool = functools.partial(Pool, worker, max_workers, mp_context)
         self._lock = threading.Lock()
         self._tickets = (f"{prefix}-{number}" for prefix in [secrets.token_hex(8)] for number in itertools.count())
@@ -82,9 +87,8 @@ class Executor(concurrent.futures.Executor):
                 raise RuntimeError("cannot schedule new futures after shutdown")
             ticket = next(self._tickets)
             task = task_of(name, args, kwargs, ticket=ticket)
-            if name not in self._names:
-                self._names.add(name)
-                print(name, file=self._allowed)
+            if self._secret:
+                task = authenticate(task, self._secret)
             if not self._thread:
                 self._thread = threading.Thread(target=self._run, args=(self._start_pool(),), name="bts-executor")
                 self._thread.start()
@@ -98,9 +102,7 @@ class Executor(concurrent.futures.Executor):
             cancelled = [future for _, future in self._unsent.values() if cancel_futures]
         for future in cancelled:
             future.cancel()
-        if not self._thread:
-            self._allowed.close()
-        elif wait:
+        if self._thread and wait:
             self._thread.join()
 
     def __exit__(self, kind: type[BaseException] | None, *exception: Any) -> None:
@@ -122,7 +124,6 @@ class Executor(concurrent.futures.Executor):
             self._failure = error
         finally:
             pool.stop()
-            self._allowed.close()
             with self._lock:
                 unsent, self._unsent = self._unsent, {}
             started = [future for _, future in unsent.values() if future.set_running_or_notify_cancel()]
@@ -193,9 +194,7 @@ def _name_of(function: Callable[..., Any]) -> str:
     return f"{module}:{name}"
 
 
-def _find_allowed(allowed: str, name: str) -> Callable[..., Any]:
-    if name not in Path(allowed).read_text().splitlines():
-        raise LookupError(f"the executor has not submitted the function {name!r}")
+def _import(name: str) -> Callable[..., Any]:
     module, _, attribute = name.partition(":")
     function: Callable[..., Any] = getattr(importlib.import_module(module), attribute)
     return function

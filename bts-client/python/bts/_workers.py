@@ -1,5 +1,6 @@
 """Worker processes, which run a function for each task of a queue."""
 
+import hmac
 import logging
 import multiprocessing
 import multiprocessing.connection
@@ -15,13 +16,15 @@ from typing import Any
 
 from . import _data
 from ._blocking import Claim, connect
-from .errors import LeaseLostError, MalformedError
+from .errors import Error, LeaseLostError, MalformedError
 
 Config = str | os.PathLike[str] | None
 
 _log = logging.getLogger("bts")
-# Minimum seconds between two starts of one worker, so that a worker that cannot start does not spin.
+# Seconds before a dead worker is replaced.
 _RESTART_PAUSE = 1.0
+# A pool gives up if one of its workers fails to start this often in a row.
+_FAILED_STARTS_MAX = 3
 
 
 @dataclass
@@ -34,11 +37,17 @@ class Worker:
     lease: float
     retries: int
     find: Callable[[str], Callable[..., Any]]
+    secret: bytes | None = None
+    """If present, the worker runs only the tasks that `authenticate` has marked with this secret."""
+    initializer: Callable[[], object] | None = None
 
-    def run(self) -> None:
+    def run(self, on_ready: Callable[[], object] = lambda: None) -> None:
         """Run tasks until the queue is closed and all tasks are done."""
+        if self.initializer:
+            self.initializer()
         with connect(self.config) as client:
             queue = client.space(self.space).queue(self.queue, lease=self.lease, retries=self.retries)
+            on_ready()
             while claim := queue.claim():
                 try:
                     self._execute(claim)
@@ -49,6 +58,8 @@ class Worker:
 
     def _execute(self, claim: Claim) -> None:
         try:
+            if self.secret and not _is_authentic(claim.task, self.secret):
+                raise PermissionError("the executor has not submitted this task")
             task = _data.loads(claim.task)
             result = _data.dumps(self.find(task["function"])(*task.get("args", ()), **task.get("kwargs", {})))
         except (Exception, SystemExit) as error:
@@ -68,14 +79,21 @@ class Pool:
         is_interactive = not hasattr(sys.modules["__main__"], "__file__")
         self._context = context or multiprocessing.get_context("fork" if is_interactive else None)
         self._worker = worker
-        self._processes = [self._start() for _ in range(count)]
+        # The number of starts of each worker since it was last ready. The worker resets it.
+        self._starts = self._context.RawArray("i", count)
+        self._processes = [self._start(index) for index in range(count)]
 
     def replace_dead(self) -> None:
         """Replace the processes that have crashed or were killed."""
         for index, process in enumerate(self._processes):
             if process.exitcode:
+                if self._starts[index] >= _FAILED_STARTS_MAX:
+                    raise Error(
+                        "the workers cannot start: see their errors above. "
+                        'A script must start them below `if __name__ == "__main__":`'
+                    )
                 _log.warning("worker %s has ended with code %s; starting another", process.pid, process.exitcode)
-                self._processes[index] = self._start()
+                self._processes[index] = self._start(index)
 
     def wait(self) -> None:
         """Keep the processes running until the queue is done."""
@@ -93,18 +111,20 @@ class Pool:
             process.join(5)
             process.kill()
 
-    def _start(self) -> BaseProcess:
-        process: BaseProcess = self._context.Process(target=_run_in_child, args=(self._worker,), name="bts-worker")
+    def _start(self, index: int) -> BaseProcess:
+        self._starts[index] += 1
+        arguments = self._worker, self._starts, index
+        process: BaseProcess = self._context.Process(target=_run_in_child, args=arguments, name="bts-worker")
         process.start()
         return process
 
 
-def _run_in_child(worker: Worker) -> None:
+def _run_in_child(worker: Worker, starts: Any, index: int) -> None:
     # The parent handles Ctrl-C, and then terminates its workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     threading.Thread(target=_end_with_parent, daemon=True).start()
-    worker.run()
+    worker.run(on_ready=lambda: starts.__setitem__(index, 0))
 
 
 def _end_with_parent() -> None:
@@ -116,3 +136,13 @@ def _end_with_parent() -> None:
 def task_of(function: str, args: Any, kwargs: Any, **more: Any) -> str:
     """Return the task that calls a function."""
     return _data.dumps({"function": function, "args": list(args), "kwargs": kwargs, **more})
+
+
+def authenticate(task: str, secret: bytes) -> str:
+    """Add an HMAC of the task to it, as the first member of its JSON object."""
+    return f'{{"hmac":"{hmac.new(secret, task.encode(), "sha256").hexdigest()}",{task[1:]}'
+
+
+def _is_authentic(task: Any, secret: bytes) -> bool:
+    original = "{" + str(task).partition(",")[2]
+    return hmac.compare_digest(str(task).encode(), authenticate(original, secret).encode())

@@ -39,6 +39,8 @@ pub(crate) struct Runtime {
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Call {
     runtime: Runtime,
+    /// Whether `wait` holds the GIL while it polls.
+    holds_gil: bool,
     future: Mutex<Option<BoxFuture<'static, Result<Output, Failure>>>>,
 }
 
@@ -93,6 +95,7 @@ impl Runtime {
         let future = Box::pin(async { future.await.map(Output::of) });
         Call {
             runtime: self,
+            holds_gil: false,
             future: Mutex::new(Some(future)),
         }
     }
@@ -119,7 +122,12 @@ impl Call {
         let waker = Arc::new(Poller::Thread(thread::current())).into();
         loop {
             py.check_signals()?;
-            if let Some(output) = py.detach(|| self.poll_with(&waker))? {
+            let poll = || self.poll_with(&waker);
+            if let Some(output) = if self.holds_gil {
+                poll()
+            } else {
+                py.detach(poll)
+            }? {
                 return Ok(output);
             }
             py.detach(|| thread::park_timeout(SIGNAL_INTERVAL));
@@ -140,6 +148,14 @@ impl Call {
 }
 
 impl Call {
+    /// Marks a take. If its thread had to wait for the GIL with the tuple in hand, a Ctrl-C in that time would lose the tuple.
+    pub(crate) fn taking(self) -> Self {
+        Self {
+            holds_gil: true,
+            ..self
+        }
+    }
+
     fn poll_with(&self, waker: &Waker) -> Result<Option<Output>, Failure> {
         let created_by = self.runtime.process;
         if created_by != std::process::id() {

@@ -165,6 +165,7 @@ impl Space {
             true => Some(client.found(space.take(query).await?)),
             false => space.inp(query).await?.map(|it| client.found(it)),
         })
+        .taking()
     }
 
     fn swap(&self, conditions: Vec<Condition>, function: Py<PyAny>, wait: bool) -> Call {
@@ -189,6 +190,7 @@ impl Space {
             let taken = space.take_up_to(limit, query).await?.into_iter();
             taken.map(|it| client.found(it)).collect::<Vec<_>>()
         })
+        .taking()
     }
 
     fn count(&self, conditions: Vec<Condition>) -> Call {
@@ -265,6 +267,13 @@ impl Space {
             let key = space.open_key(founder).await?;
             Ok(SpaceKey { client, key })
         }))
+    }
+
+    fn is_sealed(&self) -> Call {
+        let space = self.plain.clone();
+        self.client
+            .runtime
+            .call(async move { Ok(space.is_sealed().await?) })
     }
 
     fn sealed(&self, key: &SpaceKey) -> Self {

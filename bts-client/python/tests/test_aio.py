@@ -49,3 +49,16 @@ def test_cancelled_take_puts_its_tuple_back(config, space, name):
 
     asyncio.run(main())
     assert space.rd("x") and space.count("x") == 1
+
+
+def test_stream_survives_the_cancellation_of_its_first_read(config, space, name):
+    async def main():
+        async with bts.aio.connect(config) as client:
+            watch = client.space(name).watch("x", existing=True)
+            first = asyncio.ensure_future(anext(watch))
+            await asyncio.sleep(0)
+            first.cancel()
+            space.out("x")
+            assert await anext(watch) == ("x",)
+
+    asyncio.run(main())

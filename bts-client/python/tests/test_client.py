@@ -94,7 +94,7 @@ def test_access_lists_expiry_and_sealing(client, config, name):
         plain = client.space(name)
         key = plain.create_key(["open", "matchable"])
         plain.sealed(key).out("pay", "bob", 100)
-        assert plain.rdp("pay", "bob", 100) is None
+        assert plain.is_sealed() and plain.rdp("pay", "bob", 100) is None
         with pytest.raises(bts.SpaceKeyError, match="ask a member"):
             other.space(name).open_key("alice")
         key.replace(add=[other.name])
@@ -114,6 +114,9 @@ def test_errors_say_what_to_do(client, config, space, name, tmp_path):
         space.out(2**64)
     with pytest.raises(bts.MalformedError):
         space.out(*range(65))
+    with pytest.raises(bts.MalformedError) as raised:
+        space.out_all([[1], range(65)])
+    assert raised.value.may_take_effect
     with pytest.raises(ValueError):
         client.space(name, timeout=float("nan"))
     with pytest.raises(bts.ConfigError, match="python -m bts up"):

@@ -124,11 +124,11 @@ def test_executor_has_the_interface_of_concurrent_futures(config):
         executor.submit(abs, 1)
 
 
-def test_executor_runs_only_submitted_functions(client, tmp_path):
+def test_executor_runs_only_its_own_tasks(client, tmp_path):
     with bts.Executor(1) as executor, client.space().watch(*["result", ...] + [...] * 8) as results:
-        hostile = {"function": "os:mkdir", "args": [str(tmp_path / "owned")]}
+        hostile = {"hmac": "0" * 64, "function": "posix:mkdir", "args": [str(tmp_path / "owned")]}
+        executor.submit(os.mkdir, str(tmp_path / "own")).result()
         executor._tasks.queue(client).push(json.dumps(hostile))
-        assert executor.submit(abs, -1).result() == 1
         assert any("has not submitted" in it[-1] for it in results)
     assert not (tmp_path / "owned").exists()
 
@@ -154,6 +154,12 @@ def test_script_without_shutdown_waits_for_its_calls(script):
             bts.Executor(1).submit(square, 3).add_done_callback(lambda it: print(it.result()))
     """)
     assert process.communicate()[0] == "9\n"
+
+
+def test_executor_breaks_if_its_workers_cannot_start(config):
+    with bts.Executor(1, initializer=os._exit, initargs=(1,)) as executor:
+        with pytest.raises(concurrent.futures.BrokenExecutor, match="__main__"):
+            executor.submit(abs, 1).result()
 
 
 def test_joblib(config):
