@@ -8,6 +8,7 @@
 
 mod authority;
 mod code;
+pub mod command;
 pub mod deployment;
 mod describe;
 pub mod directory;

@@ -135,20 +135,25 @@ class Executor(concurrent.futures.Executor):
             queue = client.space(self._tasks.space).queue(self._tasks.name, lease=self._tasks.lease)
             async with queue.results() as results:
                 reading = asyncio.create_task(self._read(results))
-                for turn in itertools.count():
-                    if (tasks := self._next_tasks()) is None:
-                        break
-                    if tasks:
-                        await queue.push_all(tasks)
-                    if turn % 50 == 0:
-                        pool.replace_dead()
-                    if (await asyncio.wait([reading], timeout=_INTERVAL))[0]:
-                        raise reading.exception() or RuntimeError("somebody has closed the queue")
-                reading.cancel()
-                await asyncio.wait([reading])
+                try:
+                    await self._send(queue, pool, reading)
+                finally:
+                    reading.cancel()
+                    await asyncio.wait([reading])
             pool.stop()
             if self._is_private:
                 await queue.clear()
+
+    async def _send(self, queue: aio.Queue, pool: Pool, reading: "asyncio.Task[None]") -> None:
+        for turn in itertools.count():
+            if (tasks := self._next_tasks()) is None:
+                return
+            if tasks:
+                await queue.push_all(tasks)
+            if turn % 50 == 0:
+                pool.replace_dead()
+            if (await asyncio.wait([reading], timeout=_INTERVAL))[0]:
+                raise reading.exception() or RuntimeError("somebody has closed the queue")
 
     def _next_tasks(self) -> list[str] | None:
         """Return the tasks to push now, or None if the executor can end."""

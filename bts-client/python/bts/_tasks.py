@@ -1,6 +1,7 @@
 """Functions that run as tasks."""
 
 import dataclasses
+import socket
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, ParamSpec, TypeVar
 
@@ -28,7 +29,7 @@ class Tasks:
     A task is the JSON text ``{"function": NAME, "args": [...], "kwargs": {...}}``, and its result is JSON too.
 
     lease: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
-    retries: how often a task that raises an exception is tried again.
+    retries: the maximum number of retries of a task that raises. A task that kills its worker fails after ten runs.
     """
 
     def __init__(self, name: str, *, lease: float = 30, retries: int = 2, space: str = "default") -> None:
@@ -80,7 +81,7 @@ class Tasks:
 
     def _find(self, name: str) -> Callable[..., Any]:
         if name not in self._functions:
-            raise LookupError(f"the function {name!r} is not registered: decorate it with @tasks.register")
+            raise LookupError(f"the function {name!r} is not registered on {socket.gethostname()}: decorate it with @tasks.register")
         return self._functions[name]
 
 

@@ -14,11 +14,11 @@ CORRECT, FAULTY = (ROOT / "examples/src/bin/thesis" / name for name in ["correct
 
 
 @pytest.fixture
-def five_servers(tmp_path):
+def five_servers(bts_command, tmp_path):
     # A random loopback address keeps concurrent runs apart.
     host = f"127.{random.randrange(1, 250)}.{random.randrange(250)}.1"
     addresses = ",".join(f"{host}:{7400 + index}" for index in range(5))
-    subprocess.run([PROGRAMS / "bts-certs", "cluster", tmp_path, "--replicas", "5", "--clients", "alice", "--addresses", addresses], check=True)
+    subprocess.run([*bts_command, "certs", "cluster", tmp_path, "--replicas", "5", "--clients", "alice", "--addresses", addresses], check=True)
     servers = []
     for index in range(5):
         fault = ["--wrong-file", FAULTY] if index == 0 else []

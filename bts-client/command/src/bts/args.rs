@@ -166,6 +166,8 @@ pub(crate) enum Command {
     Admin(Admin),
     /// Run one replica, like the program `bts-replica`; see `bts replica --help`
     Replica,
+    /// Create certificates and settings, like the program `bts-certs`; see `bts certs --help`
+    Certs,
     /// Print a script that completes commands in your shell
     Completions { shell: clap_complete::Shell },
     /// Write the manual pages into a directory, such as ~/.local/share/man/man1

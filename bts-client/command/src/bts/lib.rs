@@ -47,9 +47,12 @@ pub use bts_bench::program::set_command;
 
 /// Runs the command. The first of the `arguments` is the name of the program.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
-    // The replica has options of its own, and none of the global ones.
-    if arguments.get(1).is_some_and(|it| it == "replica") {
-        return bts_replica::command::main("bts replica", arguments.into_iter().skip(1));
+    // These commands have options of their own, and none of the global ones.
+    let rest = arguments.iter().skip(1).cloned();
+    match arguments.get(1).and_then(|it| it.to_str()) {
+        Some("replica") => return bts_replica::command::main("bts replica", rest),
+        Some("certs") => return bts_certs::command::main("bts certs", rest),
+        _ => {}
     }
     let args = match Args::try_parse_from(arguments) {
         Ok(args) => args,
@@ -79,10 +82,10 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             bts_bench::busy::run();
             return Ok(Exit::Done);
         }
-        Command::Replica => {
+        Command::Replica | Command::Certs => {
             return Err(Failure::new(
                 Exit::Usage,
-                "write `bts replica` first, and its options after it",
+                "write `bts replica` or `bts certs` first, and all options after it",
             ));
         }
         Command::DemoLiar => return up::lie(&args.config),
@@ -196,6 +199,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Completions { .. }
         | Command::Man { .. }
         | Command::Replica
+        | Command::Certs
         | Command::Busy => {
             unreachable!("it needs no client, and was run without one")
         }

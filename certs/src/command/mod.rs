@@ -6,19 +6,20 @@
 mod args;
 mod join;
 
+use std::ffi::OsString;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment};
-use bts_certs::directory::{self, ClusterPlan, DirectoryError, Existing};
-use bts_certs::join::JoinError;
-use bts_certs::{
+use crate::deployment::{DeploymentPlan, add_settings, create_deployment};
+use crate::directory::{self, ClusterPlan, DirectoryError, Existing};
+use crate::join::JoinError;
+use crate::{
     Authority, Description, IssueError, JoinCode, JoinRole, Subject, SubjectError, Validity,
 };
 use bts_core::ids::PublicKey;
 use bts_link::{CertificateError, Identity};
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
@@ -48,11 +49,14 @@ enum Failure {
     },
 }
 
-fn main() -> ExitCode {
-    match run(Cli::parse().command) {
+/// Runs the command. Help and errors call it `name`. The first of the `arguments` is ignored.
+pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let matches = Cli::command().bin_name(name).get_matches_from(arguments);
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    match run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("bts-certs: {failure}{}", hint(&failure));
+            eprintln!("{name}: {failure}{}", hint(&failure));
             ExitCode::from(failure.exit_code())
         }
     }
@@ -183,7 +187,7 @@ fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<()
 }
 
 fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
-    bts_certs::renew(folder, Validity::days(days))?
+    crate::renew(folder, Validity::days(days))?
         .iter()
         .for_each(print);
     eprintln!(

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use bts_certs::join::{self, JoinError};
-use bts_certs::{JoinCode, JoinRole};
+use crate::join::{self, JoinError};
+use crate::{JoinCode, JoinRole};
 use bts_link::hex;
 use clap::Subcommand;
 

@@ -2,14 +2,14 @@
 
 use std::path::PathBuf;
 
-use bts_certs::deployment::DeploymentPlan;
-use bts_certs::directory::ClusterPlan;
-use bts_certs::{Subject, SubjectError, Validity};
+use crate::deployment::DeploymentPlan;
+use crate::directory::ClusterPlan;
+use crate::{Subject, SubjectError, Validity};
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::check_address;
 use clap::{Args, Parser, Subcommand};
 
-use crate::join;
+use super::join;
 
 /// Makes and shows the certificates of a BTS deployment.
 ///
