@@ -24,8 +24,10 @@ def runtime() -> _native.Runtime:
 def wait(call: _native.Call) -> Any:
     try:
         return call.wait()
-    finally:
+    except BaseException:
+        # Not after a success: `cancel` releases the GIL, and a Ctrl-C in that time would lose the result.
         call.cancel()
+        raise
 
 
 async def wait_async(call: _native.Call) -> Any:

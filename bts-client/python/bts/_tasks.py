@@ -89,5 +89,5 @@ def _decode(field: Any) -> Any:
     """Return the data in a JSON text. Other programs may write any field, which is then returned as it is."""
     try:
         return _data.loads(field) if isinstance(field, str) else field
-    except (ValueError, TypeError, RecursionError):
+    except Exception:
         return field

@@ -25,6 +25,8 @@ _log = logging.getLogger("bts")
 _RESTART_PAUSE = 1.0
 # A pool gives up if one of its workers fails to start this often in a row.
 _FAILED_STARTS_MAX = 3
+# A worker stores this instead of its starts when the queue is done. Its exit code proves nothing, because a task can exit.
+_DONE = -1
 
 
 @dataclass
@@ -62,7 +64,9 @@ class Worker:
                 raise PermissionError("the executor has not submitted this task")
             task = _data.loads(claim.task)
             result = _data.dumps(self.find(task["function"])(*task.get("args", ()), **task.get("kwargs", {})))
-        except (Exception, SystemExit) as error:
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
             _log.warning("task %s has failed", claim.id, exc_info=True)
             text = f"{type(error).__name__}: {error.args[0] if isinstance(error, KeyError) and error.args else error}"
             claim.fail(text.encode(errors="replace").decode())
@@ -86,7 +90,7 @@ class Pool:
     def replace_dead(self) -> None:
         """Replace the processes that have crashed or were killed."""
         for index, process in enumerate(self._processes):
-            if process.exitcode:
+            if process.exitcode is not None and self._starts[index] != _DONE:
                 if self._starts[index] >= _FAILED_STARTS_MAX:
                     raise Error(
                         "the workers cannot start: see their errors above. "
@@ -97,10 +101,9 @@ class Pool:
 
     def wait(self) -> None:
         """Keep the processes running until the queue is done."""
-        while any(it.exitcode != 0 for it in self._processes):
-            running = [it.sentinel for it in self._processes if it.exitcode != 0]
-            multiprocessing.connection.wait(running)
-            time.sleep(_RESTART_PAUSE if any(it.exitcode for it in self._processes) else 0.01)
+        while running := [it for it, starts in zip(self._processes, self._starts) if starts != _DONE or it.is_alive()]:
+            multiprocessing.connection.wait([it.sentinel for it in running])
+            time.sleep(0.01 if _DONE in self._starts else _RESTART_PAUSE)
             self.replace_dead()
 
     def stop(self) -> None:
@@ -125,6 +128,7 @@ def _run_in_child(worker: Worker, starts: Any, index: int) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     threading.Thread(target=_end_with_parent, daemon=True).start()
     worker.run(on_ready=lambda: starts.__setitem__(index, 0))
+    starts[index] = _DONE
 
 
 def _end_with_parent() -> None:

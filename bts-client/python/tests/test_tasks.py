@@ -1,5 +1,6 @@
 """Queues, `Tasks`, `Executor`, and workers in Rust."""
 
+import asyncio
 import concurrent.futures
 import json
 import math
@@ -47,12 +48,12 @@ def identity(value):
 def crash_once(path):
     if not os.path.exists(path):
         open(path, "w").close()
-        os._exit(9)
+        os._exit(0)
     return "survived"
 
 
 def fail():
-    raise concurrent.futures.CancelledError("not built in")
+    raise asyncio.CancelledError("not built in")
 
 
 @pytest.fixture
@@ -92,6 +93,13 @@ def test_tasks_of_a_dead_worker_come_back(method, client, name, script, tasks):
     with pytest.raises(bts.TaskError, match="not registered"):
         finished[3].result()
     assert worker.wait() == 0
+
+
+def test_result_that_cannot_be_decoded_blocks_no_reader(client, tasks):
+    tasks.push(client, rebuild, "curl")
+    tasks.queue(client).claim().deliver(poison := '{"$float": 1' + "0" * 400 + "}")
+    tasks.queue(client).close()
+    assert [it.value for it in tasks.results(client)] == [poison]
 
 
 def test_ctrl_c_stops_all_workers(client, name, script, tasks):
