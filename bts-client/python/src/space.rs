@@ -161,9 +161,16 @@ impl Space {
 
     fn take(&self, conditions: Vec<Condition>, wait: bool) -> Call {
         let query = template(conditions).with_author();
-        call!(self, |client, space| match wait {
-            true => Some(client.found(space.take(query).await?)),
-            false => space.inp(query).await?.map(|it| client.found(it)),
+        call!(self, |client, space| {
+            // If Ctrl-C has arrived meanwhile, this fails, and the client puts the tuple back.
+            let deliver = |taken| {
+                let found = client.found(taken);
+                Python::attach(|py| py.check_signals()).map(|()| found)
+            };
+            space
+                .take_and_consume(query, wait, deliver)
+                .await?
+                .transpose()?
         })
         .taking()
     }
