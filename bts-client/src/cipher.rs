@@ -27,7 +27,7 @@ use crate::tuple::{Field, FieldType, Tuple, type_name};
 /// A random key. The keys for encryption and for hashes are derived from it.
 pub(crate) type SymmetricKey = [u8; 32];
 
-/// What replicas can see of a field in a sealed space. They always see its type.
+/// The protection of a field in a sealed space. Replicas always see its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Protection {
     /// Replicas see the value.

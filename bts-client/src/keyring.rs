@@ -28,7 +28,7 @@ const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
 /// The associated data of the earlier keys. The associated data of a tuple has a different prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
 
-/// What one client knows about the keys of a sealed space.
+/// One client's view of the keys of a sealed space.
 pub(crate) struct Keyring {
     /// The space whose log has the records.
     pub(crate) space: SpaceName,

@@ -24,7 +24,7 @@ pub struct Evidence {
     pub statements: [SignedBytes; 2],
 }
 
-/// What verified evidence proves.
+/// A proven equivocation: one signer has made two conflicting statements about one entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Equivocation {
     /// The public key that signed both statements.

@@ -15,7 +15,7 @@ use crate::store::Usage;
 /// Maximum age of the last sample, and maximum duration of a commit.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
-/// What the process does.
+/// The current phase of the replica's process.
 #[derive(Debug)]
 pub(crate) enum Phase {
     /// It reads its write-ahead log, which may take minutes.

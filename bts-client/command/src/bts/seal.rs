@@ -27,8 +27,8 @@ const PROTECTIONS: [(&str, Protection); 3] = [
 pub(crate) enum SealCommand {
     /// Create a key for the space. This client becomes its founder, and a member
     Create {
-        /// What replicas see of the first fields: `open` (the value), `matchable` (a keyed hash) or `secret` (only type and
-        /// length). All further fields are secret
+        /// The protection of the first fields: `open` (replicas see the value), `matchable` (a keyed hash) or `secret` (only
+        /// type and length). All further fields are secret
         #[arg(long, required = true, value_delimiter = ',', value_name = "PROTECTION", value_parser = protection)]
         fields: Vec<Protection>,
         /// The other members
