@@ -22,6 +22,8 @@ use crate::space::{Mode, Space};
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
 
+const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing follows them";
+
 /// A tuple that was taken. Dropping it writes the tuple again.
 pub(crate) struct Taken<M: Mode> {
     space: Space<M>,
@@ -49,19 +51,14 @@ impl<M: Mode> Space<M> {
         wait: bool,
         consume: impl FnOnce(Q::Found) -> Result<T, E>,
     ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(taken) = self.take_one::<Q>(query.template(), wait).await? else {
+        let Some(mut taken) = self.take_one::<Q>(query.template(), wait).await? else {
             return Ok(None);
         };
-        let FoundEntry {
-            tuple,
-            author,
-            attributes,
-            ..
-        } = taken.keep();
-        let consumed = consume(read_tuple::<Q>(&tuple, author)?);
-        if consumed.is_err() {
-            self.encode_and_write(NewTuple { tuple, attributes })
-                .await?;
+        let found = taken.found();
+        let consumed = consume(read_tuple::<Q>(&found.tuple, found.author)?);
+        match consumed {
+            Ok(_) => drop(taken.keep()),
+            Err(_) => self.finish_in_background(taken.put_back()).await?,
         }
         Ok(Some(consumed))
     }
@@ -82,8 +79,7 @@ impl<M: Mode> Space<M> {
                 Ok(new) => self.options.apply(to_tuple(&new)?),
                 Err(error) => return Ok(Some(Err(error))),
             };
-            let (new, uploads) = Box::pin(self.encode(new)).await?;
-            if Box::pin(self.publish((&old.id, old.hash), new, uploads, old.id.next())).await? {
+            if Box::pin(self.swap_version(&old, new)).await? {
                 return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author)?)));
             }
             self.check_deadline(began, wait)?;
@@ -158,9 +154,7 @@ impl<M: Mode> Space<M> {
                 Attempt::Absent => return Ok(None),
                 Attempt::Won(old) => return Ok(Some(old)),
                 Attempt::Left(old) => {
-                    let (new, uploads) = Box::pin(self.encode(replace(&old)?)).await?;
-                    let version = (&old.id, old.hash);
-                    if Box::pin(self.publish(version, new, uploads, old.id.next())).await? {
+                    if Box::pin(self.swap_version(&old, replace(&old)?)).await? {
                         return Ok(Some(old));
                     }
                     self.check_deadline(began, wait)?;
@@ -217,28 +211,48 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Takes one version. Returns `None` if another client was faster. The take continues in the background if the caller stops
-    /// waiting, because it may still win. Its tuple is then written again.
+    /// Replaces one version. Returns `false` if another client was faster.
+    async fn swap_version(&self, old: &FoundEntry, new: NewTuple) -> Result<bool, Error> {
+        let (new, uploads) = self.encode(new).await?;
+        self.publish((&old.id, old.hash), new, uploads, old.id.next())
+            .await
+    }
+
+    /// Takes one version. Returns `None` if another client was faster. If the caller stops waiting and the take still wins, its
+    /// tuple is written again.
     async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
         // A former member can open an old tuple, but could not put it back.
         self.check_member().await?;
-        let (space, undelivered) = (self.clone(), self.shared.undelivered.subscribe());
-        let taking = self.shared.spawn(async move {
-            let patient = space.without_deadline();
-            let won = patient
+        let space = self.clone();
+        self.finish_in_background(async move {
+            let won = space
+                .without_deadline()
                 .compare_and_swap(&found.id, found.hash, None)
                 .await?;
-            let taken = won.map(|_| Taken::new(space, found));
+            Ok(won.map(|_| Taken::new(space, found)))
+        })
+        .await
+    }
+
+    /// Runs a step that must not be interrupted, and waits for its result until the deadline. The step continues if the caller
+    /// stops waiting, and a closing client waits for it.
+    async fn finish_in_background<T: Send + 'static>(
+        &self,
+        step: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        let undelivered = self.shared.undelivered.subscribe();
+        let running = self.shared.spawn(async move {
+            let result = step.await;
             drop(undelivered);
-            Ok(taken)
+            result
         })?;
         let after = self.timeout.duration().unwrap_or(Duration::MAX);
         let waiting = self
             .shared
-            .spawn(async move { tokio::time::timeout(after, taking).await })?;
+            .spawn(async move { tokio::time::timeout(after, running).await })?;
         let effect = Effect::Possible;
         match waiting.await {
-            Ok(Ok(Ok(taken))) => taken,
+            Ok(Ok(Ok(result))) => result,
             Ok(Err(_)) => Err(self.error(Ended::Expired {
                 after,
                 effect,
@@ -258,34 +272,45 @@ impl<M: Mode> Taken<M> {
         }
     }
 
+    fn found(&self) -> &FoundEntry {
+        self.found.as_ref().expect(PRESENT)
+    }
+
     /// Returns the size of the tuple if it is large, and otherwise 0.
     pub(crate) fn large_bytes(&self) -> u64 {
-        self.found.as_ref().map_or(0, |it| large_bytes(&it.tuple))
+        large_bytes(&self.found().tuple)
     }
 
     /// Returns the tuple, which then stays taken.
     pub(crate) fn keep(mut self) -> FoundEntry {
-        self.found
-            .take()
-            .expect("only this method and `drop` remove it")
+        self.found.take().expect(PRESENT)
+    }
+
+    /// Returns a future that writes the tuple again, without a deadline.
+    fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
+        let FoundEntry {
+            tuple, attributes, ..
+        } = self.found.take().expect(PRESENT);
+        let (space, undelivered) = (self.space.without_deadline(), self.undelivered.clone());
+        async move {
+            let written = space.encode_and_write(NewTuple { tuple, attributes }).await;
+            drop(undelivered);
+            written.map(drop)
+        }
     }
 }
 
 impl<M: Mode> Drop for Taken<M> {
     fn drop(&mut self) {
-        let Some(FoundEntry {
-            tuple, attributes, ..
-        }) = self.found.take()
-        else {
+        if self.found.is_none() {
             return;
-        };
-        let (space, undelivered) = (self.space.without_deadline(), self.undelivered.clone());
+        }
+        let writing = self.put_back();
         // `spawn` fails in a forked process, whose parent still owns the tuple.
         let _ = self.space.shared.spawn(async move {
-            if let Err(error) = space.encode_and_write(NewTuple { tuple, attributes }).await {
+            if let Err(error) = writing.await {
                 tracing::warn!(%error, "cannot put back the tuple of a cancelled take");
             }
-            drop(undelivered);
         });
     }
 }

@@ -123,6 +123,22 @@ async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
     Ok(())
 }
 
+#[tokio::test]
+async fn large_value_returns_if_its_consumer_fails_and_the_caller_stops_waiting() -> Outcome {
+    let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
+    let (value, query) = (random(500_000), template!["file", ?Vec<u8>]);
+    files(&writer).out(("file", &value)).await?;
+    let (space, (fail, failed)) = (files(&taker), tokio::sync::oneshot::channel());
+    tokio::select! {
+        biased;
+        _ = failed => {}
+        _ = space.take_and_consume(&query, true, |_| Err::<(), _>(fail.send(()))) => {}
+    }
+    taker.close().await;
+    assert!(files(&writer).rdp(&query).await? == Some(("file".into(), value)));
+    Ok(())
+}
+
 /// `bts load` writes tasks with `out`, and workers then swap them without touching their references.
 #[tokio::test]
 async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
