@@ -172,6 +172,22 @@ impl Client {
         self.shared.connections.cluster()
     }
 
+    /// Returns the name that a client has in the cluster file.
+    pub fn name_of(&self, key: PublicKey) -> Option<String> {
+        let cluster = self.cluster();
+        let mut names = cluster.configuration().policy().names.iter();
+        let (name, _) = names.find(|(_, named)| **named == key)?;
+        Some(name.clone())
+    }
+
+    /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
+    /// precedence, because a client can choose a name that looks like the key of another client.
+    pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
+        let cluster = self.cluster();
+        let named = cluster.configuration().policy().names.get(text).copied();
+        bts_link::from_hex(text).map(PublicKey).or(named)
+    }
+
     /// Returns the state of the connection to each replica.
     pub fn links(&self) -> Vec<(ReplicaId, LinkState)> {
         let replicas = self.cluster().configuration().replicas();

@@ -121,6 +121,33 @@ pub enum Error {
     Forked(#[from] Forked),
 }
 
+impl Error {
+    /// Returns whether the failed operation may still take effect.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::NoQuorum { effect, .. }
+            | Self::Timeout { effect, .. }
+            | Self::ClosedDuringOperation(effect) => *effect,
+            Self::SessionEnded | Self::Excluded => Effect::Possible,
+            Self::Refused { .. }
+            | Self::Malformed(_)
+            | Self::NotATuple(_)
+            | Self::Unreadable { .. }
+            | Self::Undecodable { .. }
+            | Self::UploadStalled
+            | Self::SpaceKey(_)
+            | Self::BadValue { .. }
+            | Self::Permanent { .. }
+            | Self::WriteProtected { .. }
+            | Self::WaitedTooLong { .. }
+            | Self::Contended { .. }
+            | Self::LeaseLost
+            | Self::Closed
+            | Self::Forked(_) => Effect::None,
+        }
+    }
+}
+
 /// Why the key of a sealed space cannot be created or used. The operation had no effect.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -98,7 +98,7 @@ impl EventLog {
         };
         drop(counters);
         let did = kind.did();
-        let key = hex(&key);
+        let key = bts_link::hex(&key.0);
         if kind.is_usual() {
             tracing::info!(%key, suppressed, "{who} {did}: {why}");
         } else {
@@ -230,10 +230,6 @@ impl EventKind {
     fn is_usual(self) -> bool {
         matches!(self, Self::Connected | Self::Left | Self::Unreached)
     }
-}
-
-fn hex(key: &PublicKey) -> String {
-    key.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -26,31 +26,25 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (class, effect) = match &error {
-            Error::NoQuorum { effect, .. } => ("NoQuorumError", *effect),
-            Error::Timeout { effect, .. } => ("TimeoutError", *effect),
-            Error::WaitedTooLong { .. } | Error::Contended { .. } | Error::UploadStalled => {
-                ("TimeoutError", Effect::None)
-            }
-            Error::Refused { .. } | Error::Permanent { .. } | Error::WriteProtected { .. } => {
-                ("RefusedError", Effect::None)
-            }
-            Error::Excluded => ("RefusedError", Effect::Possible),
-            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => {
-                ("MalformedError", Effect::None)
-            }
-            Error::Unreadable { .. } | Error::Undecodable { .. } => {
-                ("UnreadableError", Effect::None)
-            }
-            Error::SpaceKey(_) => ("SpaceKeyError", Effect::None),
-            Error::LeaseLost => ("LeaseLostError", Effect::None),
-            Error::SessionEnded => ("ClosedError", Effect::Possible),
-            Error::ClosedDuringOperation(effect) => ("ClosedError", *effect),
-            Error::Closed => ("ClosedError", Effect::None),
-            Error::Forked(_) => ("ForkedError", Effect::None),
-            _ => ("Error", Effect::Possible),
+        let class = match error {
+            Error::NoQuorum { .. } => "NoQuorumError",
+            Error::Timeout { .. }
+            | Error::WaitedTooLong { .. }
+            | Error::Contended { .. }
+            | Error::UploadStalled => "TimeoutError",
+            Error::Refused { .. }
+            | Error::Permanent { .. }
+            | Error::WriteProtected { .. }
+            | Error::Excluded => "RefusedError",
+            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => "MalformedError",
+            Error::Unreadable { .. } | Error::Undecodable { .. } => "UnreadableError",
+            Error::SpaceKey(_) => "SpaceKeyError",
+            Error::LeaseLost => "LeaseLostError",
+            Error::SessionEnded | Error::ClosedDuringOperation(_) | Error::Closed => "ClosedError",
+            Error::Forked(_) => "ForkedError",
+            _ => "Error",
         };
-        Self::new(class, error, effect)
+        Self::new(class, &error, error.effect())
     }
 }
 

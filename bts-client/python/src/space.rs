@@ -113,28 +113,14 @@ impl Client {
     }
 
     fn name_of(&self, key: PublicKey) -> String {
-        let cluster = self.client.cluster();
-        let named = cluster
-            .configuration()
-            .policy()
-            .names
-            .iter()
-            .find(|it| *it.1 == key);
-        named.map_or_else(|| HEX.encode(&key.0), |it| it.0.clone())
+        let named = self.client.name_of(key);
+        named.unwrap_or_else(|| HEX.encode(&key.0))
     }
 
     /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.
     fn keys_of(&self, clients: &[String]) -> PyResult<Vec<PublicKey>> {
-        let cluster = self.client.cluster();
         let key_of = |text: &String| {
-            let given = HEX
-                .decode(text.as_bytes())
-                .ok()
-                .and_then(|it| it.try_into().ok());
-            let key = given
-                .map(PublicKey)
-                .or_else(|| cluster.configuration().policy().names.get(text).copied());
-            key.ok_or_else(|| {
+            self.client.public_key_of(text).ok_or_else(|| {
                 PyValueError::new_err(format!(
                     "the cluster file has no client named {text:?}: give its public key"
                 ))

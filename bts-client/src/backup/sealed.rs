@@ -6,7 +6,6 @@
 use std::path::PathBuf;
 
 use bts_core::ids::{PublicKey, SpaceName};
-use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey;
 
@@ -58,8 +57,7 @@ impl OldKey {
         let [space] = spaces else {
             return Err(BackupError::Sealed("name exactly one space".into()));
         };
-        let bytes = HEXLOWER_PERMISSIVE.decode(founder.as_bytes()).ok();
-        let given = bytes.and_then(|it| it.try_into().ok()).map(PublicKey);
+        let given = bts_link::from_hex(founder).map(PublicKey);
         let Some(founder) = given.or(header.names.get(founder).copied()) else {
             return Err(BackupError::Sealed(format!(
                 "the old cluster had no client named {founder:?}: give the founder's old name or public key"

@@ -96,18 +96,18 @@ fn members(line: &OperationLine) -> Members {
         space: line.space.clone(),
         op: line.op,
         arg: match &line.arg {
-            Argument::Tuple(tuple) => Value::Array(text::tuple_values(tuple)),
-            Argument::Template(template) => Value::Array(text::template_values(template)),
+            Argument::Tuple(tuple) => Value::Array(text::json::tuple_values(tuple)),
+            Argument::Template(template) => Value::Array(text::json::template_values(template)),
             Argument::Nothing => Value::Null,
         },
         puts: line
             .puts
             .as_ref()
-            .map(|puts| puts.iter().map(text::tuple_values).collect()),
+            .map(|puts| puts.iter().map(text::json::tuple_values).collect()),
         start_ns: line.start_ns,
         end_ns: line.end_ns,
         outcome: line.outcome,
-        tuple: line.tuple.as_ref().map(text::tuple_values),
+        tuple: line.tuple.as_ref().map(text::json::tuple_values),
         id: line.id.as_ref().map(show_id),
         new_ids: line.new_ids.iter().map(show_id).collect(),
         listed: line.listed.iter().map(named).collect(),
@@ -185,7 +185,7 @@ fn argument(op: Op, value: Value) -> Result<Argument, InvalidLine> {
         (Op::Ghost, _) => Ok(Argument::Nothing),
         (Op::Out, Value::Array(fields)) => tuple("arg", fields).map(Argument::Tuple),
         (_, Value::Array(patterns)) => {
-            let template = text::template_of(patterns).map_err(text)?;
+            let template = text::json::template_of(patterns).map_err(text)?;
             Ok(Argument::Template(template))
         }
         (_, _) => Err(InvalidLine::Contradiction("\"arg\" must be a list")),
@@ -195,7 +195,7 @@ fn argument(op: Op, value: Value) -> Result<Argument, InvalidLine> {
 fn named(entry: &Entry) -> Named {
     Named {
         id: show_id(&entry.id),
-        tuple: text::tuple_values(&entry.tuple),
+        tuple: text::json::tuple_values(&entry.tuple),
     }
 }
 
@@ -207,7 +207,7 @@ fn entry(named: Named) -> Result<Entry, InvalidLine> {
 }
 
 fn tuple(member: &'static str, fields: Vec<Value>) -> Result<Tuple, InvalidLine> {
-    text::tuple_of(fields).map_err(|source| InvalidLine::Text { member, source })
+    text::json::tuple_of(fields).map_err(|source| InvalidLine::Text { member, source })
 }
 
 fn all<T, U>(

@@ -4,9 +4,9 @@ use serde_json::{Map, Number, Value, json};
 
 use super::ParseError;
 use super::escape::escape_json;
-use super::field::{self, Role, TextField, type_named};
+use super::field::{self, Role, SwapTuple, TextField, type_named};
 use super::parse::{from_hex, special_float};
-use super::show::{show_special_float, to_hex};
+use super::show::show_special_float;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Int, Tuple, type_name};
 
@@ -33,14 +33,14 @@ pub fn show_tuple_as_json(tuple: &Tuple) -> String {
 }
 
 /// Returns the elements of the JSON list for a tuple.
-pub(crate) fn tuple_values(tuple: &Tuple) -> Vec<Value> {
-    tuple.fields().iter().map(value).collect()
+pub fn tuple_values(tuple: &Tuple) -> Vec<Value> {
+    tuple.fields().iter().map(field_value).collect()
 }
 
 /// Returns the elements of the JSON list for a template.
-pub(crate) fn template_values(template: &Template) -> Vec<Value> {
+pub fn template_values(template: &Template) -> Vec<Value> {
     let pattern = |pattern: &Pattern| match pattern {
-        Pattern::Exact(field) => value(field),
+        Pattern::Exact(field) => field_value(field),
         Pattern::Typed(field_type) => json!({ "type": type_name(*field_type) }),
         Pattern::Any => Value::Null,
     };
@@ -48,13 +48,18 @@ pub(crate) fn template_values(template: &Template) -> Vec<Value> {
 }
 
 /// Parses a tuple from the elements of a JSON list.
-pub(crate) fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
+pub fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
     of_list(list, Role::Tuple).and_then(field::tuple)
 }
 
 /// Parses a template from the elements of a JSON list.
-pub(crate) fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
+pub fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
     of_list(list, Role::Template).and_then(field::template)
+}
+
+/// Parses the replacement of a swap from the elements of a JSON list.
+pub fn replacement_of(list: Vec<Value>) -> Result<SwapTuple, ParseError> {
+    of_list(list, Role::SwapTuple).map(SwapTuple::new)
 }
 
 fn not_json(error: serde_json::Error) -> ParseError {
@@ -116,7 +121,8 @@ fn object_place(object: &Map<String, Value>) -> Result<TextField, String> {
     place.ok_or_else(|| kinds.into())
 }
 
-fn value(field: &Field) -> Value {
+/// Returns the JSON value for a field.
+pub fn field_value(field: &Field) -> Value {
     match field {
         Field::Int(value) => json!(i128::from(*value)),
         Field::Float(value) => {
@@ -128,7 +134,7 @@ fn value(field: &Field) -> Value {
         }
         Field::Bool(value) => json!(value),
         Field::Text(value) => json!(value),
-        Field::Bytes(value) => json!({ "bytes": to_hex(value) }),
+        Field::Bytes(value) => json!({ "bytes": bts_link::hex(value) }),
     }
 }
 

@@ -29,7 +29,7 @@
 
 mod escape;
 mod field;
-mod json;
+pub mod json;
 mod parse;
 mod show;
 
@@ -42,8 +42,6 @@ pub use escape::{escape, escape_json};
 pub use field::{NoSuchField, SwapTuple};
 pub use json::{parse_tuples, show_tuple_as_json};
 pub use show::{show_template, show_tuple};
-
-pub(crate) use json::{template_of, template_values, tuple_of, tuple_values};
 
 use field::{Role, TextField};
 

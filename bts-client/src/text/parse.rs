@@ -227,18 +227,12 @@ pub(super) fn special_float(word: &str) -> Option<f64> {
 }
 
 pub(super) fn from_hex(digits: &str) -> Result<Vec<u8>, &'static str> {
-    let nibbles: Option<Vec<u8>> = digits
-        .chars()
-        .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
-        .collect();
-    let nibbles = nibbles.ok_or("write bytes in hexadecimal digits")?;
-    let pairs = nibbles.chunks_exact(2);
-    if !pairs.remainder().is_empty() {
-        return Err("write two hexadecimal digits for each byte");
+    if !digits.chars().all(|c| c.is_ascii_hexdigit()) {
+        return Err("write bytes in hexadecimal digits");
     }
-    Ok(pairs
-        .map(|pair| pair.iter().fold(0, |byte, nibble| byte << 4 | nibble))
-        .collect())
+    data_encoding::HEXLOWER_PERMISSIVE
+        .decode(digits.as_bytes())
+        .or(Err("write two hexadecimal digits for each byte"))
 }
 
 #[cfg(test)]

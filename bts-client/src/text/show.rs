@@ -17,10 +17,6 @@ pub fn show_template(template: &Template) -> String {
     }))
 }
 
-pub(super) fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 /// Returns an infinity or a NaN as text, which [`super::parse::special_float`] parses. `None` for finite numbers.
 pub(super) fn show_special_float(float: f64) -> Option<String> {
     if float.is_nan() && float.to_bits() != f64::NAN.to_bits() {
@@ -42,7 +38,7 @@ fn field(field: &Field) -> String {
         }
         Field::Bool(value) => value.to_string(),
         Field::Text(value) => format!("{value:?}"),
-        Field::Bytes(value) => format!("x\"{}\"", to_hex(value)),
+        Field::Bytes(value) => format!("x\"{}\"", bts_link::hex(value)),
     }
 }
 

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::VerifyingKey;
 use ed25519_dalek::pkcs8::DecodePublicKey;
 use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
@@ -148,7 +149,13 @@ pub(crate) fn strong(key: &VerifyingKey) -> Result<[u8; 32], CertificateError> {
 
 /// Returns the bytes in lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|b| format!("{b:02x}")).collect()
+    HEXLOWER_PERMISSIVE.encode(bytes)
+}
+
+/// Parses exactly `N` bytes in hexadecimal, in either case.
+pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
+    let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?;
+    bytes.try_into().ok()
 }
 
 /// Returns whether a name is short enough and has only allowed characters.

@@ -59,7 +59,7 @@ mod traffic;
 pub use dial::{Authenticated, Dialer};
 pub use frame::{FrameDecoder, FrameError};
 pub use identity::{
-    CertificateError, Identity, Role, ed25519_key, hex, is_usable_name, replica_name,
+    CertificateError, Identity, Role, ed25519_key, from_hex, hex, is_usable_name, replica_name,
 };
 pub use link::{Closer, FrameReader, Link, LinkLimits};
 pub use link_error::{LinkError, Refusal};

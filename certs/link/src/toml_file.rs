@@ -107,23 +107,11 @@ pub(crate) fn bytes_of_hex(
     value: &Spanned<String>,
 ) -> Result<[u8; 32], FileError> {
     let text = value.get_ref();
-    unhex(text).ok_or_else(|| {
+    crate::identity::from_hex(text).ok_or_else(|| {
         let shown: String = text.chars().take(80).collect();
         let reason = format!("`{shown}` is not 64 hexadecimal digits");
         file.wrong(value.span(), reason)
     })
-}
-
-fn unhex(text: &str) -> Option<[u8; 32]> {
-    let digits: Option<Vec<u32>> = text.chars().map(|c| c.to_digit(16)).collect();
-    let digits = digits?;
-    let (pairs, rest) = digits.as_chunks::<2>();
-    let bytes: Result<Vec<u8>, _> = pairs
-        .iter()
-        .map(|[a, b]| u8::try_from(a * 16 + b))
-        .collect();
-    let bytes: [u8; 32] = bytes.ok()?.try_into().ok()?;
-    rest.is_empty().then_some(bytes)
 }
 
 /// Formats a text as a key or value in TOML.

@@ -4,7 +4,6 @@ use std::path::Path;
 
 use bts_client::{Client, PublicKey};
 use bts_link::{Identity, hex};
-use data_encoding::HEXLOWER_PERMISSIVE;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -29,7 +28,7 @@ impl ShowAuthors {
             (false, _) => line,
             (true, false) => format!(
                 "{line} by {}",
-                name_of(client, author).unwrap_or_else(|| hex(&author.0))
+                client.name_of(author).unwrap_or_else(|| hex(&author.0))
             ),
             (true, true) => {
                 let members = line.strip_suffix('}').expect("a JSON object");
@@ -43,45 +42,27 @@ impl ShowAuthors {
     }
 }
 
-/// Returns the name of a client in the cluster file.
-pub(crate) fn name_of(client: &Client, key: PublicKey) -> Option<String> {
-    let cluster = client.cluster();
-    let mut names = cluster.configuration().policy().names.iter();
-    names
-        .find(|(_, named)| **named == key)
-        .map(|(name, _)| name.clone())
-}
-
 /// Returns the name of a client in the cluster file, or else the beginning of its public key.
 pub(crate) fn short_name(client: &Client, key: PublicKey) -> String {
-    name_of(client, key).unwrap_or_else(|| format!("key {}…", hex(&key.0[..8])))
+    client
+        .name_of(key)
+        .unwrap_or_else(|| format!("key {}…", hex(&key.0[..8])))
 }
 
 pub(crate) fn json(client: &Client, key: PublicKey) -> serde_json::Value {
-    serde_json::json!({ "name": name_of(client, key), "key": hex(&key.0) })
+    serde_json::json!({ "name": client.name_of(key), "key": hex(&key.0) })
 }
 
 /// Returns the public key of a client. The user gives the key itself, a certificate file, or a name in the cluster file. Names come
-/// last, because clients can choose names that look like the others.
+/// last, because a client can choose a name that looks like a file or a key.
 pub(crate) fn resolve(client: &Client, text: &str) -> Result<PublicKey, Failure> {
-    let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
-    if let Some(key) = bytes.and_then(|bytes| bytes.try_into().ok()) {
-        return Ok(PublicKey(key));
-    }
     if text.contains('/') || text.ends_with(".crt") || text.ends_with(".pem") {
         let identity = Identity::load(Path::new(text));
         return identity
             .map(|it| PublicKey(it.key))
             .map_err(|error| Failure::new(Exit::Usage, error));
     }
-    let named = client
-        .cluster()
-        .configuration()
-        .policy()
-        .names
-        .get(text)
-        .copied();
-    named.ok_or_else(|| {
+    client.public_key_of(text).ok_or_else(|| {
         let message = format!("the cluster file has no client named {text:?}: give its certificate file or its public key");
         Failure::new(Exit::Usage, message)
     })

@@ -5,7 +5,7 @@ use bts_client::{Client, PublicKey, Space};
 use bts_link::hex;
 use clap::Subcommand;
 
-use crate::authors::{self, name_of, resolve};
+use crate::authors::{self, resolve};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -102,7 +102,9 @@ async fn print(client: &Client, key: &SpaceKey, output: &Output) -> Result<Exit,
     let member = |key: PublicKey| {
         format!(
             "member {}, key {}",
-            name_of(client, key).unwrap_or_else(|| "without a name".into()),
+            client
+                .name_of(key)
+                .unwrap_or_else(|| "without a name".into()),
             hex(&key.0)
         )
     };

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bts_client::{Client, LinkState, PublicKey, ReplicaStatus, Report};
+use bts_link::hex;
 use serde_json::{Value, json};
 
 use crate::exit::{Exit, Failure};
@@ -47,6 +48,12 @@ struct Accusation {
     by: Vec<(usize, u64)>,
 }
 
+/// Returns whether at least one correct replica accuses this replica.
+fn is_faulty(replica: &ReplicaStatus, accusations: &[Accusation], weak_quorum: usize) -> bool {
+    let proves = |it: &Accusation| it.accused == replica.key && it.by.len() >= weak_quorum;
+    accusations.iter().any(proves)
+}
+
 fn accusations(replicas: &[ReplicaStatus]) -> Vec<Accusation> {
     let mut all: BTreeMap<(PublicKey, bool), Vec<(usize, u64)>> = BTreeMap::new();
     for (index, report) in reports(replicas) {
@@ -82,12 +89,12 @@ fn health(
         .iter()
         .filter(|replica| matches!(replica.link, LinkState::RefusesUs(_)))
         .count();
-    let is_replica = |key| replicas.iter().any(|replica| replica.key == key);
-    let is_faulty = |one: &Accusation| is_replica(one.accused) && one.by.len() >= weak_quorum;
     if answered >= quorum {
         let is_troubled = |(_, report): (usize, &Report)| report.trouble.is_some();
         let is_well = answered == replicas.len()
-            && !accusations.iter().any(is_faulty)
+            && !replicas
+                .iter()
+                .any(|it| is_faulty(it, accusations, weak_quorum))
             && !reports(replicas).any(is_troubled);
         return if is_well { Exit::Done } else { Exit::NotFound };
     }
@@ -112,8 +119,7 @@ fn as_text(
     let progress = |replica: &ReplicaStatus| progress(replica, replicas, quorum);
     let mut rows = vec![TITLES.map(String::from)];
     rows.extend(replicas.iter().map(|one| {
-        let proves = |it: &Accusation| it.accused == one.key && it.by.len() >= weak_quorum;
-        let state = if accusations.iter().any(proves) {
+        let state = if is_faulty(one, accusations, weak_quorum) {
             "faulty"
         } else {
             state(one)
@@ -254,7 +260,7 @@ fn replica_as_json(replica: &ReplicaStatus, progress: Option<Progress>) -> Value
         "replica": replica.replica.0,
         "name": replica.name,
         "address": replica.address,
-        "key": hex(replica.key),
+        "key": hex(&replica.key.0),
         "connected": connected,
         "reason": (!connected).then(|| replica.link.to_string()),
         "data": progress.map(Progress::as_json),
@@ -266,7 +272,7 @@ fn report_as_json(report: &Report) -> Value {
     let by_key = |counts: &[(PublicKey, u64)]| -> Value {
         counts
             .iter()
-            .map(|(key, count)| (hex(*key), json!(count)))
+            .map(|(key, count)| (hex(&key.0), json!(count)))
             .collect()
     };
     let spaces = report
@@ -295,10 +301,6 @@ fn report_as_json(report: &Report) -> Value {
         "trouble": report.trouble,
         "anti_entropy": progress::as_json(&report.anti_entropy),
     })
-}
-
-fn hex(key: PublicKey) -> String {
-    key.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -9,13 +9,13 @@ use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
-use bts_client::text::{parse_replacement, parse_template, parse_tuple};
+use bts_client::text::json::{field_value, replacement_of, template_of, tuple_of, tuple_values};
 use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Kind, Problem, Seconds, answer, field, list, of_field, of_tuple, parse};
+use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::authors;
 
@@ -98,10 +98,7 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         ttl,
         timeout,
     } = parse(&body)?;
-    let (space, tuple) = (
-        server.space(&space, timeout, ttl)?,
-        list(tuple, parse_tuple)?,
-    );
+    let (space, tuple) = (server.space(&space, timeout, ttl)?, tuple_of(tuple)?);
     check_not_sealed(&space).await?;
     space.out(tuple).await?;
     answer(json!({}))
@@ -115,7 +112,7 @@ async fn find(
 ) -> Answer {
     let Find { template, timeout } = parse(&body)?;
     let space = server.space(&space, timeout, None)?;
-    let query = list(template, parse_template)?.with_author();
+    let query = template_of(template)?.with_author();
     // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
     answer(match how {
         Search::Rd => found(&server, Some(space.rd(query).await?)),
@@ -138,10 +135,7 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
         timeout,
     } = parse(&body)?;
     let space = server.space(&space, timeout, ttl)?;
-    let (template, new) = (
-        list(template, parse_template)?,
-        list(tuple, parse_replacement)?,
-    );
+    let (template, new) = (template_of(template)?, replacement_of(tuple)?);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
     check_not_sealed(&space).await?;
@@ -160,7 +154,7 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
         taken,
     } = parse(&body)?;
     let space = server.space(&space, None, None)?;
-    let query = list(template, parse_template)?.with_author();
+    let query = template_of(template)?.with_author();
     let events = space
         .watch_with(query, WatchOptions { existing, taken })
         .await?;
@@ -182,7 +176,12 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
 async fn get_key(State(server): Shared, Path((space, key)): Path<(String, String)>) -> Answer {
     let key = server.space(&space, None, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
-    let show = |it: Authored<Field>| (of_field(it.value), authors::json(&server.client, it.author));
+    let show = |it: Authored<Field>| {
+        (
+            field_value(&it.value),
+            authors::json(&server.client, it.author),
+        )
+    };
     let (value, author) = current.value.map(show).unzip();
     answer(json!({ "value": value, "version": current.version, "author": author }))
 }
@@ -198,7 +197,10 @@ async fn set_key(
         ttl,
         timeout,
     } = parse(&body)?;
-    let (key, value) = (server.space(&space, timeout, ttl)?.key(&key), field(value)?);
+    let (key, value) = (
+        server.space(&space, timeout, ttl)?.key(&key),
+        field_of(value)?,
+    );
     let Some(version) = if_version else {
         return answer(json!({ "version": key.set(value).await? }));
     };
@@ -218,7 +220,7 @@ async fn delete_key(State(server): Shared, Path((space, key)): Path<(String, Str
 fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
     let show = |it: Authored<Tuple>| {
         (
-            of_tuple(&it.value),
+            tuple_values(&it.value),
             authors::json(&server.client, it.author),
         )
     };

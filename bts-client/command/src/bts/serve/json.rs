@@ -7,8 +7,9 @@ use axum::body::Bytes;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bts_client::tasks::TaskError;
-use bts_client::text::{ParseError, parse_tuple, show_tuple_as_json};
-use bts_client::{Effect, Error, Field, Tuple};
+use bts_client::text::ParseError;
+use bts_client::text::json::tuple_of;
+use bts_client::{Effect, Error, Field};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -31,24 +32,8 @@ pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
     parsed.map_err(|error| Kind::Invalid.because(format!("the body is invalid: {error}")))
 }
 
-/// Parses a tuple, template or replacement.
-pub(super) fn list<T>(
-    fields: Vec<Value>,
-    parse: fn(&str) -> Result<T, ParseError>,
-) -> Result<T, Problem> {
-    parse(&Value::Array(fields).to_string()).map_err(|error| Kind::Invalid.because(error))
-}
-
-pub(super) fn field(value: Value) -> Result<Field, Problem> {
-    Ok(list(vec![value], parse_tuple)?.0.swap_remove(0))
-}
-
-pub(super) fn of_tuple(tuple: &Tuple) -> Value {
-    serde_json::from_str(&show_tuple_as_json(tuple)).expect("it is JSON")
-}
-
-pub(super) fn of_field(field: Field) -> Value {
-    of_tuple(&Tuple(vec![field]))[0].take()
+pub(super) fn field_of(value: Value) -> Result<Field, Problem> {
+    Ok(tuple_of(vec![value])?.0.swap_remove(0))
 }
 
 #[derive(Clone, Copy, Deserialize)]
@@ -124,28 +109,30 @@ impl IntoResponse for Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let (kind, effect) = match error {
-            Error::NoQuorum { effect, .. } => (Kind::NoQuorum, effect),
-            Error::Timeout { effect, .. } => (Kind::Timeout, effect),
-            Error::Contended { .. } | Error::WaitedTooLong { .. } | Error::UploadStalled => {
-                (Kind::Timeout, Effect::None)
-            }
-            Error::Refused { .. } | Error::Permanent { .. } | Error::WriteProtected { .. } => {
-                (Kind::Refused, Effect::None)
-            }
-            Error::Excluded => (Kind::Refused, Effect::Possible),
-            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => {
-                (Kind::Invalid, Effect::None)
-            }
-            Error::Unreadable { .. } | Error::Undecodable { .. } => {
-                (Kind::Unreadable, Effect::None)
-            }
-            _ => (Kind::Failed, Effect::Possible),
+        let kind = match error {
+            Error::NoQuorum { .. } => Kind::NoQuorum,
+            Error::Timeout { .. }
+            | Error::Contended { .. }
+            | Error::WaitedTooLong { .. }
+            | Error::UploadStalled => Kind::Timeout,
+            Error::Refused { .. }
+            | Error::Permanent { .. }
+            | Error::WriteProtected { .. }
+            | Error::Excluded => Kind::Refused,
+            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Kind::Invalid,
+            Error::Unreadable { .. } | Error::Undecodable { .. } => Kind::Unreadable,
+            _ => Kind::Failed,
         };
         Self {
-            may_take_effect: effect == Effect::Possible,
+            may_take_effect: error.effect() == Effect::Possible,
             ..kind.because(error)
         }
+    }
+}
+
+impl From<ParseError> for Problem {
+    fn from(error: ParseError) -> Self {
+        Kind::Invalid.because(error)
     }
 }
 

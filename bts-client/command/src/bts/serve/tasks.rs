@@ -15,10 +15,11 @@ use axum::response::IntoResponse;
 use axum::routing::post;
 use bts_client::Field;
 use bts_client::tasks::{Claim, ResultClaim, TaskError, Tasks};
+use bts_client::text::json::field_value;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Kind, Problem, Seconds, answer, field, of_field, parse};
+use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::loopback::random_text;
 
@@ -107,7 +108,7 @@ async fn push(State(server): Shared, Path((space, queue)): Path<Names>, body: By
     } = parse(&body)?;
     let queue: Queue = server.space(&space, timeout, None)?.tasks(&queue);
     let options = bts_client::tasks::Push::default().after(after);
-    answer(json!({ "id": queue.push_with(field(task)?, options).await? }))
+    answer(json!({ "id": queue.push_with(field_of(task)?, options).await? }))
 }
 
 async fn close(State(server): Shared, Path((space, queue)): Path<Names>) -> Answer {
@@ -135,7 +136,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     let Some(claim) = within(timeout, next).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
-    let shown = json!({ "id": claim.id(), "task": of_field(claim.task().clone()) });
+    let shown = json!({ "id": claim.id(), "task": field_value(claim.task()) });
     server.claims.lend(Held::Task(claim), lease, shown)
 }
 
@@ -145,9 +146,9 @@ async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
     let Some((finished, claim)) = within(timeout, queue.claim_result()).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
-    let mut shown = json!({ "id": finished.id, "task": of_field(finished.task) });
+    let mut shown = json!({ "id": finished.id, "task": field_value(&finished.task) });
     match finished.result {
-        Ok(result) => shown["result"] = of_field(result),
+        Ok(result) => shown["result"] = field_value(&result),
         Err(failed) => shown["error"] = failed.to_string().into(),
     }
     server.claims.lend(Held::Result(claim), lease, shown)
@@ -160,7 +161,7 @@ async fn renew(State(server): Shared, Path(claim): Path<String>) -> Answer {
 }
 
 async fn deliver(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let result = field(parse::<Deliver>(&body)?.result)?;
+    let result = field_of(parse::<Deliver>(&body)?.result)?;
     let claim = server.claims.remove(claim, Held::task)?;
     complete(async move { claim.deliver(&result).await }).await
 }
