@@ -27,7 +27,7 @@ use bts_core::hash::Digest;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_core::reconfiguration::{InvalidChange, Reply, Request};
 use bts_core::verified::Verifier;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::FileError;
 use bts_link::{LinkError, LocalIdentity, Poller};
 use tokio::sync::mpsc;
@@ -226,7 +226,7 @@ impl Operator {
         if !self.identity.has_authority() && change.policy.clients == Allow::All {
             return Err(AdminError::ClientsNotListed);
         }
-        let is_new = |member: &&Member| self.cluster.members().all(|(_, old)| old != *member);
+        let is_new = |member: &&ReplicaInfo| self.cluster.members().all(|(_, old)| old != *member);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
         let identity = self.identity.clone().also_trusting(&next);
         let all = next.configuration().size().promise_quorum();
@@ -271,7 +271,7 @@ impl Operator {
     /// Repeats a request until `needed` replicas give the expected reply, or one proves that the configuration has ended.
     async fn poll(
         &mut self,
-        (identity, members): (&LocalIdentity, &[Member]),
+        (identity, members): (&LocalIdentity, &[ReplicaInfo]),
         request: Request,
         timeout: Duration,
         (needed, is_expected): (usize, impl Fn(&Reply) -> bool),

@@ -100,7 +100,7 @@ impl<M: Mode> Space<M> {
             if size > self.size_limit {
                 let reason =
                     "the large tuples together exceed the size limit: read them as a stream".into();
-                return Err(Error::Undecodable {
+                return Err(Error::Unreadable {
                     author: next.author,
                     reason,
                 });
@@ -144,7 +144,7 @@ impl<M: Mode> Space<M> {
         Ok(count)
     }
 
-    /// Removes the matching tuples that cause [`Error::Undecodable`], and returns their number. Leaves tuples that only exceed
+    /// Removes the matching tuples that cause [`Error::Unreadable`], and returns their number. Leaves tuples that only exceed
     /// the size limit. This reads all matching tuples.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         let (template, mut removed) = (query.template(), 0);
@@ -156,7 +156,7 @@ impl<M: Mode> Space<M> {
             }
             match self.decode(found, &template).await {
                 Ok(_) | Err(Error::BadValue { .. }) => {}
-                Err(Error::Undecodable { .. }) => {
+                Err(Error::Unreadable { .. }) => {
                     self.check_member().await?;
                     removed += u64::from(self.compare_and_swap(&id, hash, None).await?.is_some());
                 }
@@ -204,12 +204,12 @@ impl<M: Mode> Space<M> {
     }
 
     /// Returns any match that the client can decode.
-    pub(crate) async fn first_decodable(
+    pub(crate) async fn first_readable(
         &self,
         template: Template,
     ) -> Result<Option<FoundEntry>, Error> {
         let all = self.list_and_decode(template);
-        pin!(all.filter(|found| ready(!matches!(found, Err(Error::Undecodable { .. })))))
+        pin!(all.filter(|found| ready(!matches!(found, Err(Error::Unreadable { .. })))))
             .try_next()
             .await
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
 use bts_core::ids::{PublicKey, ReplicaId, Session};
 use bts_core::limits::CANDIDATES_MAX;
-use bts_core::message::{Refused, Report};
+use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
 use bts_link::Traffic;
 use bts_link::cluster::Cluster;
@@ -78,7 +78,7 @@ pub struct ReplicaStatus {
     /// The state of the connection to it.
     pub link: LinkState,
     /// The replica's report about itself, if it answered. A faulty replica may lie.
-    pub report: Option<Report>,
+    pub report: Option<StatusReport>,
     /// How long the client waited for the report.
     pub latency: Option<Duration>,
 }
@@ -210,18 +210,19 @@ impl Client {
             Ended::Forked(forked) => return Err(forked.into()),
             Ended::Outcome(_) | Ended::Expired { .. } => BTreeMap::new(),
         };
-        let status = |((replica, member), link): ((ReplicaId, &bts_link::cluster::Member), _)| {
-            let (report, latency) = reports.remove(&replica).unzip();
-            ReplicaStatus {
-                replica,
-                name: member.name.clone(),
-                address: member.address.clone(),
-                key: member.key,
-                link,
-                report,
-                latency: latency.map(|it| Duration::from_micros(it.as_micros())),
-            }
-        };
+        let status =
+            |((replica, member), link): ((ReplicaId, &bts_link::cluster::ReplicaInfo), _)| {
+                let (report, latency) = reports.remove(&replica).unzip();
+                ReplicaStatus {
+                    replica,
+                    name: member.name.clone(),
+                    address: member.address.clone(),
+                    key: member.key,
+                    link,
+                    report,
+                    latency: latency.map(|it| Duration::from_micros(it.as_micros())),
+                }
+            };
         Ok(self
             .cluster()
             .members()
@@ -335,7 +336,7 @@ fn error_of_outcome(outcome: Outcome) -> Error {
     match outcome {
         Outcome::Refused(Refused::SessionEnded) => Error::SessionEnded,
         Outcome::Refused(Refused::Excluded) => Error::Excluded,
-        Outcome::Refused(refused @ (Refused::IllFormed(_) | Refused::Forged(_))) => {
+        Outcome::Refused(refused @ (Refused::Malformed(_) | Refused::Forged(_))) => {
             Error::Malformed(printable(&refused.to_string()))
         }
         // Other refusals are temporary, so they never end an operation.

@@ -107,20 +107,20 @@ impl Config {
         Ok(config)
     }
 
-    /// Sets a deadline for every operation, as [`Space::with_deadline`] does. `None` removes all deadlines, as
-    /// [`Space::without_deadline`] does.
+    /// Sets a deadline for every operation, as [`Space::with_timeout`] does. `None` removes all deadlines, as
+    /// [`Space::without_timeout`] does.
     ///
-    /// [`Space::with_deadline`]: crate::Space::with_deadline
-    /// [`Space::without_deadline`]: crate::Space::without_deadline
+    /// [`Space::with_timeout`]: crate::Space::with_timeout
+    /// [`Space::without_timeout`]: crate::Space::without_timeout
     #[must_use]
-    pub fn with_deadline(mut self, deadline: Option<Duration>) -> Self {
+    pub fn with_timeout(mut self, deadline: Option<Duration>) -> Self {
         self.timeout = deadline.map_or(Timeout::Never, Timeout::Total);
         self
     }
 
     /// Sets how long [`Client::connect`](crate::Client::connect) may take.
     #[must_use]
-    pub fn with_connect_deadline(mut self, deadline: Duration) -> Self {
+    pub fn with_connect_timeout(mut self, deadline: Duration) -> Self {
         self.connect_timeout = deadline;
         self
     }

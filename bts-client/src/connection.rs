@@ -8,7 +8,7 @@ use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{
     Closer, FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, MemberDialer,
 };
@@ -99,7 +99,7 @@ pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<MemberDialer>, LinkEr
 /// One replica, and what is needed to reach it.
 struct Connection {
     replica: ReplicaId,
-    member: Member,
+    member: ReplicaInfo,
     hello: Hello,
     dialer: Arc<MemberDialer>,
     connections: Arc<ConnectionTable>,
@@ -187,7 +187,7 @@ impl Connection {
                     "it uses version {other} of the protocol, and this client version {PROTOCOL_VERSION}"
                 )),
             },
-            Ok(HelloReply::Refused(reason) | HelloReply::LogRejected(reason)) => {
+            Ok(HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
             Ok(HelloReply::Changing) => Err(LinkState::Unreachable(

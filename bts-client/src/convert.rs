@@ -17,7 +17,7 @@ pub(crate) fn read<Q: Query>(found: FoundEntry) -> Result<Q::Found, Error> {
 }
 
 pub(crate) fn read_tuple<Q: Query>(tuple: &Tuple, author: PublicKey) -> Result<Q::Found, Error> {
-    Q::read(tuple.clone(), author).map_err(|source| Error::Unreadable {
+    Q::read(tuple.clone(), author).map_err(|source| Error::WrongType {
         tuple: tuple.clone(),
         source,
     })

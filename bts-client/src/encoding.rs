@@ -39,9 +39,9 @@ impl<M: Mode> Space<M> {
         while let Some(found) = self.find(self.encode_template(&template)?, wait).await? {
             match self.decode(found, &template).await {
                 Ok(None) => {}
-                Err(error @ (Error::Undecodable { .. } | Error::BadValue { .. })) => {
+                Err(error @ (Error::Unreadable { .. } | Error::BadValue { .. })) => {
                     // Otherwise one malicious tuple could hide all others.
-                    return Box::pin(self.first_decodable(template))
+                    return Box::pin(self.first_readable(template))
                         .await?
                         .ok_or(error)
                         .map(Some);
@@ -114,11 +114,11 @@ impl<M: Mode> Space<M> {
         if self.encoding.leaves_unchanged(&stored) {
             return Ok(Some(stored));
         }
-        let undecodable = |reason| Error::Undecodable { author, reason };
+        let unreadable = |reason| Error::Unreadable { author, reason };
         let mut tuple = stored.clone();
         if let Err(reason) = Box::pin(self.download(&mut tuple.0)).await? {
             return match self.find(stored.into(), false).await? {
-                Some(_) => Err(undecodable(reason)),
+                Some(_) => Err(unreadable(reason)),
                 None => Ok(None),
             };
         }
@@ -128,7 +128,7 @@ impl<M: Mode> Space<M> {
             }
             tuple = keyring
                 .open(&self.name, tuple, author)
-                .map_err(undecodable)?;
+                .map_err(unreadable)?;
         }
         // Replicas cannot check hidden fields, or those in pieces.
         match template.matches(&tuple) {

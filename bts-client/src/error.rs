@@ -75,7 +75,7 @@ pub enum Error {
     /// A matching tuple does not have the type that the program expects. The tuple stays in the space, even if the operation was
     /// to take it.
     #[error("the matching tuple does not have the expected type: {source}")]
-    Unreadable {
+    WrongType {
         tuple: Tuple,
         /// Why the tuple cannot be converted.
         source: FromTupleError,
@@ -83,13 +83,13 @@ pub enum Error {
     /// A matching tuple lacks pieces of a large value, exceeds the size limit, or was not sealed by a member. The tuple stays in
     /// the space. [`Space::purge`](crate::Space::purge) removes it, unless it is only too large.
     #[error("cannot read a tuple of the client {author}: {reason}; the tuple stays in the space")]
-    Undecodable { author: PublicKey, reason: String },
+    Unreadable { author: PublicKey, reason: String },
     /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
     #[error("the upload of a large value stalled, so the replicas removed its pieces: try again")]
     UploadStalled,
     /// The key of a sealed space cannot be created or used.
     #[error(transparent)]
-    SpaceKey(#[from] SpaceKeyError),
+    SealingKey(#[from] SealingKeyError),
     /// A value cannot be stored, or a stored value does not have the type that the program expects.
     #[error("bad value for {name}: {reason}")]
     BadValue { name: String, reason: String },
@@ -132,10 +132,10 @@ impl Error {
             Self::Refused { .. }
             | Self::Malformed(_)
             | Self::NotATuple(_)
+            | Self::WrongType { .. }
             | Self::Unreadable { .. }
-            | Self::Undecodable { .. }
             | Self::UploadStalled
-            | Self::SpaceKey(_)
+            | Self::SealingKey(_)
             | Self::BadValue { .. }
             | Self::Permanent { .. }
             | Self::WriteProtected { .. }
@@ -152,7 +152,7 @@ impl Error {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum SpaceKeyError {
+pub enum SealingKeyError {
     /// The founder has not created a key.
     #[error(
         "the client {founder} has created no key for the space {space}: check the founder and the space"

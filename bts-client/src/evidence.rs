@@ -32,7 +32,7 @@ use crate::error::{Effect, Error};
 
 /// Verified evidence that a replica has lied. It is displayed as one sentence.
 #[derive(Clone, Debug)]
-pub struct Proof {
+pub struct VerifiedEvidence {
     replica: String,
     equivocation: Equivocation,
     evidence: Evidence,
@@ -72,7 +72,7 @@ impl Client {
     /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
     ///
     /// Replicas keep evidence only until they restart, or until the cluster changes. Fails if no replica answers.
-    pub async fn evidence(&self, within: Duration) -> Result<Vec<Proof>, Error> {
+    pub async fn evidence(&self, within: Duration) -> Result<Vec<VerifiedEvidence>, Error> {
         let reports = self
             .inspect(within)
             .await?
@@ -88,13 +88,13 @@ impl Client {
             }));
         }
         let all = reports.into_iter().flat_map(|report| report.evidence);
-        let valid = all.filter_map(|evidence| Proof::verify(evidence, &cluster, 0).ok());
+        let valid = all.filter_map(|evidence| VerifiedEvidence::verify(evidence, &cluster, 0).ok());
         let by_key: BTreeMap<_, _> = valid.map(|proof| (proof.key(), proof)).collect();
         Ok(by_key.into_values().collect())
     }
 }
 
-impl Proof {
+impl VerifiedEvidence {
     /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Comments are not verified, and are ignored.
     pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, ProofError> {
         let lines = (1..).zip(text.lines().map(str::trim));
@@ -144,7 +144,7 @@ impl Proof {
         self.evidence
             .statements
             .each_ref()
-            .map(|it| it.seal.signature)
+            .map(|it| it.signature.of_root)
     }
 
     fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, ProofError> {
@@ -161,7 +161,7 @@ impl Proof {
     }
 }
 
-impl fmt::Display for Proof {
+impl fmt::Display for VerifiedEvidence {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,

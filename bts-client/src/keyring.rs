@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
-use crate::error::{Error, SpaceKeyError};
+use crate::error::{Error, SealingKeyError};
 use crate::template::Template;
 use crate::tuple::Tuple;
 
@@ -99,7 +99,7 @@ impl Keyring {
     }
 
     /// Checks that this client has the latest key.
-    pub(crate) fn check_member(&self) -> Result<(), SpaceKeyError> {
+    pub(crate) fn check_member(&self) -> Result<(), SealingKeyError> {
         self.of_member().map(drop)
     }
 
@@ -131,10 +131,10 @@ impl Keyring {
         &self,
         layout: &[Protection],
         members: &[PublicKey],
-    ) -> Result<Vec<u8>, SpaceKeyError> {
+    ) -> Result<Vec<u8>, SealingKeyError> {
         let mut state = self.state().clone();
         if !state.members.is_empty() {
-            return Err(SpaceKeyError::AlreadyCreated {
+            return Err(SealingKeyError::AlreadyCreated {
                 space: self.space.to_string(),
             });
         }
@@ -148,10 +148,10 @@ impl Keyring {
         &self,
         add: &[PublicKey],
         remove: &[PublicKey],
-    ) -> Result<Vec<u8>, SpaceKeyError> {
+    ) -> Result<Vec<u8>, SealingKeyError> {
         let mut state = self.of_member()?;
         if remove.contains(&self.public_key()) {
-            return Err(SpaceKeyError::RemovesItself);
+            return Err(SealingKeyError::RemovesItself);
         }
         state.members.extend(add);
         state.members.retain(|member| !remove.contains(member));
@@ -194,21 +194,24 @@ impl Keyring {
             })
     }
 
-    fn of_member(&self) -> Result<State, SpaceKeyError> {
+    fn of_member(&self) -> Result<State, SealingKeyError> {
         let (state, space, founder) = (self.state().clone(), self.space.to_string(), self.founder);
         match (state.is_member, state.members.is_empty()) {
             (true, _) => Ok(state),
-            (false, true) => Err(SpaceKeyError::NotCreated { space, founder }),
-            (false, false) => Err(SpaceKeyError::NotAMember { space }),
+            (false, true) => Err(SealingKeyError::NotCreated { space, founder }),
+            (false, false) => Err(SealingKeyError::NotAMember { space }),
         }
     }
 
     /// Returns a signed record with a new key for the members in `state`.
-    fn record(&self, state: State) -> Result<Vec<u8>, SpaceKeyError> {
+    fn record(&self, state: State) -> Result<Vec<u8>, SealingKeyError> {
         let key: SymmetricKey = rand::random();
         let wrap = |member: &PublicKey| {
             let wrap = encrypt_for(member, &state.last, &key);
-            Ok((*member, wrap.ok_or(SpaceKeyError::InvalidMember(*member))?))
+            Ok((
+                *member,
+                wrap.ok_or(SealingKeyError::InvalidMember(*member))?,
+            ))
         };
         let mut record = codec::encode(&Record {
             previous: state.last,
@@ -313,7 +316,7 @@ mod tests {
     }
 
     /// Appends a value to the log. Returns whether it is a valid record.
-    fn append(all: &[Keyring; 3], value: Result<Vec<u8>, SpaceKeyError>) -> bool {
+    fn append(all: &[Keyring; 3], value: Result<Vec<u8>, SealingKeyError>) -> bool {
         let value = value.expect("a record");
         all.each_ref().map(|it| it.apply(it.next_index(), &value)) == [true; 3]
     }

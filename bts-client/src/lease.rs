@@ -231,7 +231,7 @@ impl Held {
                 .held_until()
                 .checked_sub(uptime())
                 .ok_or(Error::LeaseLost)?;
-            let renewed = self.write_next(&self.space.with_deadline(left)).await;
+            let renewed = self.write_next(&self.space.with_timeout(left)).await;
             if !matches!(renewed, Ok(true)) {
                 // The holder must learn of the loss first, because logging may block.
                 drop(held_until);
@@ -244,7 +244,7 @@ impl Held {
             held_until.send_replace(self.held_until());
         };
         let last = last.or_else(|| key::tombstone(&self.id, &self.tuple).map(Into::into));
-        let space = self.space.with_deadline(self.ttl);
+        let space = self.space.with_timeout(self.ttl);
         let released = space.compare_and_swap(&self.id, self.hash, last).await?;
         released.map(drop).ok_or(Error::LeaseLost)
     }

@@ -68,7 +68,7 @@ mod watch;
 
 pub use access::Access;
 pub use bts_core::ids::{BadSpaceName, EntryId, PublicKey, ReplicaId, SpaceName};
-pub use bts_core::message::{AntiEntropyProgress, Blocked, Report};
+pub use bts_core::message::{AntiEntropyProgress, Blocked, StatusReport};
 pub use bts_link::Traffic;
 pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};

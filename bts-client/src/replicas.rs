@@ -164,7 +164,7 @@ mod tests {
     use std::time::Duration;
 
     use bts_certs::{Authority, Subject, Validity};
-    use bts_core::configuration::{Member, Policy};
+    use bts_core::configuration::{Policy, ReplicaInfo};
     use bts_core::ids::{ClusterId, PublicKey};
     use tokio::time::timeout;
 
@@ -176,7 +176,7 @@ mod tests {
             let subject = Subject::replica(index, &["127.0.0.1"]).expect("a name");
             let local = authority.member(&subject, Validity::days(1));
             let identity = local.expect("a certificate").identity().clone();
-            Member {
+            ReplicaInfo {
                 name: identity.name,
                 address: format!("127.0.0.1:{}", 7400 + index),
                 key: PublicKey(identity.key),

@@ -10,11 +10,11 @@
 //! # let (alice, bob) = (connect("alice").await?, connect("bob").await?);
 //! // Alice creates the key, and shares it with Bob.
 //! let space = alice.space("payroll")?;
-//! let key = space.create_key(&[Open, Matchable, Secret], &[bob.public_key()]).await?;
+//! let key = space.create_sealing_key(&[Open, Matchable, Secret], &[bob.public_key()]).await?;
 //! space.sealed(&key).out(("salary", "carol", 5200)).await?;
 //!
 //! // Bob needs only Alice's public key.
-//! let key = bob.space("payroll")?.open_key(alice.public_key()).await?;
+//! let key = bob.space("payroll")?.load_sealing_key(alice.public_key()).await?;
 //! let payroll = bob.space("payroll")?.sealed(&key);
 //! let (_, _, amount) = payroll.rd(template!["salary", "carol", ?u64]).await?;
 //! assert_eq!(amount, 5200);
@@ -35,7 +35,7 @@ use data_encoding::HEXLOWER;
 use crate::access::WriteOptions;
 pub use crate::cipher::Protection;
 use crate::error::Error;
-pub use crate::error::SpaceKeyError;
+pub use crate::error::SealingKeyError;
 use crate::keyring::Keyring;
 use crate::keys::Log;
 use crate::reference::bytes_of;
@@ -51,7 +51,7 @@ pub(crate) const KEY_LOG: &str = "bts-space-key/";
 ///
 /// The key is stored in its space, encrypted for the certificate of each member. So members need no files besides their own.
 #[derive(Clone, Debug)]
-pub struct SpaceKey {
+pub struct SealingKey {
     space: Space,
     keyring: Arc<Keyring>,
 }
@@ -60,11 +60,11 @@ impl Space {
     /// Creates a key for this space, and shares it with these members. This client is the *founder* of the key, and a member too.
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
-    pub async fn create_key(
+    pub async fn create_sealing_key(
         &self,
         layout: &[Protection],
         members: &[PublicKey],
-    ) -> Result<SpaceKey, Error> {
+    ) -> Result<SealingKey, Error> {
         let key = self.key_of(self.shared.public_key());
         key.append(|keyring| keyring.first_record(layout, members))
             .await?;
@@ -77,7 +77,7 @@ impl Space {
     /// Returns the key that this founder has created for the space. Fails unless this client is a member.
     ///
     /// Any client can create a key, and make you a member. So get the founder's public key from a source that you trust.
-    pub async fn open_key(&self, founder: PublicKey) -> Result<SpaceKey, Error> {
+    pub async fn load_sealing_key(&self, founder: PublicKey) -> Result<SealingKey, Error> {
         let key = self.key_of(founder);
         self.update_keyring(&key.keyring).await?;
         key.keyring.check_member()?;
@@ -91,28 +91,28 @@ impl Space {
     }
 
     /// Returns a handle that seals the tuples that it writes, and opens those that it reads.
-    pub fn sealed(&self, key: &SpaceKey) -> Space<Sealed> {
+    pub fn sealed(&self, key: &SealingKey) -> Space<Sealed> {
         self.with_encoding(Encoding::Sealed(Arc::clone(&key.keyring)))
     }
 
-    fn key_of(&self, founder: PublicKey) -> SpaceKey {
+    fn key_of(&self, founder: PublicKey) -> SealingKey {
         let config = &self.shared.config;
         let own = config.identity.signing_key().clone();
         let keyring = Keyring::new(config.cluster.id(), self.name.clone(), founder, own);
-        SpaceKey {
+        SealingKey {
             space: self.clone(),
             keyring: Arc::new(keyring),
         }
     }
 }
 
-impl SpaceKey {
+impl SealingKey {
     /// Replaces the key by a new one, and adds and removes members. Every member may do this. All writes that begin afterwards use
     /// the new key. New members can also read the existing tuples.
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
         let members = self.members().await?;
         if let Some(unknown) = remove.iter().find(|it| !members.contains(it)) {
-            return Err(SpaceKeyError::UnknownMember(*unknown).into());
+            return Err(SealingKeyError::UnknownMember(*unknown).into());
         }
         self.append(|keyring| keyring.next_record(add, remove))
             .await
@@ -132,7 +132,7 @@ impl SpaceKey {
     /// Appends records until one is valid. A record is invalid if that of another member comes first.
     async fn append(
         &self,
-        record: impl Fn(&Keyring) -> Result<Vec<u8>, SpaceKeyError>,
+        record: impl Fn(&Keyring) -> Result<Vec<u8>, SealingKeyError>,
     ) -> Result<(), Error> {
         // Uses a private keyring, because another operation could apply the record to the shared one first.
         let own = self.space.key_of(self.keyring.founder).keyring;

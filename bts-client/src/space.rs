@@ -46,8 +46,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// **Waiting.** [`rd`](Self::rd), [`take`](Self::take) and [`swap`](Self::swap) wait for a match for as long as it takes. They
 /// end with [`Error::NoQuorum`] if too few replicas can be reached for 30 seconds. Every other operation that is not done within
-/// 30 seconds ends with [`Error::NoQuorum`] or [`Error::Timeout`]. The client's settings can change this time. [`with_deadline`]
-/// also limits the wait for a match, and [`without_deadline`] removes all limits.
+/// 30 seconds ends with [`Error::NoQuorum`] or [`Error::Timeout`]. The client's settings can change this time. [`with_timeout`]
+/// also limits the wait for a match, and [`without_timeout`] removes all limits.
 ///
 /// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
 /// Templates then match these fields only by type, and the deadline applies to each piece.
@@ -55,8 +55,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still wins a tuple,
 /// the client writes the tuple again, for which it needs the right to insert.
 ///
-/// [`with_deadline`]: Self::with_deadline
-/// [`without_deadline`]: Self::without_deadline
+/// [`with_timeout`]: Self::with_timeout
+/// [`without_timeout`]: Self::without_timeout
 #[derive(Clone, Debug)]
 pub struct Space<M: Mode = Plain> {
     pub(crate) shared: Arc<Shared>,
@@ -113,7 +113,7 @@ impl Client {
 impl<M: Mode> Space<M> {
     /// Returns the same space with a deadline for each operation. The deadline also limits the wait for a match.
     #[must_use]
-    pub fn with_deadline(&self, deadline: Duration) -> Self {
+    pub fn with_timeout(&self, deadline: Duration) -> Self {
         Self {
             timeout: Timeout::Total(deadline),
             ..self.clone()
@@ -123,7 +123,7 @@ impl<M: Mode> Space<M> {
     /// Returns the same space without any deadline. Operations then go on even if no quorum can be
     /// reached.
     #[must_use]
-    pub fn without_deadline(&self) -> Self {
+    pub fn without_timeout(&self) -> Self {
         Self {
             timeout: Timeout::Never,
             ..self.clone()

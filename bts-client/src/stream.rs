@@ -10,7 +10,7 @@ use crate::error::Error;
 
 /// A [`Stream`] of items or errors. Drop it to end the operation.
 ///
-/// The stream continues after [`Error::Unreadable`], [`Error::Undecodable`] and [`Error::BadValue`], which concern only one item. So a client that
+/// The stream continues after [`Error::WrongType`], [`Error::Unreadable`] and [`Error::BadValue`], which concern only one item. So a client that
 /// writes a value of another type cannot stop the readers. The stream ends after any other error.
 #[must_use = "a stream does nothing unless it is read"]
 pub struct ResultStream<T>(Option<BoxStream<'static, Result<T, Error>>>);
@@ -38,8 +38,8 @@ impl<T> Stream for ResultStream<T> {
             item,
             Some(
                 Ok(_)
-                    | Err(Error::Unreadable { .. }
-                        | Error::Undecodable { .. }
+                    | Err(Error::WrongType { .. }
+                        | Error::Unreadable { .. }
                         | Error::BadValue { .. })
             )
         ) {

@@ -226,7 +226,7 @@ impl<M: Mode> Space<M> {
         let space = self.clone();
         self.finish_in_background(async move {
             let won = space
-                .without_deadline()
+                .without_timeout()
                 .compare_and_swap(&found.id, found.hash, None)
                 .await?;
             Ok(won.map(|_| Taken::new(space, found)))
@@ -291,7 +291,7 @@ impl<M: Mode> Taken<M> {
         let FoundEntry {
             tuple, attributes, ..
         } = self.found.take().expect(PRESENT);
-        let (space, undelivered) = (self.space.without_deadline(), self.undelivered.clone());
+        let (space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());
         async move {
             let written = space.encode_and_write(NewTuple { tuple, attributes }).await;
             drop(undelivered);

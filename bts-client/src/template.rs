@@ -130,9 +130,9 @@ impl<T> TypedTemplate<T> {
     }
 
     /// Selects another type for the matches. If a matching tuple does not have this type, the operation ends with
-    /// [`Error::Unreadable`], and the tuple stays in the space.
+    /// [`Error::WrongType`], and the tuple stays in the space.
     ///
-    /// [`Error::Unreadable`]: crate::Error::Unreadable
+    /// [`Error::WrongType`]: crate::Error::WrongType
     ///
     /// ```
     /// use bts_client::template;

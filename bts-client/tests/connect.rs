@@ -10,7 +10,7 @@ use bts_core::configuration::Policy;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{LinkLimits, Listener, replica_name};
 
 /// How a listener behaves.
@@ -69,7 +69,7 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
         Behavior::Silent,
         Behavior::Accepts,
     ];
-    let config = cluster(behaviors).with_connect_deadline(DEADLINE);
+    let config = cluster(behaviors).with_connect_timeout(DEADLINE);
     let Err(ConnectError::NoQuorum(answers)) = Client::connect(config).await else {
         panic!("two of four are no quorum");
     };
@@ -184,7 +184,7 @@ fn cluster(behaviors: [Behavior; 4]) -> Config {
 /// Starts the listeners. The client's certificate comes from the authority of the replicas, or from `foreign`.
 fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
-    let members: Vec<Member> = (0..)
+    let members: Vec<ReplicaInfo> = (0..)
         .zip(behaviors)
         .map(|(i, behavior)| listen(i, behavior, &authority))
         .collect();
@@ -201,10 +201,10 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
     );
     Config::new(cluster.expect("a cluster"), alice.expect("an identity"))
         .expect("a client")
-        .with_connect_deadline(TIMEOUT)
+        .with_connect_timeout(TIMEOUT)
 }
 
-fn listen(index: u16, behavior: Behavior, authority: &Authority) -> Member {
+fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo {
     let subject = Subject::replica(index.into(), &["127.0.0.1"]).expect("a good name");
     let own = authority
         .member(&subject, Validity::days(1))
@@ -233,7 +233,7 @@ fn listen(index: u16, behavior: Behavior, authority: &Authority) -> Member {
             }
         });
     }
-    Member {
+    ReplicaInfo {
         name: replica_name(index.into()),
         address,
         key: PublicKey(own.identity().key),

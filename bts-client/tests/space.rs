@@ -144,7 +144,7 @@ async fn space_swap_replaces_in_one_step() {
 async fn space_blocked_take_gets_a_later_tuple() {
     let cluster = Cluster::start();
     let (alice, bob) = (cluster.client("alice").await, cluster.client("bob").await);
-    let waiting = alice.space("jobs").expect("a good name").without_deadline();
+    let waiting = alice.space("jobs").expect("a good name").without_timeout();
     let taker = tokio::spawn(async move { waiting.take(template!["task", ?u64]).await });
     let reading = bob.space("jobs").expect("a good name");
     let reader = tokio::spawn(async move { reading.rd(template!["news", ?String]).await });
@@ -166,7 +166,7 @@ async fn space_deadline_error_lists_the_replicas_that_answered() {
     let cluster = Cluster::start();
     let client = cluster.client("alice").await;
     let jobs = client.space("jobs").expect("a good name");
-    let jobs = jobs.with_deadline(Duration::from_secs(2));
+    let jobs = jobs.with_timeout(Duration::from_secs(2));
     let began = Instant::now();
     let Err(Error::Timeout {
         answers, effect, ..
@@ -235,7 +235,7 @@ async fn space_survives_one_crash_and_reports_two() {
     );
 
     cluster.stop(3);
-    let jobs = jobs.with_deadline(Duration::from_secs(2));
+    let jobs = jobs.with_timeout(Duration::from_secs(2));
     let Err(Error::NoQuorum { answers, effect }) = jobs.out(("task", 3u64)).await else {
         panic!("two of four are no quorum");
     };
@@ -394,7 +394,7 @@ async fn space_rd_all_and_tuples_of_any_type() {
     let listed = things.rd_all(&template).await.expect("a quorum");
     assert_eq!(listed.into_iter().collect::<BTreeSet<_>>(), written);
     let wrong = things.take(template!["c"].of::<(u64,)>()).await;
-    assert!(matches!(wrong, Err(Error::Unreadable { tuple, .. }) if tuple.arity() == 1));
+    assert!(matches!(wrong, Err(Error::WrongType { tuple, .. }) if tuple.arity() == 1));
     let still = things.inp(template![?String]).await.expect("a quorum");
     assert_eq!(still, Some(("c".into(),)), "what nobody could read stays");
     assert!(matches!(

@@ -327,9 +327,7 @@ async fn tasks_operations_time_out_without_a_quorum() {
     let id = queue.push(1).await.expect("a quorum");
     cluster.stop(0);
     cluster.stop(1);
-    let queue: Tasks<u64, u64> = space
-        .with_deadline(Duration::from_millis(200))
-        .tasks("jobs");
+    let queue: Tasks<u64, u64> = space.with_timeout(Duration::from_millis(200)).tasks("jobs");
     let operations = async {
         assert!(matches!(queue.push(2).await, Err(TaskError::Space(_))));
         assert!(matches!(queue.list().await, Err(TaskError::Space(_))));

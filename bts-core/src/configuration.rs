@@ -193,7 +193,7 @@ pub enum ConfigurationError {
 
 /// A replica: its name, address and key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Member {
+pub struct ReplicaInfo {
     /// The name in its certificate. Peers check it when they connect.
     pub name: String,
     /// Its address, `host:port`. The host is an IP address or a DNS name.

@@ -8,19 +8,21 @@ use serde::{Deserialize, Serialize};
 
 pub use crate::configuration::Attributes;
 use crate::configuration::Policy;
-use crate::consensus::certificate::{Certificate, CertificateKind, ValidCertificate, VoteKind};
+use crate::consensus::certificate::{
+    CertificateKind, QuorumCertificate, ValidQuorumCertificate, VoteKind,
+};
 use crate::consensus::promise::ValidPromise;
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, Session, TakeHash, TakeNumber};
-use crate::invalid::{IllFormed, InvalidMessage};
+use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
 use crate::{codec, key};
 
 impl Attributes {
-    fn check(&self) -> Result<(), IllFormed> {
+    fn check(&self) -> Result<(), Malformed> {
         let lists = [&self.read, &self.take];
         match lists
             .into_iter()
@@ -28,7 +30,7 @@ impl Attributes {
             .all(|keys| keys.len() <= ACCESS_KEYS_MAX)
         {
             true => Ok(()),
-            false => Err(IllFormed::AccessTooLong),
+            false => Err(Malformed::AccessTooLong),
         }
     }
 }
@@ -68,15 +70,15 @@ pub struct EntryPayload {
 
 impl EntryPayload {
     /// Checks the version, the signer and the limits. The result does not depend on the configuration.
-    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), IllFormed> {
+    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.id.version() != 0 {
-            return Err(IllFormed::NotTheFirstVersion(self.id.version()));
+            return Err(Malformed::NotTheFirstVersion(self.id.version()));
         }
         if self.id.origin() != signer {
-            return Err(IllFormed::ForeignSigner);
+            return Err(Malformed::ForeignSigner);
         }
         if self.id.is_key() {
-            return Err(IllFormed::TupleAmongKeys);
+            return Err(Malformed::TupleAmongKeys);
         }
         check_body(&self.tuple, self.attributes.as_ref())
     }
@@ -107,10 +109,10 @@ pub struct EndPayload {
 }
 
 impl EndPayload {
-    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), IllFormed> {
+    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         match self.key == *signer {
             true => Ok(()),
-            false => Err(IllFormed::ForeignSigner),
+            false => Err(Malformed::ForeignSigner),
         }
     }
 
@@ -158,22 +160,22 @@ impl TakePayload {
     }
 
     /// Checks the signer and the limits on the replacement. The result does not depend on the configuration.
-    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), IllFormed> {
+    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.client != *signer {
-            return Err(IllFormed::ForeignSigner);
+            return Err(Malformed::ForeignSigner);
         }
         if self.is_expiry() {
-            return Err(IllFormed::BadExpiry);
+            return Err(Malformed::BadExpiry);
         }
         self.check_replacement()
     }
 
-    fn check_replacement(&self) -> Result<(), IllFormed> {
+    fn check_replacement(&self) -> Result<(), Malformed> {
         let is_key = self.id.is_key();
         let Some(NewTuple { tuple, attributes }) = &self.replacement else {
             // Without a next version, nobody could write the key again.
             return if is_key {
-                Err(IllFormed::TupleAmongKeys)
+                Err(Malformed::TupleAmongKeys)
             } else {
                 Ok(())
             };
@@ -196,7 +198,7 @@ impl TakePayload {
     }
 }
 
-fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), IllFormed> {
+fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malformed> {
     tuple.check()?;
     attributes.map_or(Ok(()), Attributes::check)
 }
@@ -210,7 +212,7 @@ impl Verified<TakePayload> {
         TakeHash(self.leaf())
     }
 
-    fn is_named_by(&self, votes: &ValidCertificate) -> bool {
+    fn is_named_by(&self, votes: &ValidQuorumCertificate) -> bool {
         let statement = votes.statement();
         (statement.hash, &statement.id) == (self.hash(), &self.id)
     }
@@ -233,14 +235,14 @@ impl Value for Verified<TakePayload> {
 /// A prepared certificate with the Take that it names. A replica that accepts one gives a commit vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedTake {
-    certificate: ValidCertificate,
+    certificate: ValidQuorumCertificate,
     take: Verified<TakePayload>,
 }
 
 impl PreparedTake {
     /// Joins a prepared certificate with the Take that it names.
     pub fn new(
-        certificate: ValidCertificate,
+        certificate: ValidQuorumCertificate,
         take: Verified<TakePayload>,
     ) -> Result<Self, InvalidMessage> {
         match certificate.kind() {
@@ -250,7 +252,7 @@ impl PreparedTake {
         }
     }
 
-    pub fn certificate(&self) -> &ValidCertificate {
+    pub fn certificate(&self) -> &ValidQuorumCertificate {
         &self.certificate
     }
 
@@ -263,21 +265,21 @@ impl PreparedTake {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decision {
     /// The votes that decide.
-    pub certificate: Certificate,
+    pub certificate: QuorumCertificate,
     pub take: SignedBytes,
 }
 
 /// A verified decision: the Take that removed an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecidedTake {
-    certificate: ValidCertificate,
+    certificate: ValidQuorumCertificate,
     take: Verified<TakePayload>,
 }
 
 impl DecidedTake {
     /// Joins a deciding certificate with the Take that it names.
     pub fn new(
-        certificate: ValidCertificate,
+        certificate: ValidQuorumCertificate,
         take: Verified<TakePayload>,
     ) -> Result<Self, InvalidMessage> {
         match certificate.meaning() {
@@ -293,7 +295,7 @@ impl DecidedTake {
         &self.take
     }
 
-    pub fn certificate(&self) -> &ValidCertificate {
+    pub fn certificate(&self) -> &ValidQuorumCertificate {
         &self.certificate
     }
 
@@ -334,7 +336,7 @@ impl Verifier {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
         entry
             .well_formed(&entry.signer())
-            .map_err(InvalidMessage::IllFormed)?;
+            .map_err(InvalidMessage::Malformed)?;
         Ok(entry)
     }
 
@@ -346,7 +348,7 @@ impl Verifier {
         }
         let take: Verified<TakePayload> = self.payload(Kind::Take, signed)?;
         take.well_formed(&take.signer())
-            .map_err(InvalidMessage::IllFormed)?;
+            .map_err(InvalidMessage::Malformed)?;
         Ok(take)
     }
 
@@ -379,7 +381,7 @@ impl Verifier {
         ));
         match expected.signed() == received {
             true => Ok(expected),
-            false => Err(IllFormed::BadExpiry.into()),
+            false => Err(Malformed::BadExpiry.into()),
         }
     }
 
@@ -392,7 +394,7 @@ impl Verifier {
     pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, InvalidMessage> {
         let end: Verified<EndPayload> = self.payload(Kind::EndSession, signed)?;
         end.well_formed(&end.signer())
-            .map_err(InvalidMessage::IllFormed)?;
+            .map_err(InvalidMessage::Malformed)?;
         Ok(end)
     }
 

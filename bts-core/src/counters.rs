@@ -1,4 +1,4 @@
-//! The names of the counters in a [`Report`](crate::message::Report) that other packages look up.
+//! The names of the counters in a [`StatusReport`](crate::message::Report) that other packages look up.
 
 /// Counts decisions that the replica has applied.
 pub const DECIDED: &str = "decided";

@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::codec;
 use crate::configuration::Configuration;
-use crate::consensus::certificate::{SealedVote, Statement};
+use crate::consensus::certificate::{SignedVote, Statement};
 use crate::consensus::promise::PromisePayload;
 use crate::content::EntryPayload;
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
@@ -57,12 +57,14 @@ impl Evidence {
     }
 
     /// Joins two votes of one replica of this configuration.
-    pub(crate) fn of_votes(of: &Configuration, votes: [SealedVote; 2]) -> Option<Self> {
+    pub(crate) fn of_votes(of: &Configuration, votes: [SignedVote; 2]) -> Option<Self> {
         let (signer, kind) = (of.key_of(votes[0].replica)?, votes[0].kind.signed_kind());
-        let signed = |SealedVote { payload, seal, .. }| SignedBytes {
+        let signed = |SignedVote {
+                          payload, signature, ..
+                      }| SignedBytes {
             payload,
             signer,
-            seal,
+            signature,
         };
         Some(Self::new(of, kind, votes.map(signed).each_ref()))
     }
@@ -102,7 +104,9 @@ impl Evidence {
             }
             Kind::Promise => self.conflict_of(|it: PromisePayload| (it.id, it.ballot)),
             Kind::Entry => self.conflict_of(|entry: EntryPayload| (entry.id, Ballot::ZERO)),
-            Kind::Take | Kind::EndSession | Kind::Snapshot | Kind::Carried | Kind::Approval => None,
+            Kind::Take | Kind::EndSession | Kind::Snapshot | Kind::Inherited | Kind::Approval => {
+                None
+            }
         }
     }
 

@@ -14,7 +14,7 @@ pub enum InvalidMessage {
     BadSignature(PublicKey),
     /// The signature is valid, but the message is ill-formed.
     #[error("ill-formed: {0}")]
-    IllFormed(#[from] IllFormed),
+    Malformed(#[from] Malformed),
     #[error("no such replica: {0}")]
     NoSuchReplica(ReplicaId),
     /// A promise or a snapshot whose signer is not a replica.
@@ -37,7 +37,7 @@ pub enum InvalidMessage {
     #[error("replica {0} appears twice in one certificate")]
     VoterTwice(ReplicaId),
     #[error("the proof from an earlier configuration is invalid")]
-    NotCarried,
+    NotInherited,
     #[error("a part of the message belongs to another entry or ballot")]
     WrongInstance,
     #[error("a proposal needs the promises of exactly n-f different replicas")]
@@ -51,7 +51,7 @@ pub enum InvalidMessage {
 /// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
 /// valid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum IllFormed {
+pub enum Malformed {
     #[error("the signer is not the client that the message names")]
     ForeignSigner,
     /// A signed entry has a version other than 0. Only swaps create further versions.

@@ -4,7 +4,7 @@
 use crate::configuration::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ContentHash, EntryId, EntryKind, KeyId, SpaceName};
-use crate::invalid::IllFormed;
+use crate::invalid::Malformed;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
 
@@ -84,21 +84,21 @@ pub(crate) fn check(
     id: &EntryId,
     tuple: &Tuple,
     attributes: Option<&Attributes>,
-) -> Result<(), IllFormed> {
+) -> Result<(), Malformed> {
     let EntryKind::Key(key) = id.kind() else {
         return Ok(());
     };
-    let (name, value) = parse(tuple).ok_or(IllFormed::NotThisKey)?;
+    let (name, value) = parse(tuple).ok_or(Malformed::NotThisKey)?;
     if hash_of(name) != key.name_hash || EntryId::of_key(id.space(), key) != id.at(0) {
-        return Err(IllFormed::NotThisKey);
+        return Err(Malformed::NotThisKey);
     }
     // Readers need the decision as the proof of a version, and the decision contains the value.
     if attributes.is_some_and(|attributes| attributes.read.is_some()) {
-        return Err(IllFormed::KeyWithReadList);
+        return Err(Malformed::KeyWithReadList);
     }
     let is_permanent = value.is_some() && attributes.is_some_and(Attributes::is_permanent);
     if key.is_log && !is_permanent {
-        return Err(IllFormed::LogNotPermanent);
+        return Err(Malformed::LogNotPermanent);
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ pub mod invalid;
 pub mod key;
 pub mod limits;
 pub mod message;
-pub mod peer_logs;
+pub mod peer_wals;
 pub mod quorum;
 pub mod replica;
 mod stragglers;

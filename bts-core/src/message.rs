@@ -28,7 +28,7 @@ pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub use kind::RequestKind;
-pub use report::{Blocked, Report};
+pub use report::{Blocked, StatusReport};
 pub use watch::{Cursor, JournalPage, Position, TupleChange, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
@@ -71,7 +71,7 @@ pub enum ClientBody {
         /// The request that began it.
         waiter: RequestId,
     },
-    /// Requests the state of the replica. The replica replies `Report`.
+    /// Requests the state of the replica. The replica replies `StatusReport`.
     Inspect,
     /// Requests one page of all entries that match. The replica replies `Page`.
     List {
@@ -183,14 +183,14 @@ pub struct TakeRequest {
 
 /// Identifies an item that a replica fetches from its peers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum FetchKey {
+pub enum FetchTarget {
     Content(EntryId, ContentHash),
     Take(EntryId, TakeHash),
     /// The decision that removed an entry.
     Decision(EntryId),
 }
 
-/// The reply to a [`FetchKey`]. Decisions are sent as [`PeerMessage::Decide`] instead.
+/// The reply to a [`FetchTarget`]. Decisions are sent as [`PeerMessage::Decide`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchReply {
     Content(EntryId, Content),
@@ -244,7 +244,7 @@ pub enum ReplyBody {
         hash: ContentHash,
     },
     Refused(Refused),
-    Report(Box<Report>),
+    Report(Box<StatusReport>),
     /// One page of a listing.
     Page {
         candidates: Vec<Candidate>,
@@ -336,7 +336,7 @@ pub enum Refused {
     #[error("{0}")]
     Forbidden(String),
     #[error("{0}")]
-    IllFormed(String),
+    Malformed(String),
     #[error("the session has ended")]
     SessionEnded,
     /// The replica has just started, and is not ready yet.
@@ -363,7 +363,7 @@ impl Refused {
         match self {
             Self::Limit(_) | Self::Starting | Self::NoRoom(_) | Self::TooManySessions => true,
             Self::Forbidden(_)
-            | Self::IllFormed(_)
+            | Self::Malformed(_)
             | Self::SessionEnded
             | Self::Forged(_)
             | Self::Excluded => false,
@@ -400,11 +400,11 @@ pub enum PeerMessage {
         entry: SignedBytes,
     },
     /// Requests something that the sender lacks.
-    Fetch(FetchKey),
+    Fetch(FetchTarget),
     /// The answer to a `Fetch` of the receiver.
     FetchReply(FetchReply),
     /// The sender does not have what the receiver has requested.
-    NotHeld(FetchKey),
+    NotHeld(FetchTarget),
     /// The sender has forgotten the decisions about the versions from `id` up to, but not including, `until`.
     Forgotten {
         /// The first of these versions.

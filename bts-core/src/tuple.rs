@@ -7,7 +7,7 @@ use std::num::TryFromIntError;
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::invalid::IllFormed;
+use crate::invalid::Malformed;
 use crate::limits::{FIELDS_MAX, TUPLE_BYTES_MAX};
 
 /// A floating-point number, compared by its bits: NaN equals itself, and 0.0 differs from -0.0.
@@ -133,7 +133,7 @@ pub enum TupleError {
     TooLong { bytes: usize },
 }
 
-impl From<TupleError> for IllFormed {
+impl From<TupleError> for Malformed {
     fn from(error: TupleError) -> Self {
         Self::BadTuple(error.to_string())
     }

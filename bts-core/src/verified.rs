@@ -13,7 +13,7 @@ use crate::codec;
 use crate::configuration::Configuration;
 use crate::crypto::batch;
 pub use crate::crypto::roots::VerifiedRoots;
-use crate::crypto::sign::{Kind, Seal, SignedBytes, SigningContext, root_message};
+use crate::crypto::sign::{BatchSignature, Kind, SignedBytes, SigningContext, root_message};
 use crate::ids::{PublicKey, ReplicaId};
 use crate::invalid::InvalidMessage;
 
@@ -187,7 +187,7 @@ impl Verifier {
         kind: Kind,
         signed: SignedBytes,
     ) -> Result<Verified<T>, InvalidMessage> {
-        let leaf = self.check(kind, &signed.signer, &signed.payload, &signed.seal)?;
+        let leaf = self.check(kind, &signed.signer, &signed.payload, &signed.signature)?;
         let value = codec::decode_payload(&signed.payload).map_err(InvalidMessage::Undecodable)?;
         Ok(Verified(Arc::new(VerifiedInner {
             value,
@@ -196,13 +196,13 @@ impl Verifier {
         })))
     }
 
-    /// Verifies one signature for several messages of one signer. Returns the seal of each.
-    pub(crate) fn seals(
+    /// Verifies one signature for several messages of one signer. Returns the signature of each.
+    pub(crate) fn verify_batch(
         &self,
         signer: &PublicKey,
         messages: &[(Kind, &[u8])],
         signature: &[u8; 64],
-    ) -> Result<Vec<Seal>, InvalidMessage> {
+    ) -> Result<Vec<BatchSignature>, InvalidMessage> {
         if messages.is_empty() {
             return Ok(Vec::new());
         }
@@ -211,11 +211,11 @@ impl Verifier {
         let leaves: Vec<_> = messages.iter().map(leaf).collect();
         let (root, paths) = batch::build(&leaves);
         self.check_root(signer, root, signature)?;
-        let seal = |path| Seal {
-            signature: *signature,
+        let signature = |path| BatchSignature {
+            of_root: *signature,
             path,
         };
-        Ok(paths.into_iter().map(seal).collect())
+        Ok(paths.into_iter().map(signature).collect())
     }
 
     /// Verifies the signature of a payload. Returns its leaf.
@@ -224,7 +224,7 @@ impl Verifier {
         kind: Kind,
         signer: &PublicKey,
         payload: &[u8],
-        seal: &Seal,
+        signature: &BatchSignature,
     ) -> Result<Digest, InvalidMessage> {
         let leaf = self
             .configuration
@@ -233,8 +233,8 @@ impl Verifier {
         if self.trust == Trust::VerifiedBefore {
             return Ok(leaf);
         }
-        let root = batch::root(leaf, &seal.path).ok_or(InvalidMessage::PathTooLong)?;
-        self.check_root(signer, root, &seal.signature)?;
+        let root = batch::root(leaf, &signature.path).ok_or(InvalidMessage::PathTooLong)?;
+        self.check_root(signer, root, &signature.of_root)?;
         Ok(leaf)
     }
 
@@ -261,8 +261,8 @@ pub(crate) fn check_signature(
     signed: &SignedBytes,
 ) -> Result<(), InvalidMessage> {
     let leaf = context.leaf(kind, &signed.signer, &signed.payload);
-    let root = batch::root(leaf, &signed.seal.path).ok_or(InvalidMessage::PathTooLong)?;
-    strict(&signed.signer, &root, &signed.seal.signature)
+    let root = batch::root(leaf, &signed.signature.path).ok_or(InvalidMessage::PathTooLong)?;
+    strict(&signed.signer, &root, &signed.signature.of_root)
 }
 
 /// Verifies one signature. The result depends only on the arguments, so all correct processes agree.

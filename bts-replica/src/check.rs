@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 
 use bts_core::ids::{ClientRef, PublicKey, RequestId, Session, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Reply, ReplyBody, Report};
+use bts_core::message::{ClientBody, ClientRequest, Reply, ReplyBody, StatusReport};
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Time;
 
@@ -15,7 +15,7 @@ use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals};
 
 /// The contents of an intact store, as a check found them.
 #[derive(Debug)]
-pub struct Checked {
+pub struct StoreSummary {
     identity: String,
     incarnation: String,
     was_closed: bool,
@@ -24,12 +24,12 @@ pub struct Checked {
     totals: Totals,
     kinds: [(&'static str, u64); NAMES.len()],
     /// The report of the replica after a replay.
-    report: Option<Box<Report>>,
+    report: Option<Box<StatusReport>>,
 }
 
 /// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at a
 /// start. The replica must not be running.
-pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreError> {
+pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, StoreError> {
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
     let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);
@@ -68,7 +68,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<Checked, StoreEr
     for ((_, count), found) in named.iter_mut().zip(kinds) {
         *count = found;
     }
-    Ok(Checked {
+    Ok(StoreSummary {
         identity: store.identity().to_string(),
         incarnation: store.incarnation().to_string(),
         was_closed: found == StateAtOpen::Clean,
@@ -109,7 +109,7 @@ fn kind(record: &Record) -> usize {
 }
 
 /// Returns the replica's report about itself.
-fn inspect(mut replica: Replica, options: Option<&Options>) -> Option<Box<Report>> {
+fn inspect(mut replica: Replica, options: Option<&Options>) -> Option<Box<StatusReport>> {
     let key = options.map_or(PublicKey([0; 32]), |options| {
         PublicKey(options.key.verifying_key().to_bytes())
     });
@@ -135,7 +135,7 @@ fn inspect(mut replica: Replica, options: Option<&Options>) -> Option<Box<Report
     })
 }
 
-impl fmt::Display for Checked {
+impl fmt::Display for StoreSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Totals {
             files,

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::event_log::EventKind;
-use crate::handshake::{Admitted, LogPositions};
+use crate::handshake::{Admitted, WalPositions};
 use crate::inbox::{BATCH_BYTES, Batch, Lane, Sender};
 use crate::session_registry::HandshakeGuard;
 use crate::shared::{Arrival, Connection, Shared};
@@ -74,7 +74,7 @@ async fn serve_client(
     }
     let (mut reader, writer, closer) = link.split();
     reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
-    send_hello(&writer, &shared.handshake.ack(LogPositions::default()));
+    send_hello(&writer, &shared.handshake.ack(WalPositions::default()));
     let lane = shared.inbox.lane(Sender::Client(client.key));
     let id = shared.connection_id();
     let connection = Connection {
@@ -120,7 +120,7 @@ async fn serve_peer(
 
 /// Returns the positions for a Hello, once the positions of all peers' write-ahead logs are stored. Returns `None` if the replica
 /// stops or its disk is full.
-pub(crate) async fn log_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<LogPositions> {
+pub(crate) async fn log_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
     let (answer, answered) = oneshot::channel();
     lane.tell(Arrival::PositionsRequest(peer, answer));
     answered.await.ok()
@@ -254,7 +254,7 @@ pub(crate) fn send_hello(writer: &FrameWriter, message: &impl Serialize) {
 async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloReply) {
     let key = PublicKey(identity.key);
     let why = match &reply {
-        HelloReply::Refused(why) | HelloReply::LogRejected(why) => why.clone(),
+        HelloReply::Refused(why) | HelloReply::WalRejected(why) => why.clone(),
         HelloReply::Ack { .. } | HelloReply::Ended(_) | HelloReply::Changing => String::new(),
     };
     shared.record_told(EventKind::ConnectionRefused, key, identity, &why);

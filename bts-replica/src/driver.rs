@@ -17,7 +17,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
-use bts_core::peer_logs::LogState;
+use bts_core::peer_wals::WalState;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
 use bts_core::time::Time;
 use bts_link::SendError;
@@ -192,8 +192,8 @@ where
             Arrival::PositionsRequest(peer, answer) => {
                 self.on_positions_request(PositionsRequest { peer, answer })
             }
-            Arrival::LogAccepted(peer) => self.update_acceptance(|log| log.on_accepted(peer)),
-            Arrival::LogRejected(peer) => self.update_acceptance(|log| log.on_rejected(peer)),
+            Arrival::WalAccepted(peer) => self.update_acceptance(|log| log.on_accepted(peer)),
+            Arrival::WalRejected(peer) => self.update_acceptance(|log| log.on_rejected(peer)),
         }
     }
 
@@ -260,7 +260,7 @@ where
 
     /// Returns whether the replica takes part: its peers accept its write-ahead log.
     fn takes_part(&self) -> bool {
-        self.shared.log_state() == LogState::Accepted
+        self.shared.log_state() == WalState::Accepted
     }
 
     /// Passes an input to the machine, unless the replica may have lost records (A8).

@@ -10,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bts_core::ids::PublicKey;
-use bts_core::message::Report;
+use bts_core::message::StatusReport;
 
 /// Limit on the lines for one kind of event and one public key: the burst, and the time after which one more line is allowed.
 const OWN_BUDGET: (u32, Duration) = (5, Duration::from_secs(10));
@@ -120,7 +120,7 @@ impl EventLog {
     }
 
     /// Adds the counts to a report of the replica.
-    pub(crate) fn add_to(&self, report: &mut Report) {
+    pub(crate) fn add_to(&self, report: &mut StatusReport) {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in EventKind::ALL {
             let of_kind = counters.by_kind.get(&kind).into_iter().flatten();
@@ -249,7 +249,7 @@ mod tests {
         assert_eq!(counters.count(EventKind::Forged, key(1), later), Some(995));
         assert_eq!(counters.count(EventKind::Forged, key(1), later), None);
         drop(counters);
-        let mut report = Report::default();
+        let mut report = StatusReport::default();
         event_log.add_to(&mut report);
         let of = |name: &str| report.counters.iter().find(|(n, _)| n == name).map(|c| c.1);
         assert_eq!(of("relayed a forged message"), Some(1003));

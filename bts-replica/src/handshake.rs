@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientRef, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::peer_logs::{LogLoss, PeerLogs, Peers, Presented};
+use bts_core::peer_wals::{PeerWals, Peers, Presented, WalLoss};
 use bts_link::cluster::Cluster;
 use bts_link::{Identity, Role};
 
@@ -51,13 +51,13 @@ pub(crate) enum HelloError {
     #[error("you connect as replica {0}, but this replica has the same index")]
     Myself(ReplicaId),
     #[error(transparent)]
-    LostLog(#[from] LogLoss),
+    LostWal(#[from] WalLoss),
     #[error("expected replica {0}, but replica {1} answered")]
     WrongReplica(ReplicaId, ReplicaId),
     #[error("{0}")]
     RefusedUs(String),
     #[error("{0}")]
-    RejectedOurLog(String),
+    RejectedOurWal(String),
     #[error("the configuration of this replica has ended")]
     Ended(Vec<u8>),
 }
@@ -67,7 +67,7 @@ impl HelloError {
     pub(crate) fn reply(&self) -> HelloReply {
         let reason = self.to_string();
         match self {
-            Self::LostLog(_) => HelloReply::LogRejected(reason),
+            Self::LostWal(_) => HelloReply::WalRejected(reason),
             _ => HelloReply::Refused(reason),
         }
     }
@@ -75,7 +75,7 @@ impl HelloError {
 
 /// The positions that a replica sends at the beginning of a connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogPositions {
+pub(crate) struct WalPositions {
     /// The number of the next decision that this replica expects from the peer.
     pub(crate) stream_next: u64,
     /// This replica's log is durable up to here.
@@ -90,7 +90,7 @@ pub(crate) struct Handshake {
     incarnation: Incarnation,
     /// Random number of this process.
     run: u64,
-    peer_logs: Mutex<PeerLogs>,
+    peer_wals: Mutex<PeerWals>,
 }
 
 impl Handshake {
@@ -105,23 +105,23 @@ impl Handshake {
             id,
             incarnation,
             run: rand::random(),
-            peer_logs: Mutex::new(PeerLogs::new(peers)),
+            peer_wals: Mutex::new(PeerWals::new(peers)),
         }
     }
 
     /// Returns what is known about the logs of the peers, if that changed since the last call.
     pub(crate) fn take_peer_changes(&self) -> Option<Peers> {
-        self.peer_logs().take_changes()
+        self.peer_wals().take_changes()
     }
 
     /// Notes how far a peer's log is durable. If the peer returns with a shorter log, it has lost records.
     pub(crate) fn on_position(&self, peer: ReplicaId, position: Lsn) {
-        self.peer_logs().on_position(peer, position);
+        self.peer_wals().on_position(peer, position);
     }
 
     /// Notes that a commit failed, so that the last result of `take_peer_changes` may not be stored.
     pub(crate) fn on_store_failed(&self) {
-        self.peer_logs().on_store_failed();
+        self.peer_wals().on_store_failed();
     }
 
     /// Checks a Hello, and returns the role in which the other side is admitted.
@@ -154,7 +154,7 @@ impl Handshake {
                     position,
                     run,
                 };
-                self.peer_logs().check(replica, presented)?;
+                self.peer_wals().check(replica, presented)?;
                 Ok(Admitted::Replica(replica))
             }
             HelloRole::Reconfiguration => unreachable!("the endpoint serves these connections"),
@@ -162,7 +162,7 @@ impl Handshake {
     }
 
     /// Returns the Hello for a peer.
-    pub(crate) fn hello(&self, positions: LogPositions) -> Hello {
+    pub(crate) fn hello(&self, positions: WalPositions) -> Hello {
         let configuration = self.cluster.configuration();
         let context = configuration.signing_context();
         Hello {
@@ -180,7 +180,7 @@ impl Handshake {
     }
 
     /// Returns the reply that admits the other side.
-    pub(crate) fn ack(&self, positions: LogPositions) -> HelloReply {
+    pub(crate) fn ack(&self, positions: WalPositions) -> HelloReply {
         HelloReply::Ack {
             version: PROTOCOL_VERSION,
             replica: self.id,
@@ -195,7 +195,7 @@ impl Handshake {
     pub(crate) fn on_reply(&self, peer: ReplicaId, reply: HelloReply) -> Result<u64, HelloError> {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
-            HelloReply::LogRejected(reason) => Err(HelloError::RejectedOurLog(reason)),
+            HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
             HelloReply::Changing => Err(HelloError::RefusedUs(CHANGING.into())),
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
             HelloReply::Ack { version, .. } if version != PROTOCOL_VERSION => {
@@ -216,7 +216,7 @@ impl Handshake {
                     position,
                     run,
                 };
-                self.peer_logs().check(peer, presented)?;
+                self.peer_wals().check(peer, presented)?;
                 Ok(stream_next)
             }
         }
@@ -251,8 +251,8 @@ impl Handshake {
         Ok(key)
     }
 
-    fn peer_logs(&self) -> MutexGuard<'_, PeerLogs> {
-        self.peer_logs
+    fn peer_wals(&self) -> MutexGuard<'_, PeerWals> {
+        self.peer_wals
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }

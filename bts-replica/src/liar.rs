@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::{Statement, VoteBatch};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Report};
+use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, StatusReport};
 use bts_core::replica::{Input, Outgoing, Outputs, Replica, Unreplayable};
 use bts_core::time::Time;
 
@@ -98,7 +98,7 @@ impl StateMachine for Liar {
         self.replica.stream_next(peer)
     }
 
-    fn summary(&self) -> Report {
+    fn summary(&self) -> StatusReport {
         self.replica.summary()
     }
 }

@@ -44,7 +44,7 @@ mod state_machine;
 mod store;
 mod writer;
 
-pub use check::{Checked, check};
+pub use check::{StoreSummary, check};
 pub use liar::Liar;
 pub use restore::replica;
 pub use run::{run, serve};

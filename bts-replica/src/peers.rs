@@ -10,7 +10,7 @@ use bts_core::codec;
 use bts_core::ids::ReplicaId;
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::reconfiguration::Reply;
-use bts_link::cluster::Member;
+use bts_link::cluster::ReplicaInfo;
 use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, MemberDialer};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -66,7 +66,7 @@ pub(crate) async fn keep_connected(
 struct Route {
     shared: Arc<Shared>,
     peer: ReplicaId,
-    member: Member,
+    member: ReplicaInfo,
     lane: Lane<Arrival>,
     reconfiguration: Option<Handle>,
     dialer: Option<MemberDialer>,
@@ -163,8 +163,8 @@ impl Route {
         match self.shared.handshake.on_reply(self.peer, reply) {
             Ok(stream_next) => Ok((link, stream_next)),
             Err(error) => {
-                if let HelloError::RejectedOurLog(_) = error {
-                    self.shared.tell(Arrival::LogRejected(self.peer));
+                if let HelloError::RejectedOurWal(_) = error {
+                    self.shared.tell(Arrival::WalRejected(self.peer));
                 }
                 link.closer.close(&error.to_string());
                 if let (HelloError::Ended(bytes), Some(handle)) = (&error, &self.reconfiguration)
@@ -181,7 +181,7 @@ impl Route {
 
     /// Hands the connection to the driver, and waits until it ends.
     async fn hold(&mut self, link: Link, stream_next: u64) -> DialError {
-        self.shared.tell(Arrival::LogAccepted(self.peer));
+        self.shared.tell(Arrival::WalAccepted(self.peer));
         let (reader, writer, closer) = link.split();
         let id = self.shared.connection_id();
         let connection = Connection {
@@ -208,7 +208,7 @@ impl Route {
 
     fn log(&self, error: &DialError) {
         let (kind, speaker) = match error {
-            DialError::Hello(HelloError::RefusedUs(_) | HelloError::RejectedOurLog(_)) => {
+            DialError::Hello(HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_)) => {
                 (EventKind::RefusedUs, "it said: ")
             }
             DialError::Hello(HelloError::Ended(_)) => (EventKind::RefusedUs, "it said: "),

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, Scope};
 
 use bts_core::ids::Lsn;
-use bts_core::replica::{LogReader, Logged, Record, Replica, Unreplayable};
+use bts_core::replica::{Logged, Record, Replica, Unreplayable, WalReader};
 
 use crate::state_machine::Start;
 
@@ -31,7 +31,7 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let readers = cores.saturating_sub(1).clamp(1, READERS_MAX);
     thread::scope(|scope| {
-        let lane = |_| reader(scope, LogReader::new(options.configuration.clone()));
+        let lane = |_| reader(scope, WalReader::new(options.configuration.clone()));
         let (lanes, read): (Vec<_>, Vec<_>) = (0..readers).map(lane).unzip();
         // Batches go to the readers in turn, and come back in the same order. So the first reader that has nothing more marks the
         // end of the log. If it ended because of a panic, this scope panics too.
@@ -54,7 +54,7 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
 /// Starts a thread that decodes records.
 fn reader<'scope>(
     scope: &'scope Scope<'scope, '_>,
-    mut reader: LogReader,
+    mut reader: WalReader,
 ) -> (SyncSender<Batch<Record>>, Receiver<Batch<Logged>>) {
     let (lane, records) = sync_channel::<Batch<Record>>(AHEAD);
     let (done, read) = sync_channel(AHEAD);

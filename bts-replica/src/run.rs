@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bts_core::ids::Incarnation;
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 use bts_core::replica::{Options, Unreplayable};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;

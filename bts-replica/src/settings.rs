@@ -12,7 +12,7 @@ use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, SESSIONS_PER_CLIENT_MAX};
 use bts_core::reconfiguration::Transition;
 use bts_core::replica::Limits;
 use bts_core::time::Span;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{Identity, LocalIdentity, Role};
 use serde::Deserialize;
@@ -281,7 +281,7 @@ fn member_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, Member
     if identity.role != Role::Replica {
         return Err(MemberError::NotAReplica(identity.to_string()));
     }
-    let of_key = |(_, member): &(ReplicaId, &Member)| member.key == PublicKey(identity.key);
+    let of_key = |(_, member): &(ReplicaId, &ReplicaInfo)| member.key == PublicKey(identity.key);
     let Some((id, member)) = cluster.members().find(of_key) else {
         return Err(MemberError::NotAMember(identity.key_hex()));
     };

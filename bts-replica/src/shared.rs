@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
-use bts_core::peer_logs::{LogAcceptance, LogState, Peers};
+use bts_core::peer_wals::{Peers, WalAcceptance, WalState};
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::event_log::{EventKind, EventLog};
-use crate::handshake::{Handshake, LogPositions};
+use crate::handshake::{Handshake, WalPositions};
 use crate::inbox::{Inbox, Sender};
 use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
@@ -34,11 +34,11 @@ pub(crate) enum Arrival {
     Peer(ReplicaId, PeerMessage),
     /// A connection to or from a peer needs the positions for its Hello. The driver answers once the positions of all peers'
     /// write-ahead logs are stored.
-    PositionsRequest(ReplicaId, oneshot::Sender<LogPositions>),
+    PositionsRequest(ReplicaId, oneshot::Sender<WalPositions>),
     /// This peer has accepted the log of this replica.
-    LogAccepted(ReplicaId),
+    WalAccepted(ReplicaId),
     /// This peer has rejected the log of this replica, because records are missing.
-    LogRejected(ReplicaId),
+    WalRejected(ReplicaId),
 }
 
 /// The number of a connection.
@@ -69,7 +69,7 @@ pub(crate) struct Shared {
     /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
     /// Whether the peers accept the log of this replica. Only the driver changes this.
-    pub(crate) acceptance: watch::Sender<LogAcceptance>,
+    pub(crate) acceptance: watch::Sender<WalAcceptance>,
     connections: AtomicU64,
 }
 
@@ -89,7 +89,7 @@ impl Shared {
             .id()
             .expect("only a replica of the configuration runs");
         let peers = configuration.replicas().filter(|peer| *peer != id);
-        let acceptance = LogAcceptance::new(configuration.size(), is_accepted);
+        let acceptance = WalAcceptance::new(configuration.size(), is_accepted);
         Self {
             id,
             stop: watch::Sender::new(None),
@@ -120,19 +120,19 @@ impl Shared {
     }
 
     /// Returns whether the peers accept the log of this replica.
-    pub(crate) fn log_state(&self) -> LogState {
+    pub(crate) fn log_state(&self) -> WalState {
         self.acceptance.borrow().state()
     }
 
     /// Waits until the replica serves clients. Returns an error if it never will.
     pub(crate) async fn ready(&self) -> Result<(), &'static str> {
         let mut acceptance = self.acceptance.subscribe();
-        let known = acceptance.wait_for(|acceptance| acceptance.state() != LogState::Pending);
+        let known = acceptance.wait_for(|acceptance| acceptance.state() != WalState::Pending);
         // This fails only if the replica has ended.
         match known.await.map(|acceptance| acceptance.state()) {
-            Ok(LogState::Accepted) => Ok(()),
-            Ok(LogState::Rejected) => Err(LOG_REJECTED),
-            Ok(LogState::Pending) | Err(_) => Err("this replica is shutting down"),
+            Ok(WalState::Accepted) => Ok(()),
+            Ok(WalState::Rejected) => Err(LOG_REJECTED),
+            Ok(WalState::Pending) | Err(_) => Err("this replica is shutting down"),
         }
     }
 

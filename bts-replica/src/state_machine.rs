@@ -3,7 +3,7 @@
 use std::fmt;
 
 use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::message::Report;
+use bts_core::message::StatusReport;
 use bts_core::replica::{Input, Options, Outputs, Record, Replica};
 use bts_core::time::Time;
 
@@ -22,8 +22,8 @@ pub trait StateMachine {
     fn stream_next(&self, peer: ReplicaId) -> u64;
 
     /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default, the replica never seems to catch up.
-    fn summary(&self) -> Report {
-        Report::default()
+    fn summary(&self) -> StatusReport {
+        StatusReport::default()
     }
 }
 
@@ -62,7 +62,7 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
         M::stream_next(self, peer)
     }
 
-    fn summary(&self) -> Report {
+    fn summary(&self) -> StatusReport {
         M::summary(self)
     }
 }
@@ -80,7 +80,7 @@ impl StateMachine for Replica {
         Self::stream_next(self, peer)
     }
 
-    fn summary(&self) -> Report {
+    fn summary(&self) -> StatusReport {
         Self::summary(self)
     }
 }

@@ -263,7 +263,7 @@ async fn handshake_shutdown_tells_everybody() {
 
 async fn refused(rig: &Fixture, name: &str, hello: &Hello, why: &str) {
     let (link, reply) = rig.greet(name, 0, hello).await;
-    let (HelloReply::Refused(said) | HelloReply::LogRejected(said)) = &reply else {
+    let (HelloReply::Refused(said) | HelloReply::WalRejected(said)) = &reply else {
         panic!("{name} was welcomed, expected {why:?}");
     };
     assert!(said.contains(why), "expected {why:?}: {said}");

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bts_certs::deployment::settings_path;
 use bts_client::{Client, Config, template};
 use bts_core::ids::ReplicaId;
-use bts_core::message::Report;
+use bts_core::message::StatusReport;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -297,7 +297,7 @@ impl StateMachine for Gated {
         self.0.stream_next(peer)
     }
 
-    fn summary(&self) -> Report {
+    fn summary(&self) -> StatusReport {
         self.0.summary()
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use bts_core::configuration::{Allow, Policy};
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::quorum::ClusterSize;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, Role, replica_name};
 use ed25519_dalek::SigningKey;
 
@@ -150,10 +150,10 @@ fn cluster_of(
             addresses: plan.addresses.len(),
         });
     }
-    let members: Vec<Member> = (0..)
+    let members: Vec<ReplicaInfo> = (0..)
         .zip(keys)
         .zip(&plan.addresses)
-        .map(|((index, key), address)| Member {
+        .map(|((index, key), address)| ReplicaInfo {
             name: replica_name(index),
             address: address.clone(),
             key: *key,

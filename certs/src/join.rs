@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::PublicKey;
 use bts_core::quorum::ClusterSize;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::hex;
 use bts_link::toml_file::{FileError, TomlFile};
 use sha2::{Digest, Sha256};
@@ -186,9 +186,9 @@ fn repeated(codes: &[JoinCode]) -> Option<String> {
     Some(format!("{name} has the name or the key of another member"))
 }
 
-fn replicas_of(codes: &[JoinCode]) -> Vec<Member> {
+fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
     let member = |code: &JoinCode| match &code.role {
-        JoinRole::Replica(address) => Some(Member {
+        JoinRole::Replica(address) => Some(ReplicaInfo {
             name: code.name.clone(),
             address: address.clone(),
             key: code.key,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bts_client::{Client, Error, ReplicaId, Report};
+use bts_client::{Client, Error, ReplicaId, StatusReport};
 use bts_core::counters;
 
 /// How long the client waits for a replica that is connected but does not answer.
@@ -11,7 +11,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The reports of the replicas at one time.
 #[derive(Debug)]
-pub struct Reports(BTreeMap<ReplicaId, Report>);
+pub struct Reports(BTreeMap<ReplicaId, StatusReport>);
 
 impl Reports {
     /// Collects the reports of all replicas that answer.
@@ -39,7 +39,7 @@ impl Reports {
 
     /// Returns the median growth of a counter. If most reports are true, it lies between two true values.
     fn median_since(&self, earlier: &Self, name: &str) -> u64 {
-        let read = |report: &Report| {
+        let read = |report: &StatusReport| {
             let counter = report.counters.iter().find(|(it, _)| it == name);
             counter.map_or(0, |(_, count)| *count)
         };

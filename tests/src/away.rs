@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bts_client::{AntiEntropyProgress, Client, Config, Report, Space, template};
+use bts_client::{AntiEntropyProgress, Client, Config, Space, StatusReport, template};
 use bts_core::counters;
 use bts_core::ids::ReplicaId;
 use tokio::task::JoinSet;
@@ -240,7 +240,7 @@ async fn take(space: &Space, name: &'static str, number: u64) -> Result<(), Stri
 }
 
 /// Waits until `is_so` is true for the status reports.
-async fn settle(client: &Client, is_so: impl Fn(&[Report]) -> bool) -> Result<(), String> {
+async fn settle(client: &Client, is_so: impl Fn(&[StatusReport]) -> bool) -> Result<(), String> {
     let began = Instant::now();
     loop {
         let all = client.inspect(Duration::from_secs(5)).await;
@@ -256,7 +256,7 @@ async fn settle(client: &Client, is_so: impl Fn(&[Report]) -> bool) -> Result<()
     }
 }
 
-async fn report_of(client: &Client, replica: u16) -> Result<Option<Report>, String> {
+async fn report_of(client: &Client, replica: u16) -> Result<Option<StatusReport>, String> {
     let all = client.inspect(Duration::from_secs(1)).await;
     let all = all.map_err(|error| error.to_string())?;
     let mut found = all
@@ -294,7 +294,7 @@ async fn watch(
     }
 }
 
-fn shown(report: &Report) -> String {
+fn shown(report: &StatusReport) -> String {
     let one = |with: &AntiEntropyProgress| match with.is_caught_up {
         true => format!("{}: done", with.peer),
         false => format!(
@@ -311,7 +311,7 @@ fn shown(report: &Report) -> String {
     format!("{} entries; {}", report.entries, all.join("; "))
 }
 
-fn counter(report: &Report, name: &str) -> u64 {
+fn counter(report: &StatusReport, name: &str) -> u64 {
     let mut counters = report.counters.iter();
     counters
         .find(|(of, _)| of == name)

@@ -140,7 +140,7 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
 
 /// Returns how many results the paused worker could not deliver.
 async fn refused_results(space: &Space, paused: &Node) -> Result<u64, String> {
-    let space = space.with_deadline(TIMEOUT);
+    let space = space.with_timeout(TIMEOUT);
     match space.rd(template![REFUSED, ?u64]).await {
         Ok((_, refused)) => Ok(refused),
         Err(error) => Err(format!(

@@ -10,7 +10,9 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakePayload};
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, SpaceName, TakeHash};
-use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, Report};
+use bts_core::message::{
+    ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, StatusReport,
+};
 use bts_core::reconfiguration::{self, SnapshotReader, encode_records};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
@@ -106,9 +108,9 @@ fn fuzz_claims_of_length_take_no_memory() {
 #[test]
 fn fuzz_long_messages_take_bounded_memory() {
     let report = |count| {
-        let report = Report {
+        let report = StatusReport {
             counters: vec![(String::new(), 0); count],
-            ..Report::default()
+            ..StatusReport::default()
         };
         ReplyBody::Report(Box::new(report))
     };

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bts_client::tasks::Tasks;
-use bts_client::{Client, Config, LinkState, ReplicaId, Report, Space, Traffic};
+use bts_client::{Client, Config, LinkState, ReplicaId, Space, StatusReport, Traffic};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -82,7 +82,7 @@ impl Environment {
                 if let Some(own) = &mut self.own {
                     own.check()?;
                 }
-                let config = self.config(0)?.with_connect_deadline(START_TIMEOUT);
+                let config = self.config(0)?.with_connect_timeout(START_TIMEOUT);
                 if self.clients.is_empty() {
                     self.clients.push(Client::start(config)?);
                 }
@@ -263,7 +263,7 @@ impl Environment {
         self.clients.iter().map(Client::traffic).sum()
     }
 
-    pub(crate) async fn inspect(&self) -> Result<Vec<Report>, BenchError> {
+    pub(crate) async fn inspect(&self) -> Result<Vec<StatusReport>, BenchError> {
         let replicas = self.clients[0].inspect(INSPECT_TIMEOUT).await?;
         Ok(replicas.into_iter().filter_map(|one| one.report).collect())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bts_client::{Report, Traffic};
+use bts_client::{StatusReport, Traffic};
 use bts_core::counters;
 use tokio::task::JoinSet;
 
@@ -173,7 +173,7 @@ async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), BenchE
     }
 }
 
-fn counters(reports: &[Report]) -> BTreeMap<String, u64> {
+fn counters(reports: &[StatusReport]) -> BTreeMap<String, u64> {
     let mut sums = BTreeMap::new();
     for report in reports {
         for (name, count) in &report.counters {

@@ -129,7 +129,7 @@ impl Worker {
         // Other workers may have to write a tuple first.
         let taken = match self.common.has_timeout {
             true => self.space.take(template).await,
-            false => self.space.with_deadline(TAKE_TIMEOUT).take(template).await,
+            false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await,
         };
         self.note(Op::In, Argument::Template(template.clone()), began, || {
             taken

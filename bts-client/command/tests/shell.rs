@@ -104,7 +104,11 @@ fn shell_keys_logs_and_watches_print_values_and_exit_codes() {
 #[test]
 fn shell_locks_elections_and_barriers_print_values_and_exit_codes() {
     expect_script(&[
-        ("bts lock m -- sh -c 'echo $BTS_TOKEN; exit 9'", 9, "1\n"),
+        (
+            "bts lock m -- sh -c 'echo $BTS_FENCING_TOKEN; exit 9'",
+            9,
+            "1\n",
+        ),
         ("bts lock m --lease-ttl 600 -- /no/program", 2, ""),
         (
             "bts lock m --shared --timeout 60 -- bts lock m --shared -- true",
@@ -157,7 +161,7 @@ fn shell_lock_stops_the_children_of_its_program() {
             "first\nsecond\n",
         ),
         (
-            "bts lock t -- bts semaphore t 1 -- printenv BTS_TOKEN",
+            "bts lock t -- bts semaphore t 1 -- printenv BTS_FENCING_TOKEN",
             1,
             "",
         ),

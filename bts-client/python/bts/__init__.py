@@ -11,7 +11,7 @@
 Operations release the GIL, and Ctrl-C cancels them. Values travel as plain data, never as pickles.
 """
 
-from ._blocking import Claim, Client, Key, Lease, Log, Queue, Results, Space, SpaceKey, Stream, connect
+from ._blocking import Claim, Client, Key, Lease, Log, Queue, Results, Space, SealingKey, Stream, connect
 from ._executor import Executor
 from ._tasks import Tasks
 from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned
@@ -26,7 +26,7 @@ from .errors import (
     NoQuorumError,
     QueueClosedError,
     RefusedError,
-    SpaceKeyError,
+    SealingKeyError,
     TaskError,
     TimeoutError,
     UnreadableError,
@@ -35,6 +35,6 @@ from .errors import (
 __all__ = [
     "Claim", "Client", "ClosedError", "ConfigError", "Error", "Executor", "Field", "Finished", "ForkedError", "Key", "Lease",
     "LeaseLostError", "Log", "MalformedError", "MissedEventsError", "NoQuorumError", "Pattern", "Queue", "QueueClosedError",
-    "RefusedError", "Results", "Space", "SpaceKey", "SpaceKeyError", "Stream", "TaskError", "TaskInfo", "Tasks", "TimeoutError",
+    "RefusedError", "Results", "Space", "SealingKey", "SealingKeyError", "Stream", "TaskError", "TaskInfo", "Tasks", "TimeoutError",
     "Tuple", "UnreadableError", "Versioned", "connect",
 ]  # fmt: skip

@@ -11,7 +11,7 @@ from ._calls import wait
 from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found
 from .errors import ClosedError, Error, MissedEventsError
 
-__all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SpaceKey", "Stream", "connect"]
+__all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SealingKey", "Stream", "connect"]
 
 _T = TypeVar("_T")
 
@@ -197,19 +197,19 @@ class Space:
         """Wait until this many processes have arrived, and return the number of the round."""
         return cast(int, wait(self._native.keys().barrier(name, parties)))
 
-    def create_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SpaceKey:
+    def create_sealing_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SealingKey:
         """Create a key for `sealed`, and share it with the `members`. `layout` protects the first fields; others are secret."""
-        return SpaceKey(wait(self._native.create_key(layout, members)))
+        return SealingKey(wait(self._native.create_sealing_key(layout, members)))
 
-    def open_key(self, founder: str) -> SpaceKey:
+    def load_sealing_key(self, founder: str) -> SealingKey:
         """Return the key that the client `founder` has created for this space."""
-        return SpaceKey(wait(self._native.open_key(founder)))
+        return SealingKey(wait(self._native.load_sealing_key(founder)))
 
     def is_sealed(self) -> bool:
         """Return whether somebody has created a key here. A handle without that key still writes plain tuples."""
         return cast(bool, wait(self._native.is_sealed()))
 
-    def sealed(self, key: SpaceKey) -> Space:
+    def sealed(self, key: SealingKey) -> Space:
         """Return a handle that hides its tuples from the replicas. It has no queues, keys, logs or locks."""
         return Space(self._native.sealed(key._native))
 
@@ -419,10 +419,10 @@ class Lease:
             wait(self._native.release())
 
 
-class SpaceKey:
-    """The key of a sealed space. Get it from `Space.create_key` or `Space.open_key`."""
+class SealingKey:
+    """The key of a sealed space. Get it from `Space.create_sealing_key` or `Space.load_sealing_key`."""
 
-    def __init__(self, native: _native.SpaceKey) -> None:
+    def __init__(self, native: _native.SealingKey) -> None:
         self._native = native
 
     def replace(self, *, add: Sequence[str] = (), remove: Sequence[str] = ()) -> None:

@@ -51,7 +51,7 @@ class UnreadableError(Error):
     """A matching tuple is damaged or too large. It stays in the space; `Space.purge` removes damaged tuples."""
 
 
-class SpaceKeyError(Error):
+class SealingKeyError(Error):
     """The key of a sealed space cannot be created or used."""
 
 

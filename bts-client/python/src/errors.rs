@@ -37,8 +37,8 @@ impl From<Error> for Failure {
             | Error::WriteProtected { .. }
             | Error::Excluded => "RefusedError",
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => "MalformedError",
-            Error::Unreadable { .. } | Error::Undecodable { .. } => "UnreadableError",
-            Error::SpaceKey(_) => "SpaceKeyError",
+            Error::WrongType { .. } | Error::Unreadable { .. } => "UnreadableError",
+            Error::SealingKey(_) => "SealingKeyError",
             Error::LeaseLost => "LeaseLostError",
             Error::SessionEnded | Error::ClosedDuringOperation(_) | Error::Closed => "ClosedError",
             Error::Forked(_) => "ForkedError",
@@ -55,7 +55,7 @@ impl From<TaskError> for Failure {
             TaskError::Closed { .. } => "QueueClosedError",
             TaskError::ClaimLost { .. } => "LeaseLostError",
             TaskError::InvalidId { .. } | TaskError::Unstorable { .. } => "MalformedError",
-            TaskError::Unreadable { .. } => "UnreadableError",
+            TaskError::WrongType { .. } => "UnreadableError",
             _ => "Error",
         };
         Self::new(class, error, Effect::None)

@@ -20,7 +20,7 @@ mod _native {
         call::{Call, Runtime, Stream, Wakeups},
         command,
         keys::{Keys, Lease, Log},
-        space::{Client, Space, SpaceKey, connect},
+        space::{Client, Space, SealingKey, connect},
         tasks::{Claim, Queue, Results},
     };
 }

@@ -33,9 +33,9 @@ pub(crate) struct Space {
 }
 
 #[pyclass(frozen, module = "bts._native")]
-pub(crate) struct SpaceKey {
+pub(crate) struct SealingKey {
     client: Client,
-    key: bts_client::seal::SpaceKey,
+    key: bts_client::seal::SealingKey,
 }
 
 /// Returns a call that runs `$body` with the client, and with the plain or the sealed space.
@@ -72,7 +72,7 @@ impl Client {
             .space(name)
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
         if let Some(timeout) = timeout {
-            plain = plain.with_deadline(timeout.0);
+            plain = plain.with_timeout(timeout.0);
         }
         if let Some(ttl) = ttl {
             plain = plain.with_ttl(ttl.0);
@@ -226,7 +226,7 @@ impl Space {
         })
     }
 
-    fn create_key(&self, layout: Vec<String>, members: Vec<String>) -> PyResult<Call> {
+    fn create_sealing_key(&self, layout: Vec<String>, members: Vec<String>) -> PyResult<Call> {
         let protection = |name: String| match name.as_str() {
             "open" => Ok(Protection::Open),
             "matchable" => Ok(Protection::Matchable),
@@ -245,20 +245,20 @@ impl Space {
             self.client.keys_of(&members)?,
         );
         Ok(client.runtime.call(async move {
-            let key = space.create_key(&layout, &members).await?;
-            Ok(SpaceKey { client, key })
+            let key = space.create_sealing_key(&layout, &members).await?;
+            Ok(SealingKey { client, key })
         }))
     }
 
-    fn open_key(&self, founder: String) -> PyResult<Call> {
+    fn load_sealing_key(&self, founder: String) -> PyResult<Call> {
         let (client, space, founder) = (
             self.client.clone(),
             self.plain.clone(),
             self.client.keys_of(&[founder])?[0],
         );
         Ok(client.runtime.call(async move {
-            let key = space.open_key(founder).await?;
-            Ok(SpaceKey { client, key })
+            let key = space.load_sealing_key(founder).await?;
+            Ok(SealingKey { client, key })
         }))
     }
 
@@ -269,7 +269,7 @@ impl Space {
             .call(async move { Ok(space.is_sealed().await?) })
     }
 
-    fn sealed(&self, key: &SpaceKey) -> Self {
+    fn sealed(&self, key: &SealingKey) -> Self {
         Self {
             client: self.client.clone(),
             plain: self.plain.clone(),
@@ -309,7 +309,7 @@ impl Space {
 }
 
 #[pymethods]
-impl SpaceKey {
+impl SealingKey {
     fn replace(&self, add: Vec<String>, remove: Vec<String>) -> PyResult<Call> {
         let (key, add, remove) = (
             self.key.clone(),

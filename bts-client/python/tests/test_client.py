@@ -92,14 +92,14 @@ def test_access_lists_expiry_and_sealing(client, config, name):
         eventually(lambda: client.space(name).rdp("brief") is None)
 
         plain = client.space(name)
-        key = plain.create_key(["open", "matchable"])
+        key = plain.create_sealing_key(["open", "matchable"])
         plain.sealed(key).out("pay", "bob", 100)
         assert plain.is_sealed() and plain.rdp("pay", "bob", 100) is None
-        with pytest.raises(bts.SpaceKeyError, match="ask a member"):
-            other.space(name).open_key("alice")
+        with pytest.raises(bts.SealingKeyError, match="ask a member"):
+            other.space(name).load_sealing_key("alice")
         key.replace(add=[other.name])
         assert sorted(key.members()) == ["alice", "producer"]
-        assert other.space(name).sealed(other.space(name).open_key("alice")).take("pay", "bob", int)[2] == 100
+        assert other.space(name).sealed(other.space(name).load_sealing_key("alice")).take("pay", "bob", int)[2] == 100
         for unsealable in ("queue", "key", "log"):
             with pytest.raises(TypeError, match="cannot be sealed"):
                 getattr(plain.sealed(key), unsealable)("x")

@@ -15,7 +15,7 @@ use super::outcome::BackupError;
 use super::scan::raw_space;
 use crate::cipher::has_envelope;
 use crate::client::Client;
-use crate::error::{Error, SpaceKeyError};
+use crate::error::{Error, SealingKeyError};
 use crate::keyring::Keyring;
 use crate::reference::bytes_of;
 use crate::seal::{KEY_LOG, MARK};
@@ -91,7 +91,7 @@ impl OldKey {
     pub(super) fn check_member(&self) -> Result<(), BackupError> {
         self.keyring.check_member().map_err(|error| {
             BackupError::Sealed(match error {
-                SpaceKeyError::NotAMember { .. } => {
+                SealingKeyError::NotAMember { .. } => {
                     "this key was not a member: pass the old private key of a member with --old-key"
                         .into()
                 }
@@ -124,20 +124,20 @@ impl OldKey {
         let mut old_members: Vec<_> = old_members.collect();
         old_members.sort();
         let founder = self.keyring.founder;
-        match space.open_key(founder).await {
-            Err(Error::SpaceKey(SpaceKeyError::NotCreated { .. })) => {}
+        match space.load_sealing_key(founder).await {
+            Err(Error::SealingKey(SealingKeyError::NotCreated { .. })) => {}
             key => {
                 let note = "the tuples are sealed with the present key of the same founder";
                 return Ok((space.sealed(&key?), note.into()));
             }
         }
-        let key = match space.create_key(&self.keyring.layout(), &[]).await {
+        let key = match space.create_sealing_key(&self.keyring.layout(), &[]).await {
             // The last two errors concern only the mark of the space, which any client can protect.
             Err(
-                Error::SpaceKey(SpaceKeyError::AlreadyCreated { .. })
+                Error::SealingKey(SealingKeyError::AlreadyCreated { .. })
                 | Error::Permanent { .. }
                 | Error::WriteProtected { .. },
-            ) => space.open_key(me).await?,
+            ) => space.load_sealing_key(me).await?,
             key => key?,
         };
         let note = format!(

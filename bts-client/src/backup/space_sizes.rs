@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_core::ids::SpaceName;
 use bts_core::limits::REPORTED_SPACES_MAX;
-use bts_core::message::Report;
+use bts_core::message::StatusReport;
 use bts_core::quorum::{ClusterSize, reached_by};
 
 use super::outcome::BackupError;
@@ -34,7 +34,7 @@ impl SpaceSizes {
         self.sizes.get(space).copied().unwrap_or(0)
     }
 
-    fn of(reports: &[Report], size: ClusterSize) -> Self {
+    fn of(reports: &[StatusReport], size: ClusterSize) -> Self {
         let mut claims = BTreeMap::<SpaceName, Vec<u64>>::new();
         let (mut partial, mut full) = (0, 0);
         for report in reports {
@@ -67,7 +67,7 @@ impl SpaceSizes {
 }
 
 /// Returns the reports of at least a quorum.
-async fn reports(client: &Client) -> Result<(Vec<Report>, ClusterSize), BackupError> {
+async fn reports(client: &Client) -> Result<(Vec<StatusReport>, ClusterSize), BackupError> {
     let (mut needed, mut answered) = (0, 0);
     for wait in WAITS {
         let replicas = client.inspect(wait).await?;
@@ -85,16 +85,16 @@ async fn reports(client: &Client) -> Result<(Vec<Report>, ClusterSize), BackupEr
 mod tests {
     use super::*;
 
-    fn report(entries: u64, spaces: &[(&str, u64)]) -> Report {
+    fn report(entries: u64, spaces: &[(&str, u64)]) -> StatusReport {
         let named = |(name, size): &(&str, u64)| (SpaceName::new(name).expect("a name"), *size);
-        Report {
+        StatusReport {
             entries,
             spaces: spaces.iter().map(named).collect(),
-            ..Report::default()
+            ..StatusReport::default()
         }
     }
 
-    fn sizes(reports: &[Report]) -> String {
+    fn sizes(reports: &[StatusReport]) -> String {
         let SpaceSizes {
             sizes, is_partial, ..
         } = SpaceSizes::of(reports, ClusterSize::new(4, 1).expect("a size"));

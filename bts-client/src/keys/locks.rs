@@ -56,7 +56,7 @@ impl Space {
 }
 
 impl Mutex {
-    /// Waits for the lock. [`Space::with_deadline`] limits the wait.
+    /// Waits for the lock. [`Space::with_timeout`] limits the wait.
     pub async fn lock(&self) -> Result<Lease, Error> {
         self.0.write().await
     }

@@ -30,7 +30,7 @@ pub enum TaskError {
     /// The task or its result does not have the type that the program expects. It stays in the queue, among the failed
     /// tasks.
     #[error("task {id} or its result cannot be read: {reason}")]
-    Unreadable { id: String, reason: String },
+    WrongType { id: String, reason: String },
     /// The operating system refused to start a thread.
     #[error("cannot start a thread for a task: {0}")]
     Thread(#[from] std::io::Error),

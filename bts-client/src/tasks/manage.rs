@@ -105,7 +105,7 @@ impl<T, R> Tasks<T, R> {
         for id in one.into_keys() {
             if !tasks.contains_key(&id)
                 && let Some(tuple) = self
-                    .queue_with_deadline()
+                    .queue_with_timeout()
                     .read(find::with_id(&id, &self.queue.name))
                     .await?
             {
@@ -120,7 +120,7 @@ impl<T, R> Tasks<T, R> {
         let mut tasks = BTreeMap::<String, TaskTuple>::new();
         for kind in KINDS {
             let template = find::of_kind(kind, &self.queue.name);
-            for tuple in self.queue_with_deadline().list(template).await? {
+            for tuple in self.queue_with_timeout().list(template).await? {
                 let known = tasks.get(&tuple.id);
                 if known.is_none_or(|known| known.version < tuple.version) {
                     tasks.insert(tuple.id.clone(), tuple);
@@ -136,7 +136,7 @@ impl<T, R> Tasks<T, R> {
         let mut failed = Vec::new();
         for kind in [RESULT, FAILED] {
             let template = find::of_kind(kind, &self.queue.name);
-            failed.extend(self.queue_with_deadline().list(template).await?);
+            failed.extend(self.queue_with_timeout().list(template).await?);
         }
         failed.retain(|tuple| {
             let is_wanted = ids.is_empty() || ids.contains(&tuple.id);
@@ -146,7 +146,7 @@ impl<T, R> Tasks<T, R> {
         failed.sort_unstable_by(|one, other| one.id.cmp(&other.id));
         let mut retried = 0;
         for tuple in failed {
-            retried += usize::from(self.queue_with_deadline().retry(tuple).await?);
+            retried += usize::from(self.queue_with_timeout().retry(tuple).await?);
         }
         Ok(retried)
     }
@@ -156,7 +156,7 @@ impl<T, R> Tasks<T, R> {
     pub async fn cancel(&self, id: &str) -> Result<bool, TaskError> {
         for _ in 0..CANCEL_TRIES {
             let found = self
-                .queue_with_deadline()
+                .queue_with_timeout()
                 .read(find::with_id(id, &self.queue.name))
                 .await?;
             let Some(tuple) = found.filter(TaskTuple::is_unfinished) else {
@@ -164,11 +164,11 @@ impl<T, R> Tasks<T, R> {
             };
             let next = tuple.clone().failed_permanently("cancelled");
             if self
-                .queue_with_deadline()
+                .queue_with_timeout()
                 .replace(&tuple, Some(&next))
                 .await?
             {
-                self.queue_with_deadline().unblock_dependents(&next).await?;
+                self.queue_with_timeout().unblock_dependents(&next).await?;
                 return Ok(true);
             }
         }
@@ -177,7 +177,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Closes the queue. It accepts no more tasks, and workers and readers end when nothing is left.
     pub async fn close(&self) -> Result<(), TaskError> {
-        Ok(self.queue_with_deadline().close().await?)
+        Ok(self.queue_with_timeout().close().await?)
     }
 
     /// Waits until the queue is closed and no task is unfinished. A program that [claims](Self::claim) tasks can then end.
@@ -188,7 +188,7 @@ impl<T, R> Tasks<T, R> {
     /// Removes all tasks and results, and opens the queue if it was closed. Returns how many tasks were removed. Do not
     /// call this while workers are active.
     pub async fn clear(&self) -> Result<usize, TaskError> {
-        Ok(self.queue_with_deadline().clear().await?)
+        Ok(self.queue_with_timeout().clear().await?)
     }
 }
 

@@ -124,7 +124,7 @@ impl Space {
     /// Returns a queue of tasks of type `T` with results of type `R`. You need not create it. See [`tasks`](crate::tasks).
     pub fn tasks<T, R>(&self, name: &str) -> Tasks<T, R> {
         Tasks {
-            queue: Queue::new(&self.without_deadline(), name),
+            queue: Queue::new(&self.without_timeout(), name),
             space: self.clone(),
             heartbeat_timeout: HEARTBEAT_TIMEOUT,
             attempts: ATTEMPTS,
@@ -176,7 +176,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns the queue with the deadline of the space, for operations that claim no task.
-    fn queue_with_deadline(&self) -> Queue {
+    fn queue_with_timeout(&self) -> Queue {
         Queue::new(&self.space, self.name())
     }
 

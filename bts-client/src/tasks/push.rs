@@ -88,14 +88,14 @@ impl<T: Serialize, R> Tasks<T, R> {
         if let Some(id) = options.after.iter().find(|id| !is_task_id(id)) {
             return Err(TaskError::InvalidId { id: id.clone() });
         }
-        if self.queue_with_deadline().is_closed().await? {
+        if self.queue_with_timeout().is_closed().await? {
             return Err(self.queue.closed_error());
         }
         let (mut ids, mut blocked, mut writing) = (Vec::new(), Vec::new(), JoinSet::new());
         for task in tasks {
             let tuple = self.new_tuple(&task, options.clone())?;
             ids.push(tuple.id.clone());
-            writing.spawn(write(self.queue_with_deadline(), tuple));
+            writing.spawn(write(self.queue_with_timeout(), tuple));
             if writing.len() >= CONCURRENT {
                 blocked.extend(joined(writing.join_next().await)?);
             }
@@ -103,10 +103,10 @@ impl<T: Serialize, R> Tasks<T, R> {
         while !writing.is_empty() {
             blocked.extend(joined(writing.join_next().await)?);
         }
-        self.queue_with_deadline().withdraw_if_closed(&ids).await?;
+        self.queue_with_timeout().withdraw_if_closed(&ids).await?;
         for tuple in blocked {
             // The other task may have finished before this one was in the space.
-            self.queue_with_deadline().unblock(tuple).await?;
+            self.queue_with_timeout().unblock(tuple).await?;
         }
         Ok(ids)
     }

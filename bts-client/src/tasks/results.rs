@@ -119,7 +119,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
             Err(reason) => {
                 let error = format!("{UNREADABLE}: {reason}");
                 held.end(|tuple| Some(tuple.unreadable(&error))).await?;
-                Err(TaskError::Unreadable { id, reason })
+                Err(TaskError::WrongType { id, reason })
             }
         }
     }
@@ -178,7 +178,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
         let id = claimed.tuple.id.clone();
         decode(claimed.tuple, claimed.values).map_err(|reason| {
             self.use_current(Err(format!("{UNREADABLE}: {reason}")));
-            TaskError::Unreadable { id, reason }
+            TaskError::WrongType { id, reason }
         })
     }
 }

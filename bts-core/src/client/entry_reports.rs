@@ -16,7 +16,7 @@ use crate::time::Time;
 const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// A well-formed report of one entry.
-struct Checked {
+struct WellFormedReport {
     id: EntryId,
     hash: ContentHash,
     full: Option<Disclosed<Content>>,
@@ -92,12 +92,17 @@ impl Candidates {
         step: &mut Step<'_>,
         from: ReplicaId,
         candidates: Vec<Candidate>,
-    ) -> Option<Vec<Checked>> {
+    ) -> Option<Vec<WellFormedReport>> {
         let check = |candidate| self.check(step, from, candidate);
         candidates.into_iter().map(check).collect()
     }
 
-    fn check(&self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) -> Option<Checked> {
+    fn check(
+        &self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        candidate: Candidate,
+    ) -> Option<WellFormedReport> {
         let Candidate {
             id,
             hash,
@@ -116,7 +121,7 @@ impl Candidates {
             return None;
         };
         report.contents.insert(hash);
-        Some(Checked {
+        Some(WellFormedReport {
             id,
             hash,
             full,
@@ -124,7 +129,13 @@ impl Candidates {
         })
     }
 
-    fn see(&mut self, step: &mut Step<'_>, from: ReplicaId, report: Checked, resolve_at: Time) {
+    fn see(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        report: WellFormedReport,
+        resolve_at: Time,
+    ) {
         if step.shared.taken_entries.has_taken(&report.id) {
             return;
         }

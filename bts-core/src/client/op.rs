@@ -7,7 +7,7 @@ use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
 use crate::key;
-use crate::message::{FoundEntry, Refused, Report, TupleChange};
+use crate::message::{FoundEntry, Refused, StatusReport, TupleChange};
 use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Field;
@@ -163,7 +163,7 @@ pub enum Outcome {
     /// A compare-and-swap has won. Its replacement has this hash.
     Replaced(ContentHash),
     /// The reports of the replicas that have answered, and how long each answer took.
-    Inspected(BTreeMap<ReplicaId, (Report, Span)>),
+    Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
     /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, it may still have had an effect.

@@ -17,7 +17,7 @@ use crate::configuration::Configuration;
 use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
-use crate::invalid::{IllFormed, InvalidMessage};
+use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
 use crate::stragglers::StragglerDetector;
@@ -116,15 +116,15 @@ impl Shared {
             .iter()
             .map(|(_, kind, payload)| (*kind, payload.as_slice()))
             .collect();
-        let seals = self.signer.seal(&messages);
-        let signed = waiting.into_iter().zip(seals);
+        let signatures = self.signer.sign_batch(&messages);
+        let signed = waiting.into_iter().zip(signatures);
         let signer = self.signer.public();
         signed
-            .map(|((op_id, _, payload), seal)| {
+            .map(|((op_id, _, payload), signature)| {
                 let signed = SignedBytes {
                     payload,
                     signer,
-                    seal,
+                    signature,
                 };
                 (op_id, signed)
             })
@@ -293,7 +293,7 @@ impl Step<'_> {
         &mut self,
         space: SpaceName,
         new: NewTuple,
-    ) -> Result<EntryId, IllFormed> {
+    ) -> Result<EntryId, Malformed> {
         let me = self.shared.me;
         let payload = EntryPayload {
             id: EntryId::written(space, me.key, me.session, Seq(self.shared.written)),
@@ -312,7 +312,7 @@ impl Step<'_> {
         id: EntryId,
         content: ContentHash,
         replacement: Option<NewTuple>,
-    ) -> Result<TakePayload, IllFormed> {
+    ) -> Result<TakePayload, Malformed> {
         let (me, number) = (self.shared.me, self.shared.takes.draw());
         let take = TakePayload {
             client: me.key,

@@ -8,7 +8,7 @@
 //! - There is at most one prepare vote per ballot.
 //! - Only a prepared certificate of a higher ballot replaces `prepared`.
 
-use crate::consensus::certificate::{Statement, ValidCertificate, VoteKind};
+use crate::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
 use crate::ids::{Ballot, EntryId, TakeHash};
 
 /// The state of an acceptor. Every change is durable before a message reveals it.
@@ -17,7 +17,7 @@ pub struct Acceptor {
     promised: Ballot,
     first: Option<TakeHash>,
     voted: Option<(Ballot, TakeHash)>,
-    prepared: Option<ValidCertificate>,
+    prepared: Option<ValidQuorumCertificate>,
 }
 
 /// The reason why an acceptor refuses a vote.
@@ -45,7 +45,7 @@ impl Acceptor {
     }
 
     /// Returns the highest prepared certificate accepted.
-    pub fn prepared(&self) -> Option<&ValidCertificate> {
+    pub fn prepared(&self) -> Option<&ValidQuorumCertificate> {
         self.prepared.as_ref()
     }
 
@@ -63,7 +63,7 @@ impl Acceptor {
     pub(crate) fn restored(
         promised: Ballot,
         voted: Option<(Ballot, TakeHash)>,
-        prepared: Option<ValidCertificate>,
+        prepared: Option<ValidQuorumCertificate>,
     ) -> Self {
         let first = None;
         Self {
@@ -160,7 +160,7 @@ impl Acceptor {
 
     /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the ballot before. Two certificates
     /// of one ballot have the same value, because they share a correct voter, so the acceptor keeps the first one.
-    pub fn commit_vote(&mut self, certificate: ValidCertificate) {
+    pub fn commit_vote(&mut self, certificate: ValidQuorumCertificate) {
         let ballot = certificate.statement().ballot;
         assert_eq!(
             self.may_commit(ballot),

@@ -11,9 +11,9 @@ use serde_bytes::ByteBuf;
 use crate::codec;
 use crate::codec::DecodeError;
 use crate::crypto::batch::{self, PathStep};
-use crate::crypto::sign::{Kind, Seal, Signer};
+use crate::crypto::sign::{BatchSignature, Kind, Signer};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
-use crate::invalid::{IllFormed, InvalidMessage};
+use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::MERKLE_PATH_MAX;
 use crate::quorum::ClusterSize;
 use crate::verified::Verifier;
@@ -28,7 +28,7 @@ pub struct Statement {
 
 impl Statement {
     /// Checks that the ballot fits the kind of vote: first votes belong to ballot 0, prepare votes to higher ones.
-    pub fn well_formed(&self, kind: VoteKind) -> Result<(), IllFormed> {
+    pub fn well_formed(&self, kind: VoteKind) -> Result<(), Malformed> {
         let fits_ballot = match kind {
             VoteKind::First => self.ballot == Ballot::ZERO,
             VoteKind::Prepare => self.ballot > Ballot::ZERO,
@@ -36,7 +36,7 @@ impl Statement {
         };
         match fits_ballot {
             true => Ok(()),
-            false => Err(IllFormed::BadVote),
+            false => Err(Malformed::BadVote),
         }
     }
 
@@ -76,26 +76,26 @@ impl VoteKind {
 
 /// A signed vote that has not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedVote {
+pub struct SignedVote {
     pub kind: VoteKind,
     /// The encoded [`Statement`].
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
     /// The claimed voter.
     pub replica: ReplicaId,
-    pub seal: Seal,
+    pub signature: BatchSignature,
 }
 
-impl SealedVote {
+impl SignedVote {
     /// Signs a vote of this replica.
     pub fn new(signer: &Signer, replica: ReplicaId, kind: VoteKind, statement: &Statement) -> Self {
         let payload = codec::encode(statement);
-        let seal = signer.seal(&[(kind.signed_kind(), &payload)]).pop();
+        let signature = signer.sign_batch(&[(kind.signed_kind(), &payload)]).pop();
         Self {
             kind,
             payload,
             replica,
-            seal: seal.expect("one message gives one seal"),
+            signature: signature.expect("one message gives one signature"),
         }
     }
 }
@@ -128,22 +128,22 @@ impl VoteBatch {
             .zip(&payloads)
             .map(|(kind, payload)| (kind.signed_kind(), payload.as_slice()))
             .collect();
-        let seals = signer.seal(&signed);
+        let signatures = signer.sign_batch(&signed);
         let batch = Self {
-            signature: seals.first().expect("there is a vote").signature,
+            signature: signatures.first().expect("there is a vote").of_root,
             votes: kinds
                 .zip(&payloads)
                 .map(|(kind, payload)| (kind, ByteBuf::from(payload.clone())))
                 .collect(),
         };
-        let own = votes.into_iter().zip(payloads).zip(seals);
-        let own = own.map(|(((kind, statement), payload), seal)| VerifiedVote {
+        let own = votes.into_iter().zip(payloads).zip(signatures);
+        let own = own.map(|(((kind, statement), payload), signature)| VerifiedVote {
             statement,
-            sealed: SealedVote {
+            signed: SignedVote {
                 kind,
                 payload,
                 replica,
-                seal,
+                signature,
             },
         });
         (batch, own.collect())
@@ -152,17 +152,17 @@ impl VoteBatch {
 
 /// Votes of one kind for one statement in wire format. Their payload is the same, so it is included once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Certificate {
+pub struct QuorumCertificate {
     pub kind: VoteKind,
     /// The encoded [`Statement`].
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
     /// The voters, with their signatures.
-    pub votes: Vec<(ReplicaId, Seal)>,
+    pub votes: Vec<(ReplicaId, BatchSignature)>,
     /// The proof that an earlier configuration decided this, in place of votes. It is the Merkle path from the statement
     /// to [`crate::configuration::Genesis::decisions_root`].
     #[serde(deserialize_with = "path_if_any")]
-    pub carried: Option<Box<[PathStep]>>,
+    pub inherited: Option<Box<[PathStep]>>,
 }
 
 fn path_if_any<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Box<[PathStep]>>, D::Error> {
@@ -180,12 +180,12 @@ pub enum CertificateKind {
     Decision,
 }
 
-impl Certificate {
+impl QuorumCertificate {
     /// Joins votes of one kind for one statement.
     fn of(votes: &[VerifiedVote]) -> Self {
-        let first = votes.first().expect("a certificate has votes").sealed();
+        let first = votes.first().expect("a certificate has votes").signed();
         let is_equal = |vote: &VerifiedVote| {
-            (vote.sealed.kind, &vote.sealed.payload) == (first.kind, &first.payload)
+            (vote.signed.kind, &vote.signed.payload) == (first.kind, &first.payload)
         };
         assert!(
             votes.iter().all(is_equal),
@@ -196,16 +196,16 @@ impl Certificate {
             payload: first.payload.clone(),
             votes: votes
                 .iter()
-                .map(|vote| (vote.replica(), vote.sealed().seal.clone()))
+                .map(|vote| (vote.replica(), vote.signed().signature.clone()))
                 .collect(),
-            carried: None,
+            inherited: None,
         }
     }
 
     /// Returns what the certificate proves. `F` first votes or `q` commit votes are a decision, and so is a proof from an earlier
     /// configuration. Everything else is a prepared certificate.
     pub fn meaning(&self, size: ClusterSize) -> CertificateKind {
-        if self.carried.is_some() {
+        if self.inherited.is_some() {
             return CertificateKind::Decision;
         }
         let decides = match self.kind {
@@ -222,16 +222,16 @@ impl Certificate {
 
 /// A verified certificate. It has votes of at least `q` different replicas, or a proof from an earlier configuration.
 #[derive(Clone, PartialEq, Eq)]
-pub struct ValidCertificate(Arc<CertificateInner>);
+pub struct ValidQuorumCertificate(Arc<CertificateInner>);
 
 #[derive(PartialEq, Eq)]
 struct CertificateInner {
-    certificate: Certificate,
+    certificate: QuorumCertificate,
     statement: Statement,
     meaning: CertificateKind,
 }
 
-impl ValidCertificate {
+impl ValidQuorumCertificate {
     /// Joins votes of one kind for one statement, by at least `q` different replicas.
     pub(super) fn of(votes: &[VerifiedVote], size: ClusterSize) -> Self {
         let first = votes.first().expect("a certificate has votes");
@@ -240,7 +240,7 @@ impl ValidCertificate {
             voters.len() == votes.len() && votes.len() >= size.quorum(),
             "a certificate has votes of at least q different replicas"
         );
-        let certificate = Certificate::of(votes);
+        let certificate = QuorumCertificate::of(votes);
         let meaning = certificate.meaning(size);
         Self(Arc::new(CertificateInner {
             certificate,
@@ -250,7 +250,7 @@ impl ValidCertificate {
     }
 
     /// Returns the certificate in wire format.
-    pub fn certificate(&self) -> &Certificate {
+    pub fn certificate(&self) -> &QuorumCertificate {
         &self.0.certificate
     }
 
@@ -269,7 +269,7 @@ impl ValidCertificate {
     }
 }
 
-impl fmt::Debug for ValidCertificate {
+impl fmt::Debug for ValidQuorumCertificate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?} certificate of {}", self.kind(), self.statement())
     }
@@ -279,7 +279,7 @@ impl fmt::Debug for ValidCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VerifiedVote {
     statement: Statement,
-    sealed: SealedVote,
+    signed: SignedVote,
 }
 
 impl VerifiedVote {
@@ -287,12 +287,12 @@ impl VerifiedVote {
         &self.statement
     }
 
-    pub fn sealed(&self) -> &SealedVote {
-        &self.sealed
+    pub fn signed(&self) -> &SignedVote {
+        &self.signed
     }
 
     pub fn replica(&self) -> ReplicaId {
-        self.sealed.replica
+        self.signed.replica
     }
 }
 
@@ -308,46 +308,46 @@ impl Verifier {
         let signed = batch.votes.iter();
         let signed = signed.map(|(kind, payload)| (kind.signed_kind(), payload.as_slice()));
         let signed: Vec<_> = signed.collect();
-        let seals = self.seals(&key, &signed, &batch.signature)?;
-        let votes = batch.votes.into_iter().zip(seals);
-        let votes = votes.map(|((kind, payload), seal)| {
+        let signatures = self.verify_batch(&key, &signed, &batch.signature)?;
+        let votes = batch.votes.into_iter().zip(signatures);
+        let votes = votes.map(|((kind, payload), signature)| {
             Ok(VerifiedVote {
                 statement: self.statement(kind, &payload)?,
-                sealed: SealedVote {
+                signed: SignedVote {
                     kind,
                     payload: payload.into_vec(),
                     replica,
-                    seal,
+                    signature,
                 },
             })
         });
         votes.collect()
     }
 
-    pub fn vote(&self, vote: SealedVote) -> Result<VerifiedVote, InvalidMessage> {
+    pub fn vote(&self, vote: SignedVote) -> Result<VerifiedVote, InvalidMessage> {
         let statement = self.statement(vote.kind, &vote.payload)?;
-        self.vote_seal(vote.kind, &vote.payload, vote.replica, &vote.seal)?;
+        self.vote_signature(vote.kind, &vote.payload, vote.replica, &vote.signature)?;
         Ok(VerifiedVote {
             statement,
-            sealed: vote,
+            signed: vote,
         })
     }
 
     /// Verifies a certificate: each vote, and that at least `q` different replicas have voted.
     pub fn certificate(
         &self,
-        certificate: Certificate,
-    ) -> Result<ValidCertificate, InvalidMessage> {
+        certificate: QuorumCertificate,
+    ) -> Result<ValidQuorumCertificate, InvalidMessage> {
         let statement = self.statement(certificate.kind, &certificate.payload)?;
-        if certificate.carried.is_some() {
-            return self.carried(certificate, statement);
+        if certificate.inherited.is_some() {
+            return self.inherited(certificate, statement);
         }
         let mut voters = BTreeSet::new();
-        for (replica, seal) in &certificate.votes {
+        for (replica, signature) in &certificate.votes {
             if !voters.insert(*replica) {
                 return Err(InvalidMessage::VoterTwice(*replica));
             }
-            self.vote_seal(certificate.kind, &certificate.payload, *replica, seal)?;
+            self.vote_signature(certificate.kind, &certificate.payload, *replica, signature)?;
         }
         if voters.len() < self.configuration().size().quorum() {
             return Err(InvalidMessage::TooFewVotes(voters.len()));
@@ -357,27 +357,31 @@ impl Verifier {
 
     /// Verifies the proof that an earlier configuration decided this. Such a certificate has the kind `Commit`, and
     /// contains no votes.
-    fn carried(
+    fn inherited(
         &self,
-        certificate: Certificate,
+        certificate: QuorumCertificate,
         statement: Statement,
-    ) -> Result<ValidCertificate, InvalidMessage> {
+    ) -> Result<ValidQuorumCertificate, InvalidMessage> {
         let leaf = self.configuration().signing_context();
-        let leaf = leaf.carried_leaf(&certificate.payload);
-        let path = certificate.carried.as_deref().unwrap_or_default();
+        let leaf = leaf.inherited_leaf(&certificate.payload);
+        let path = certificate.inherited.as_deref().unwrap_or_default();
         let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
         let genesis = self.configuration().genesis();
         let has_our_root = genesis.is_some_and(|genesis| genesis.decisions_root == root);
         let has_form = certificate.votes.is_empty() && certificate.kind == VoteKind::Commit;
         match has_our_root && has_form {
             true => Ok(self.valid(certificate, statement)),
-            false => Err(InvalidMessage::NotCarried),
+            false => Err(InvalidMessage::NotInherited),
         }
     }
 
-    fn valid(&self, certificate: Certificate, statement: Statement) -> ValidCertificate {
+    fn valid(
+        &self,
+        certificate: QuorumCertificate,
+        statement: Statement,
+    ) -> ValidQuorumCertificate {
         let meaning = certificate.meaning(self.configuration().size());
-        ValidCertificate(Arc::new(CertificateInner {
+        ValidQuorumCertificate(Arc::new(CertificateInner {
             certificate,
             statement,
             meaning,
@@ -387,8 +391,8 @@ impl Verifier {
     /// Verifies a certificate that decides.
     pub fn decision_certificate(
         &self,
-        certificate: Certificate,
-    ) -> Result<ValidCertificate, InvalidMessage> {
+        certificate: QuorumCertificate,
+    ) -> Result<ValidQuorumCertificate, InvalidMessage> {
         let valid = self.certificate(certificate)?;
         match valid.meaning() {
             CertificateKind::Decision => Ok(valid),
@@ -400,22 +404,22 @@ impl Verifier {
         let statement: Statement = decode_canonical(payload)?;
         statement
             .well_formed(kind)
-            .map_err(InvalidMessage::IllFormed)?;
+            .map_err(InvalidMessage::Malformed)?;
         Ok(statement)
     }
 
-    fn vote_seal(
+    fn vote_signature(
         &self,
         kind: VoteKind,
         payload: &[u8],
         replica: ReplicaId,
-        seal: &Seal,
+        signature: &BatchSignature,
     ) -> Result<(), InvalidMessage> {
         let key = self
             .configuration()
             .key_of(replica)
             .ok_or(InvalidMessage::NoSuchReplica(replica))?;
-        self.check(kind.signed_kind(), &key, payload, seal)
+        self.check(kind.signed_kind(), &key, payload, signature)
             .map(|_| ())
     }
 }

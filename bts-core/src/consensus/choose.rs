@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::acceptor::Acceptor;
-use super::certificate::ValidCertificate;
+use super::certificate::ValidQuorumCertificate;
 use super::promise::ValidPromise;
 use super::value::Value;
 use crate::codec;
@@ -69,7 +69,7 @@ impl ReportedVotes {
         Self::new(stopped.first(), stopped.prepared())
     }
 
-    fn new(first: Option<TakeHash>, prepared: Option<&ValidCertificate>) -> Self {
+    fn new(first: Option<TakeHash>, prepared: Option<&ValidQuorumCertificate>) -> Self {
         let prepared = prepared.map(|prepared| prepared.statement());
         Self {
             prepared: prepared.map(|prepared| (prepared.ballot, prepared.hash)),

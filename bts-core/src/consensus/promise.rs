@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::acceptor::Acceptor;
-use super::certificate::{Certificate, ValidCertificate, VoteKind};
+use super::certificate::{QuorumCertificate, ValidQuorumCertificate, VoteKind};
 use super::value::Value;
 use crate::codec;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
-use crate::invalid::{IllFormed, InvalidMessage};
+use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::verified::{Verified, Verifier};
 
@@ -23,7 +23,7 @@ pub struct PromisePayload {
     pub ballot: Ballot,
     pub first: Option<TakeHash>,
     /// The highest prepared certificate accepted.
-    pub prepared: Option<Certificate>,
+    pub prepared: Option<QuorumCertificate>,
     /// Values that the replica knows: that of its first vote, and the best other one.
     #[serde(deserialize_with = "codec::at_most::<TAKES_PER_PROMISE_MAX, _, _>")]
     pub takes: Vec<TakeHash>,
@@ -41,10 +41,10 @@ impl PromisePayload {
         }
     }
 
-    fn well_formed(&self) -> Result<(), IllFormed> {
+    fn well_formed(&self) -> Result<(), Malformed> {
         match self.ballot > Ballot::ZERO && self.takes.len() <= TAKES_PER_PROMISE_MAX {
             true => Ok(()),
-            false => Err(IllFormed::BadPromise),
+            false => Err(Malformed::BadPromise),
         }
     }
 }
@@ -71,7 +71,7 @@ pub enum PromiseFault {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidPromise<V> {
     signed: SignedPromise,
-    prepared: Option<ValidCertificate>,
+    prepared: Option<ValidQuorumCertificate>,
     first: Option<V>,
     allowed: BTreeMap<TakeHash, V>,
 }
@@ -132,7 +132,7 @@ impl<V: Value> ValidPromise<V> {
     }
 
     /// Returns the prepared certificate that the promise reports.
-    pub fn prepared(&self) -> Option<&ValidCertificate> {
+    pub fn prepared(&self) -> Option<&ValidQuorumCertificate> {
         self.prepared.as_ref()
     }
 
@@ -158,9 +158,9 @@ impl Verifier {
     /// Verifies a prepared certificate for the instance of this entry: first or prepare votes.
     pub fn prepared_certificate(
         &self,
-        certificate: Certificate,
+        certificate: QuorumCertificate,
         id: &EntryId,
-    ) -> Result<ValidCertificate, InvalidMessage> {
+    ) -> Result<ValidQuorumCertificate, InvalidMessage> {
         let valid = self.certificate(certificate)?;
         if valid.kind() == VoteKind::Commit {
             return Err(InvalidMessage::NotPrepared);
@@ -175,7 +175,7 @@ impl Verifier {
 fn prepared_certificate_below(
     verifier: &Verifier,
     promise: &PromisePayload,
-) -> Result<Option<ValidCertificate>, InvalidMessage> {
+) -> Result<Option<ValidQuorumCertificate>, InvalidMessage> {
     let Some(certificate) = &promise.prepared else {
         return Ok(None);
     };

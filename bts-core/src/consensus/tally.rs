@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::acceptor::Acceptor;
-use super::certificate::{Certificate, SealedVote, ValidCertificate, VerifiedVote, VoteKind};
+use super::certificate::{
+    QuorumCertificate, SignedVote, ValidQuorumCertificate, VerifiedVote, VoteKind,
+};
 use crate::ids::{Ballot, ReplicaId};
 use crate::quorum::ClusterSize;
 
@@ -16,14 +18,14 @@ pub struct Votes {
 impl Votes {
     /// Counts a vote in this instance. If the vote conflicts with an earlier one of the same voter, keeps the earlier vote, and
     /// returns both as evidence.
-    pub fn count(&mut self, vote: VerifiedVote) -> Option<[SealedVote; 2]> {
-        let place = (vote.sealed().kind, vote.replica());
+    pub fn count(&mut self, vote: VerifiedVote) -> Option<[SignedVote; 2]> {
+        let place = (vote.signed().kind, vote.replica());
         let Some(earlier) = self.latest.get_mut(&place) else {
             self.latest.insert(place, vote);
             return None;
         };
         if earlier.statement().is_rival_of(vote.statement()) {
-            return Some([earlier.sealed().clone(), vote.sealed().clone()]);
+            return Some([earlier.signed().clone(), vote.signed().clone()]);
         }
         if vote.statement().ballot > earlier.statement().ballot {
             *earlier = vote;
@@ -33,23 +35,23 @@ impl Votes {
 
     /// Returns the votes of a certificate that conflict with counted votes, each with the counted one. A faulty replica that sends
     /// different votes to different peers is noticed only this way.
-    pub fn rivals_in(&self, valid: &ValidCertificate) -> Vec<[SealedVote; 2]> {
-        let Certificate {
+    pub fn rivals_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
+        let QuorumCertificate {
             kind,
             payload,
             votes,
             ..
         } = valid.certificate();
-        let rivals = votes.iter().filter_map(|(replica, seal)| {
+        let rivals = votes.iter().filter_map(|(replica, signature)| {
             let counted = self.latest.get(&(*kind, *replica))?;
-            let shown = || SealedVote {
+            let shown = || SignedVote {
                 kind: *kind,
                 payload: payload.clone(),
                 replica: *replica,
-                seal: seal.clone(),
+                signature: signature.clone(),
             };
             let is_rival = counted.statement().is_rival_of(valid.statement());
-            is_rival.then(|| [counted.sealed().clone(), shown()])
+            is_rival.then(|| [counted.signed().clone(), shown()])
         });
         rivals.collect()
     }
@@ -66,13 +68,13 @@ impl Votes {
     }
 
     /// Returns the votes that decide, if there are enough: `F` first votes, or `q` commit votes.
-    pub fn decision(&self, size: ClusterSize) -> Option<ValidCertificate> {
+    pub fn decision(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
         let first = self.most(VoteKind::First, size.fast_quorum(), size);
         first.or_else(|| self.most(VoteKind::Commit, size.quorum(), size))
     }
 
     /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal first or prepare votes.
-    pub fn prepared(&self, size: ClusterSize) -> Option<ValidCertificate> {
+    pub fn prepared(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
         let prepared = self.most(VoteKind::Prepare, size.quorum(), size);
         prepared.or_else(|| self.most(VoteKind::First, size.quorum(), size))
     }
@@ -91,7 +93,7 @@ impl Votes {
         own: &Acceptor,
         missing: usize,
         size: ClusterSize,
-    ) -> Option<ValidCertificate> {
+    ) -> Option<ValidQuorumCertificate> {
         let (most, _) = self.leading();
         let waits = most + missing >= size.fast_quorum() && !self.has_later();
         if waits || !self.has_prepared(size) {
@@ -119,7 +121,7 @@ impl Votes {
     }
 
     fn equal_to(&self, vote: &VerifiedVote) -> impl Iterator<Item = &VerifiedVote> {
-        let of_kind = self.of(vote.sealed().kind);
+        let of_kind = self.of(vote.signed().kind);
         of_kind.filter(|other| other.statement() == vote.statement())
     }
 
@@ -131,11 +133,16 @@ impl Votes {
     }
 
     /// Returns at least `enough` equal votes of this kind, from the highest ballot that has them.
-    fn most(&self, kind: VoteKind, enough: usize, size: ClusterSize) -> Option<ValidCertificate> {
+    fn most(
+        &self,
+        kind: VoteKind,
+        enough: usize,
+        size: ClusterSize,
+    ) -> Option<ValidQuorumCertificate> {
         let is_enough = |vote: &&VerifiedVote| self.equal_to(vote).count() >= enough;
         let votes = self.of(kind).filter(is_enough);
         let highest = votes.max_by_key(|vote| vote.statement().ballot)?;
         let votes: Vec<_> = self.equal_to(highest).cloned().collect();
-        Some(ValidCertificate::of(&votes, size))
+        Some(ValidQuorumCertificate::of(&votes, size))
     }
 }

@@ -37,7 +37,7 @@ pub enum Kind {
     Snapshot = 7,
     /// A decision of an earlier configuration. It has no signature. It is a leaf of the Merkle tree whose root is part of the
     /// present configuration.
-    Carried = 8,
+    Inherited = 8,
     /// The approval of a change, by an operator.
     Approval = 9,
 }
@@ -54,14 +54,14 @@ pub struct SigningContext {
 impl SigningContext {
     /// Returns the leaf of a decision of an earlier configuration. It does not cover the present configuration, which contains
     /// the root above this leaf.
-    pub fn carried_leaf(&self, statement: &[u8]) -> Digest {
-        self.leaf(Kind::Carried, &PublicKey([0; 32]), statement)
+    pub fn inherited_leaf(&self, statement: &[u8]) -> Digest {
+        self.leaf(Kind::Inherited, &PublicKey([0; 32]), statement)
     }
 
     /// Returns the leaf of a message: the hash of everything that its signature covers.
     pub fn leaf(&self, kind: Kind, signer: &PublicKey, payload: &[u8]) -> Digest {
         let configuration = match kind {
-            Kind::Entry | Kind::Take | Kind::EndSession | Kind::Carried => [0; 32],
+            Kind::Entry | Kind::Take | Kind::EndSession | Kind::Inherited => [0; 32],
             Kind::First
             | Kind::Prepare
             | Kind::Commit
@@ -82,10 +82,10 @@ impl SigningContext {
 
 /// The signature of a batch, with the path that proves that one message belongs to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Seal {
+pub struct BatchSignature {
     /// The Ed25519 signature of the root.
     #[serde(with = "serde_bytes")]
-    pub signature: [u8; 64],
+    pub of_root: [u8; 64],
     /// The path from the message's leaf to the root.
     #[serde(deserialize_with = "codec::at_most::<MERKLE_PATH_MAX, _, _>")]
     pub path: Vec<PathStep>,
@@ -98,7 +98,7 @@ pub struct SignedBytes {
     pub payload: Vec<u8>,
     /// The claimed signer.
     pub signer: PublicKey,
-    pub seal: Seal,
+    pub signature: BatchSignature,
 }
 
 impl SignedBytes {
@@ -107,14 +107,14 @@ impl SignedBytes {
 
     /// Returns a message without a signature. Only expiry Takes have none.
     pub fn unsigned(payload: Vec<u8>) -> Self {
-        let seal = Seal {
-            signature: [0; 64],
+        let signature = BatchSignature {
+            of_root: [0; 64],
             path: Vec::new(),
         };
         Self {
             payload,
             signer: Self::NOBODY,
-            seal,
+            signature,
         }
     }
 }
@@ -175,17 +175,17 @@ impl Signer {
     }
 
     pub fn sign(&self, kind: Kind, payload: Vec<u8>) -> SignedBytes {
-        let seal = self.seal(&[(kind, payload.as_slice())]).pop();
-        let seal = seal.expect("one message gives one seal");
+        let signature = self.sign_batch(&[(kind, payload.as_slice())]).pop();
+        let signature = signature.expect("one message gives one signature");
         SignedBytes {
             payload,
             signer: self.public,
-            seal,
+            signature,
         }
     }
 
-    /// Signs several messages with one signature. Returns a seal for each, in the same order.
-    pub fn seal(&self, messages: &[(Kind, &[u8])]) -> Vec<Seal> {
+    /// Signs several messages with one signature. Returns a signature for each, in the same order.
+    pub fn sign_batch(&self, messages: &[(Kind, &[u8])]) -> Vec<BatchSignature> {
         if messages.is_empty() {
             return Vec::new();
         }
@@ -199,7 +199,10 @@ impl Signer {
         }
         paths
             .into_iter()
-            .map(|path| Seal { signature, path })
+            .map(|path| BatchSignature {
+                of_root: signature,
+                path,
+            })
             .collect()
     }
 }

@@ -30,7 +30,7 @@ pub enum HelloRole {
         stream_next: u64,
         /// The last durable record of its write-ahead log.
         position: Lsn,
-        /// Identifies the run of its process, as in [`Presented`](crate::peer_logs::Presented).
+        /// Identifies the run of its process, as in [`Presented`](crate::peer_wals::Presented).
         run: u64,
     },
     /// An operator or a replica that sends [requests](crate::replica::reconfiguration::Request) about changes. Its
@@ -49,13 +49,13 @@ pub enum HelloReply {
         stream_next: u64,
         /// The last durable record of its write-ahead log.
         position: Lsn,
-        /// Identifies the run of its process, as in [`Presented`](crate::peer_logs::Presented).
+        /// Identifies the run of its process, as in [`Presented`](crate::peer_wals::Presented).
         run: u64,
     },
     /// The replica refuses the connection for this reason.
     Refused(String),
     /// The replica refuses the connection, because the sender has lost its write-ahead log or a part of it (A8).
-    LogRejected(String),
+    WalRejected(String),
     /// The sender's configuration has ended with this encoded [`Transition`](crate::replica::reconfiguration::Transition).
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The replica waits for a change of the configuration. The sender should try again.

@@ -11,7 +11,7 @@ use crate::template::Template;
 
 /// The state of a replica, as far as the receiving client may know it. Counters begin at the start of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct StatusReport {
     pub version: String,
     /// Microseconds since the start of the replica.
     pub uptime_us: u64,

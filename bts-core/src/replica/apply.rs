@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use super::deferred::Deferred;
 use super::ranges::WriterSession;
-use super::record::Change;
+use super::record::Mutation;
 use super::timers::Timer;
 use super::{Principal, Replica};
 use crate::content::{DecidedTake, HeldContent};
 use crate::counters;
 use crate::ids::EntryId;
 use crate::key;
-use crate::message::{FetchKey, PeerMessage};
+use crate::message::{FetchTarget, PeerMessage};
 use crate::quorum::reached_by;
 use crate::time::Span;
 
@@ -44,7 +44,7 @@ impl Replica {
                 self.defer_until(earlier, Deferred::Peer(peer, decide));
             }
             // The caller defers the request that contains the decision.
-            Principal::Client(_) => self.ctx.fetch(FetchKey::Decision(earlier), by),
+            Principal::Client(_) => self.ctx.fetch(FetchTarget::Decision(earlier), by),
         }
     }
 
@@ -70,7 +70,7 @@ impl Replica {
         self.instances
             .find_rival_votes(&mut self.ctx, decided.certificate());
         self.readers.announce_removal(&self.ctx, &current);
-        self.ctx.log(Change::Decided(Arc::clone(decided)));
+        self.ctx.log(Mutation::Decided(Arc::clone(decided)));
         self.ctx.count(counters::DECIDED);
         self.applied(decided);
         self.ctx
@@ -101,7 +101,7 @@ impl Replica {
         self.start_timers_of_orphans(id);
         self.ctx.agreed_expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
-        self.ctx.close_fetch(&FetchKey::Decision(id.clone()));
+        self.ctx.close_fetch(&FetchTarget::Decision(id.clone()));
         self.ctx.deferred_for_entry.wake(id);
     }
 
@@ -126,12 +126,12 @@ impl Replica {
     pub(super) fn defer_until(&mut self, earlier: EntryId, message: Deferred) {
         let by = message.sender();
         self.ctx.deferred_for_entry.keep(&earlier, message);
-        self.ctx.fetch(FetchKey::Decision(earlier), by);
+        self.ctx.fetch(FetchTarget::Decision(earlier), by);
     }
 
     /// Returns `until` if `f+1` peers have forgotten the decisions about all versions from `id` to before `until`, otherwise 0.
     pub(super) fn forgotten_until(&self, id: &EntryId) -> u64 {
-        let key = FetchKey::Decision(id.clone());
+        let key = FetchTarget::Decision(id.clone());
         let claims = self.ctx.fetches.claims(&key).into_iter().flatten();
         let claimed = claims.map(|(_, until)| *until);
         reached_by(self.ctx.size.weak_quorum(), claimed).unwrap_or(0)
@@ -146,7 +146,8 @@ impl Replica {
     pub(super) fn drop_entry(&mut self, id: &EntryId) {
         let (session, seq) = WriterSession::of(id);
         self.readers.announce_removal(&self.ctx, id);
-        self.ctx.log(Change::Forgot(session, vec![(seq.0, seq.0)]));
+        self.ctx
+            .log(Mutation::Forgot(session, vec![(seq.0, seq.0)]));
         self.ctx.count("skipped");
         self.skip_versions(id, u64::MAX);
     }

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::context::Context;
 use super::id_map::{HashedId, IdMap};
 use super::ranges::{RemovedRanges, WriterSession};
-use super::record::Change;
+use super::record::Mutation;
 use super::state::Kept;
 use super::timers::Timer;
 use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
 use crate::limits::RANGES_PER_RECORD_MAX;
-use crate::message::{FetchKey, PeerMessage};
+use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
 /// Delay for checking decisions in batches.
@@ -128,10 +128,10 @@ impl Collector {
             }
         }
         for (session, ranges) in gone.into_ranges() {
-            ctx.log(Change::Forgot(session.clone(), ranges));
+            ctx.log(Mutation::Forgot(session.clone(), ranges));
             let all = ctx.state.scattered(&session).unwrap_or_default();
             for part in all.chunks(RANGES_PER_RECORD_MAX) {
-                ctx.log(Change::Forgot(session.clone(), part.to_vec()));
+                ctx.log(Mutation::Forgot(session.clone(), part.to_vec()));
             }
         }
         self.log_settled(ctx, &sessions);
@@ -190,7 +190,7 @@ impl Collector {
             let settled = self.settled_by(session);
             let is_news = settled > ctx.state.settled(session);
             if is_news && self.has_won_below(ctx, session, settled) {
-                ctx.log(Change::Settled(*session, settled));
+                ctx.log(Mutation::Settled(*session, settled));
             }
             if !ctx.clients.contains(session) {
                 self.forget_session(ctx, session);
@@ -239,7 +239,7 @@ impl Collector {
             let known = kept.forgot;
             for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
-                    let request = PeerMessage::Fetch(FetchKey::Decision(id.id().clone()));
+                    let request = PeerMessage::Fetch(FetchTarget::Decision(id.id().clone()));
                     ctx.effects.send_peer(peer, request);
                 }
             }

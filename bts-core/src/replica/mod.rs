@@ -44,7 +44,7 @@ pub use context::Room;
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outgoing, Outputs, Principal};
 pub use record::Record;
-pub use replay::{BadRecord, LogReader, Logged, Unreplayable};
+pub use replay::{BadRecord, Logged, Unreplayable, WalReader};
 
 use anti_entropy::AntiEntropy;
 use collector::Collector;

@@ -2,7 +2,7 @@
 //! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas already know may
 //! still win. A session is ended by its own client, or by another client with the same client key.
 
-use super::record::Change;
+use super::record::Mutation;
 use super::{Principal, Replica};
 use crate::content::EndPayload;
 use crate::counters;
@@ -95,7 +95,7 @@ impl Replica {
         if self.ctx.state.has_ended(&session) {
             return false;
         }
-        self.ctx.log(Change::Ended(end.clone()));
+        self.ctx.log(Mutation::Ended(end.clone()));
         self.ctx.count(counters::SESSION_ENDED);
         let all = TakeNumber(0)..TakeNumber(u64::MAX);
         let won = self.ctx.state.won_between(&session, all);

@@ -2,7 +2,7 @@
 //! votes for the same Take. If a replica voted by its own clock, the entry would be contested there until the other clocks follow.
 
 use super::Replica;
-use super::record::Change;
+use super::record::Mutation;
 use super::timers::Timer;
 use crate::content::HeldContent;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
@@ -113,7 +113,7 @@ impl Replica {
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
         // Peers count the announcement, so it must survive a restart.
         if !self.ctx.state.has_announced_expiry(id, &hash) {
-            self.ctx.log(Change::Expired(id.clone(), hash));
+            self.ctx.log(Mutation::Expired(id.clone(), hash));
         }
         self.schedule_expiry(id, hash, self.ctx.now + REPEAT_AFTER);
         let message = PeerMessage::Expired(id.clone(), hash);

@@ -5,7 +5,7 @@ use super::streams::applied_message;
 use super::{Principal, Replica};
 use crate::content::TakePayload;
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId};
-use crate::message::{FetchKey, FetchReply, PeerMessage, ReplyBody};
+use crate::message::{FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use crate::verified::Verified;
 
 impl Replica {
@@ -31,7 +31,7 @@ impl Replica {
         self.ctx.reply(from, request, answer);
     }
 
-    pub(super) fn on_peer_fetch(&mut self, from: ReplicaId, key: FetchKey) {
+    pub(super) fn on_peer_fetch(&mut self, from: ReplicaId, key: FetchTarget) {
         let id = entry_of(&key).clone();
         if let Some(kept) = self
             .ctx
@@ -77,8 +77,8 @@ impl Replica {
 
     /// Sends a kept decision to a peer that lacks it. A restart can restore a forgotten decision that the stream has already
     /// passed. To forget it again, the replica may need this peer's acknowledgement.
-    pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchKey) {
-        if let FetchKey::Decision(id) = &key
+    pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchTarget) {
+        if let FetchTarget::Decision(id) = &key
             && self.ctx.state.kept(id).is_some()
         {
             send_outcome(&mut self.ctx, from, id);
@@ -88,7 +88,7 @@ impl Replica {
 
     /// Handles a Take that was fetched because votes name it.
     fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
-        let key = FetchKey::Take(take.id.clone(), take.hash());
+        let key = FetchTarget::Take(take.id.clone(), take.hash());
         if !self.ctx.fetches.contains(&key) {
             return;
         }
@@ -108,45 +108,45 @@ impl Replica {
     /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
     pub(super) fn on_dropped(&mut self, from: ClientRef, id: &EntryId) {
         if self.ctx.state.is_known(id) {
-            let key = FetchKey::Decision(id.clone());
+            let key = FetchTarget::Decision(id.clone());
             self.ctx.fetch(key, Principal::Client(from));
         }
     }
 
     /// Returns whether the replica has what it asked for, or no longer needs it.
-    pub(super) fn has_fetched(&self, key: &FetchKey) -> bool {
+    pub(super) fn has_fetched(&self, key: &FetchTarget) -> bool {
         match key {
-            FetchKey::Content(id, hash) => !self.ctx.state.lacks(id, hash),
-            FetchKey::Take(id, hash) => {
+            FetchTarget::Content(id, hash) => !self.ctx.state.lacks(id, hash),
+            FetchTarget::Take(id, hash) => {
                 self.ctx.state.is_removed(id)
                     || self
                         .instances
                         .known_take(&self.ctx.state, id, hash)
                         .is_some()
             }
-            FetchKey::Decision(id) => self.ctx.state.is_removed(id),
+            FetchTarget::Decision(id) => self.ctx.state.is_removed(id),
         }
     }
 
-    pub(super) fn fetch_reply(&self, key: &FetchKey) -> Option<FetchReply> {
+    pub(super) fn fetch_reply(&self, key: &FetchTarget) -> Option<FetchReply> {
         match key {
-            FetchKey::Content(id, hash) => {
+            FetchTarget::Content(id, hash) => {
                 let content = self.ctx.state.content(id, hash)?;
                 Some(FetchReply::Content(id.clone(), content.to_wire()))
             }
-            FetchKey::Take(id, hash) => Some(FetchReply::Take(
+            FetchTarget::Take(id, hash) => Some(FetchReply::Take(
                 self.instances
                     .known_take(&self.ctx.state, id, hash)?
                     .signed()
                     .clone(),
             )),
-            FetchKey::Decision(_) => None,
+            FetchTarget::Decision(_) => None,
         }
     }
 }
 
-fn entry_of(key: &FetchKey) -> &EntryId {
+fn entry_of(key: &FetchTarget) -> &EntryId {
     match key {
-        FetchKey::Content(id, _) | FetchKey::Take(id, _) | FetchKey::Decision(id) => id,
+        FetchTarget::Content(id, _) | FetchTarget::Take(id, _) | FetchTarget::Decision(id) => id,
     }
 }

@@ -3,7 +3,7 @@
 
 use super::deferred::Deferred;
 use super::quota::Quota;
-use super::record::Change;
+use super::record::Mutation;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::{Kind, SignedBytes};
@@ -22,7 +22,7 @@ impl Replica {
         };
         if entry.signer() != from.key {
             let why = "a client can only write entries that it signed".to_owned();
-            return self.ctx.refuse(from, request, Refused::IllFormed(why));
+            return self.ctx.refuse(from, request, Refused::Malformed(why));
         }
         if self.is_forbidden(&entry) {
             let mut why = format!("no right to insert into space {}", entry.id.space());
@@ -199,7 +199,7 @@ impl Replica {
             self.ctx
                 .report_conflict(Kind::Entry, [one.signed(), two.signed()]);
         }
-        self.ctx.log(Change::Entry(content.clone(), copied_for));
+        self.ctx.log(Mutation::Entry(content.clone(), copied_for));
         self.on_present(&content);
         self.instances.advance(&mut self.ctx, &content.id);
     }

@@ -4,7 +4,7 @@
 use super::{Principal, Replica};
 use crate::content::Decision;
 use crate::ids::{EntryId, ReplicaId};
-use crate::message::FetchKey;
+use crate::message::FetchTarget;
 
 impl Replica {
     /// Handles a decision that a peer has applied and logged.
@@ -34,7 +34,7 @@ impl Replica {
         if self.ctx.state.is_removed(id) {
             return;
         }
-        let key = FetchKey::Decision(id.clone());
+        let key = FetchTarget::Decision(id.clone());
         if self.ctx.state.is_known(id) {
             self.ctx.fetch(key.clone(), Principal::Replica(from));
         }
@@ -48,7 +48,7 @@ impl Replica {
             // it.
             u64::MAX => self
                 .ctx
-                .fetch(FetchKey::Decision(current), Principal::Replica(from)),
+                .fetch(FetchTarget::Decision(current), Principal::Replica(from)),
             // A later decision may have waited for this.
             _ => self.ctx.deferred_for_entry.wake(id),
         }

@@ -10,7 +10,7 @@ use crate::counters;
 use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
-use crate::message::{ClientBody, FetchKey, Refused, ReplyBody, TakeRequest};
+use crate::message::{ClientBody, FetchTarget, Refused, ReplyBody, TakeRequest};
 use crate::verified::Verified;
 
 /// The reason why a Take gets no vote now.
@@ -115,7 +115,7 @@ impl Replica {
         let own = take.client == from.key && take.session == from.session;
         if !own {
             let why = "a client can only send takes that it signed".to_owned();
-            return Err(Refused::IllFormed(why).into());
+            return Err(Refused::Malformed(why).into());
         }
         match self.over_limit(&take, settled_below) {
             Some(refused) => Err(refused.into()),
@@ -162,7 +162,7 @@ impl Replica {
                     .keep(&earlier, Deferred::again(from, request, body));
                 ctx.mark_urgent(&earlier);
                 ctx.fetch_after(
-                    FetchKey::Decision(earlier),
+                    FetchTarget::Decision(earlier),
                     Principal::Client(from),
                     EXPECT_WITHIN,
                 );
@@ -196,7 +196,7 @@ impl Replica {
                 "take {} of this session has taken another entry",
                 take.number.0
             );
-            return Some(Refused::IllFormed(why));
+            return Some(Refused::Malformed(why));
         }
         if self.ctx.state.open_votes_of(&take.client) >= limits.open_votes_per_client {
             let why = format!(

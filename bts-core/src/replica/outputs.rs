@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::record::{Change, Record};
+use super::record::{Mutation, Record};
 use super::timers::{Timer, Timers};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{Statement, VerifiedVote, VoteBatch, VoteKind};
@@ -101,14 +101,14 @@ enum Unsynced {
 
 /// A change of the durable state whose record is in the write-ahead log. The replica applies no other changes.
 #[derive(Debug)]
-pub(super) struct LoggedChange {
+pub(super) struct LoggedMutation {
     lsn: Lsn,
-    change: Change,
+    change: Mutation,
 }
 
-impl LoggedChange {
+impl LoggedMutation {
     /// Returns a change that was read from a write-ahead log.
-    pub(super) fn from_log(lsn: Lsn, change: Change) -> Self {
+    pub(super) fn from_log(lsn: Lsn, change: Mutation) -> Self {
         Self { lsn, change }
     }
 
@@ -116,7 +116,7 @@ impl LoggedChange {
         self.lsn
     }
 
-    pub(super) fn change(&self) -> &Change {
+    pub(super) fn change(&self) -> &Mutation {
         &self.change
     }
 }
@@ -149,14 +149,14 @@ impl Effects {
     }
 
     /// Logs a change. If the change is a vote, the vote is sent when its record is durable.
-    pub(super) fn log(&mut self, change: Change) -> LoggedChange {
+    pub(super) fn log(&mut self, change: Mutation) -> LoggedMutation {
         let lsn = Lsn(self.last.0 + 1);
         self.last = lsn;
         if let Some((kind, statement)) = change.vote() {
             self.hold(Unsynced::Vote(kind, statement));
         }
         self.ready.records.push((lsn, change.to_record()));
-        LoggedChange { lsn, change }
+        LoggedMutation { lsn, change }
     }
 
     /// Notes that a restart does not need these records any more.

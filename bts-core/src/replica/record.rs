@@ -1,4 +1,4 @@
-//! The records of a replica's write-ahead log. A `Change` is the verified form of a [`Record`].
+//! The records of a replica's write-ahead log. A `Mutation` is the verified form of a [`Record`].
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ranges::WriterSession;
-use crate::consensus::certificate::{Certificate, Statement, VoteKind};
+use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
 use crate::content::{
     ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
@@ -28,7 +28,7 @@ pub enum Record {
     /// A prepare vote.
     PrepareVote(EntryId, Ballot, TakeHash),
     /// A commit vote: the prepared certificate behind it, and the Take.
-    CommitVote(Certificate, SignedBytes),
+    CommitVote(QuorumCertificate, SignedBytes),
     /// An entry was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
     /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
@@ -59,7 +59,7 @@ impl Record {
 
 /// One verified step of the durable state.
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum Mutation {
     /// A content of an entry that was written. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
     FirstVote(Checked<Verified<TakePayload>>),
@@ -92,7 +92,7 @@ impl<T> Deref for Checked<T> {
     }
 }
 
-impl Change {
+impl Mutation {
     /// Converts a record, if this verifier accepts it.
     pub(super) fn from_record(own: &Verifier, record: Record) -> Result<Self, InvalidMessage> {
         let takes = |takes: Vec<SignedBytes>| takes.into_iter().map(|take| own.take(take));

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::outputs::LoggedChange;
+use super::outputs::LoggedMutation;
 use super::ranges::WriterSession;
-use super::record::{Change, Record};
+use super::record::{Mutation, Record};
 use super::state::{Admitted, PackedWritten};
 use super::{Options, Outputs, Replica};
 use crate::configuration::Configuration;
@@ -42,7 +42,7 @@ pub enum BadRecord {
 /// Reads the records of a log, which is most of the work of a replay. Their signatures are not verified again, because the
 /// replica did that before it wrote them. Each record can be read on its own, so several threads can share the work.
 #[derive(Debug)]
-pub struct LogReader {
+pub struct WalReader {
     verifier: Verifier,
     /// The session that wrote the last entry. The next entry often has the same one.
     session: Option<Arc<WriterSession>>,
@@ -59,10 +59,10 @@ enum Step {
     /// are entries.
     Entry(PackedWritten, Option<PublicKey>),
     /// Anything else.
-    Other(Change),
+    Other(Mutation),
 }
 
-impl LogReader {
+impl WalReader {
     /// Creates a reader for logs of this configuration.
     pub fn new(configuration: Arc<Configuration>) -> Self {
         Self {
@@ -77,7 +77,7 @@ impl LogReader {
 
     fn step(&mut self, record: Record) -> Result<Step, InvalidMessage> {
         let Record::Entry(signed, copied_for) = record else {
-            return Change::from_record(&self.verifier, record).map(Step::Other);
+            return Mutation::from_record(&self.verifier, record).map(Step::Other);
         };
         let entry = self.verifier.entry(signed)?;
         let known = self.session.take();
@@ -100,13 +100,13 @@ impl Replica {
         log: impl IntoIterator<Item = (Lsn, Record)>,
         out: &mut Outputs,
     ) -> Result<Self, Unreplayable> {
-        let mut reader = LogReader::new(options.configuration.clone());
+        let mut reader = WalReader::new(options.configuration.clone());
         let log = log.into_iter();
         let read = log.map(|(lsn, record)| (lsn, reader.read(record)));
         Self::restore_read(options, now, read, out)
     }
 
-    /// Restores a replica from records that a [`LogReader`] has read, in the order of the log.
+    /// Restores a replica from records that a [`WalReader`] has read, in the order of the log.
     pub fn restore_read(
         options: Options,
         now: Time,
@@ -159,11 +159,11 @@ impl Replica {
         Ok(())
     }
 
-    fn redo(&mut self, lsn: Lsn, change: Change) {
-        let logged = LoggedChange::from_log(lsn, change);
+    fn redo(&mut self, lsn: Lsn, change: Mutation) {
+        let logged = LoggedMutation::from_log(lsn, change);
         self.ctx.state.apply(&logged);
 
-        if let Change::Decided(decided) = logged.change() {
+        if let Mutation::Decided(decided) = logged.change() {
             self.applied(decided);
         }
     }

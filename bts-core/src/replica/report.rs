@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::Replica;
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey};
 use crate::limits::REPORTED_SPACES_MAX;
-use crate::message::Report;
+use crate::message::StatusReport;
 
 impl Replica {
     /// Returns all present contents, in the order of their ids.
@@ -19,7 +19,7 @@ impl Replica {
     }
 
     /// Returns a report without evidence, and without names of spaces and clients. Clients cannot increase its size or its cost.
-    pub fn summary(&self) -> Report {
+    pub fn summary(&self) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let of_replicas = |counts: &BTreeMap<PublicKey, u64>| {
             let keys = configuration
@@ -30,7 +30,7 @@ impl Replica {
         };
         let counters = self.ctx.effects.counters.iter();
         let counters = counters.map(|(name, count)| ((*name).to_owned(), *count));
-        Report {
+        StatusReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_us: self.ctx.now.as_micros(),
             entries: self.ctx.state.entries(),
@@ -53,7 +53,7 @@ impl Replica {
 
     /// Returns the state of this replica, as far as the client may know it. An operator sees everything. Other clients see the
     /// names of the spaces that they may read, and accusations against replicas and against themselves.
-    pub(super) fn report(&self, to: &ClientRef) -> Report {
+    pub(super) fn report(&self, to: &ClientRef) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();
         let is_operator = policy.operators.contains(&to.key);
@@ -71,7 +71,7 @@ impl Replica {
         let spaces = spaces.filter(|(name, _)| is_operator || policy.may_read(&to.key, name, None));
         // Evidence against `f` replicas fits into a reply.
         let evidence = self.ctx.rejections.evidence.values().cloned();
-        Report {
+        StatusReport {
             spaces: spaces
                 .map(|(name, size)| (name.clone(), size as u64))
                 .take(REPORTED_SPACES_MAX)

@@ -16,9 +16,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use super::id_map::IdMap;
-use super::outputs::LoggedChange;
+use super::outputs::LoggedMutation;
 use super::quota::{Quota, Quotas, charge_of, surcharge};
-use super::record::Change;
+use super::record::Mutation;
 use super::usage::Usage;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
@@ -86,25 +86,25 @@ impl DurableState {
 
     /// Applies a change. The caller must have checked that the change is allowed. The assertions stop changes that would break
     /// agreement.
-    pub(super) fn apply(&mut self, logged: &LoggedChange) {
+    pub(super) fn apply(&mut self, logged: &LoggedMutation) {
         let lsn = logged.lsn();
         match logged.change() {
-            Change::Entry(content, copied_for) => self.insert(content, lsn, *copied_for),
-            Change::FirstVote(take) => self.first_vote(lsn, take),
-            Change::Entered(promise, takes) => {
+            Mutation::Entry(content, copied_for) => self.insert(content, lsn, *copied_for),
+            Mutation::FirstVote(take) => self.first_vote(lsn, take),
+            Mutation::Entered(promise, takes) => {
                 let payload = &promise.promise;
                 let state = self.acceptor_state_mut(&payload.id);
                 state.logged.push(lsn);
                 state.acceptor.enter(payload.ballot);
                 state.promise = Some(((**promise).clone(), takes.clone()));
             }
-            Change::PrepareVote(statement) => {
+            Mutation::PrepareVote(statement) => {
                 let Statement { id, ballot, hash } = &**statement;
                 let state = self.acceptor_state_mut(id);
                 state.logged.push(lsn);
                 state.acceptor.prepare_vote(*ballot, *hash);
             }
-            Change::CommitVote(prepared) => {
+            Mutation::CommitVote(prepared) => {
                 let take = prepared.take();
                 let state = self.acceptor_state_mut(&take.id);
                 state.logged.push(lsn);
@@ -112,15 +112,15 @@ impl DurableState {
                 state.prepared = Some(take.clone());
                 self.note_swap(take);
             }
-            Change::Decided(decided) => self.decide(lsn, decided),
-            Change::Forgot(session, ranges) => self.forget_entries(lsn, session, ranges),
-            Change::Settled(client, number) => self.settle(lsn, client, *number),
-            Change::Expired(id, hash) => {
+            Mutation::Decided(decided) => self.decide(lsn, decided),
+            Mutation::Forgot(session, ranges) => self.forget_entries(lsn, session, ranges),
+            Mutation::Settled(client, number) => self.settle(lsn, client, *number),
+            Mutation::Expired(id, hash) => {
                 self.expired
                     .get_or_insert_with(id, BTreeMap::new)
                     .insert(*hash, lsn);
             }
-            Change::Ended(end) => self.end_session(lsn, end.session()),
+            Mutation::Ended(end) => self.end_session(lsn, end.session()),
         }
     }
 

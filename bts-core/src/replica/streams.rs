@@ -12,7 +12,7 @@ use super::timers::Timer;
 use crate::content::DecidedTake;
 use crate::ids::{EntryId, Lsn, ReplicaId, TakeHash};
 use crate::limits::APPLIED_BATCH_MAX;
-use crate::message::{FetchKey, PeerMessage};
+use crate::message::{FetchTarget, PeerMessage};
 use crate::time::Span;
 
 /// After a peer has announced a decision, the replica waits this long for the votes. Then it fetches the decision.
@@ -154,7 +154,7 @@ impl Streams {
             return true;
         }
         if !ctx.state.is_removed(id) {
-            let key = FetchKey::Decision(id.clone());
+            let key = FetchTarget::Decision(id.clone());
             let by = Principal::Replica(from);
             if ctx.fetch_after(key, by, EXPECT_WITHIN) == FetchOutcome::OverLimit {
                 return false;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::id_map::HashedId;
 use crate::ids::{PublicKey, ReplicaId};
-use crate::message::FetchKey;
+use crate::message::FetchTarget;
 use crate::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,7 +15,7 @@ pub(super) enum Timer {
     MaybeRemoved(ReplicaId),
     /// Announces the expired contents of this author.
     Expiry(PublicKey),
-    Fetch(FetchKey),
+    Fetch(FetchTarget),
     Forget,
     /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
     Instance(HashedId),

@@ -47,7 +47,7 @@ fn batch_r25_simultaneous_messages_share_a_signature() {
         _ => None,
     });
     assert_eq!(sent.len(), 5 * 4);
-    let signatures = sent.iter().map(|(_, _, entry)| entry.seal.signature);
+    let signatures = sent.iter().map(|(_, _, entry)| entry.signature.of_root);
     assert_eq!(signatures.collect::<BTreeSet<_>>().len(), 1);
     let verifier = Verifier::new(Arc::clone(&harness.keys.configuration));
     for (to, request, entry) in sent {

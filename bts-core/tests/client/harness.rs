@@ -319,7 +319,7 @@ impl Harness {
         if let (Content::Signed(signed), Content::Signed(other)) =
             (&mut forged.content, self.entry(99).content)
         {
-            signed.seal = other.seal;
+            signed.signature = other.signature;
         }
         forged
     }

@@ -25,7 +25,7 @@ fn altered(harness: &Harness, entry: &Entry) -> Content {
     let other = harness.entry_of(1, crate::harness::tuple(99));
     match (other.content, &entry.content) {
         (Content::Signed(mut other), Content::Signed(signed)) => {
-            other.seal = signed.seal.clone();
+            other.signature = signed.signature.clone();
             Content::Signed(other)
         }
         _ => unreachable!("entries are signed"),

@@ -1,7 +1,7 @@
 //! Every change to a valid certificate or decision is refused, and for the right reason.
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, CertificateKind, VoteKind};
+use bts_core::consensus::certificate::{CertificateKind, QuorumCertificate, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
@@ -52,9 +52,9 @@ fn certificate_with_one_invalid_vote_is_refused() {
 
             let mut swapped = good.clone();
             swapped.votes[at].1 = good.votes[(at + 1) % 4].1.clone();
-            assert_eq!(check(swapped), bad, "the seal of another replica");
+            assert_eq!(check(swapped), bad, "the signature of another replica");
             let mut flipped = good.clone();
-            flipped.votes[at].1.signature[5] ^= 1;
+            flipped.votes[at].1.of_root[5] ^= 1;
             assert_eq!(check(flipped), bad, "an altered signature");
             let mut foreign = good.clone();
             foreign.votes[at].0 = ReplicaId(99);
@@ -65,7 +65,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
         }
         for other in altered(&said) {
             let payload = codec::encode(&other);
-            let replayed = Certificate {
+            let replayed = QuorumCertificate {
                 payload,
                 ..good.clone()
             };
@@ -162,7 +162,7 @@ fn decision_with_another_take_is_refused() {
     assert_eq!(decide(&other, hash, bytes.clone()), mismatch);
     assert_eq!(decide(&entry(), some_hash(1), bytes.clone()), mismatch);
     let mut forged = bytes;
-    forged.seal.signature[0] ^= 1;
+    forged.signature.of_root[0] ^= 1;
     let bad = Err(InvalidMessage::BadSignature(client.public()));
     assert_eq!(decide(&entry(), hash, forged), bad);
 }

@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::ids::{EntryId, Seq, Session, SpaceName};
-use bts_core::invalid::{IllFormed, InvalidMessage};
+use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
 use bts_core::tuple::{Tuple, TupleError};
 use bts_test_signing::{Keys, statement};
@@ -32,7 +32,7 @@ fn entry_of_another_writer_is_refused() {
     let (writer, thief) = (cluster.client(40), cluster.client(41));
     let entry = entry_payload(&writer, 1);
     assert_eq!(refusal(&cluster, &writer, &entry), None);
-    let foreign = Some(InvalidMessage::IllFormed(IllFormed::ForeignSigner));
+    let foreign = Some(InvalidMessage::Malformed(Malformed::ForeignSigner));
     assert_eq!(refusal(&cluster, &thief, &entry), foreign);
     let mut claimed = signed(&thief, Kind::Entry, &entry);
     claimed.signer = writer.public();
@@ -97,7 +97,7 @@ fn entry_ill_formed_is_refused() {
     let check = |entry: EntryPayload, why| {
         assert_eq!(
             refusal(&cluster, &writer, &entry),
-            Some(InvalidMessage::IllFormed(why))
+            Some(InvalidMessage::Malformed(why))
         );
     };
     let later = good.id.at(3);
@@ -106,7 +106,7 @@ fn entry_ill_formed_is_refused() {
             id: later,
             ..good.clone()
         },
-        IllFormed::NotTheFirstVersion(3),
+        Malformed::NotTheFirstVersion(3),
     );
     let bytes = vec![0; TUPLE_BYTES_MAX - 5];
     let tuple = Tuple(vec![bytes.clone().into()]);
@@ -130,7 +130,7 @@ fn entry_ill_formed_is_refused() {
             tuple,
             ..good.clone()
         },
-        IllFormed::BadTuple(why.to_string()),
+        Malformed::BadTuple(why.to_string()),
     );
     for lists in [
         |keys| Attributes {
@@ -149,7 +149,7 @@ fn entry_ill_formed_is_refused() {
             ..good.clone()
         };
         assert_eq!(refusal(&cluster, &writer, &with(ACCESS_KEYS_MAX)), None);
-        check(with(ACCESS_KEYS_MAX + 1), IllFormed::AccessTooLong);
+        check(with(ACCESS_KEYS_MAX + 1), Malformed::AccessTooLong);
     }
 }
 
@@ -187,12 +187,12 @@ fn take_ill_formed_is_refused() {
     let client = cluster.client(40);
     let good = take_payload(&client, &id_in("a", client.public(), 1));
     assert_eq!(take_refusal(&cluster, &client, &good), None);
-    let foreign = Some(InvalidMessage::IllFormed(IllFormed::ForeignSigner));
+    let foreign = Some(InvalidMessage::Malformed(Malformed::ForeignSigner));
     assert_eq!(take_refusal(&cluster, &cluster.client(41), &good), foreign);
     let check = |take: TakePayload, why| {
         assert_eq!(
             take_refusal(&cluster, &client, &take),
-            Some(InvalidMessage::IllFormed(why))
+            Some(InvalidMessage::Malformed(why))
         );
     };
     let swap = |length, attributes| {
@@ -209,7 +209,7 @@ fn take_ill_formed_is_refused() {
     };
     check(
         swap(TUPLE_BYTES_MAX - 4, None),
-        IllFormed::BadTuple(why.to_string()),
+        Malformed::BadTuple(why.to_string()),
     );
     let attributes = |count| {
         let read = Some(vec![client.public(); count]);
@@ -223,7 +223,7 @@ fn take_ill_formed_is_refused() {
     assert_eq!(take_refusal(&cluster, &client, &most), None);
     check(
         swap(1, attributes(ACCESS_KEYS_MAX + 1)),
-        IllFormed::AccessTooLong,
+        Malformed::AccessTooLong,
     );
 }
 
@@ -276,17 +276,17 @@ fn entry_and_take_every_flipped_bit_is_refused() {
     let client = cluster.client(40);
     let entry = codec::encode(&entry_payload(&client, 1));
     let take = codec::encode(&take_payload(&client, &id_in("a", client.public(), 1)));
-    let seals = client.seal(&[(Kind::Entry, &entry), (Kind::Take, &take)]);
+    let signatures = client.sign_batch(&[(Kind::Entry, &entry), (Kind::Take, &take)]);
     let signer = client.public();
-    for (kind, payload, seal) in [
-        (Kind::Entry, entry, &seals[0]),
-        (Kind::Take, take, &seals[1]),
+    for (kind, payload, signature) in [
+        (Kind::Entry, entry, &signatures[0]),
+        (Kind::Take, take, &signatures[1]),
     ] {
-        let seal = seal.clone();
+        let signature = signature.clone();
         let bytes = codec::encode(&SignedBytes {
             payload,
             signer,
-            seal,
+            signature,
         });
         let believed = |bytes: &[u8]| {
             let signed = codec::decode_client::<SignedBytes>(bytes).ok()?;

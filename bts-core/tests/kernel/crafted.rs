@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::consensus::certificate::{SealedVote, Statement, VoteKind};
-use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Seal};
+use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
+use bts_core::crypto::sign::{BatchSignature, Kind, PROTOCOL_VERSION};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::verified::Verifier;
@@ -36,13 +36,13 @@ fn root_message(configuration: &Configuration, signer: &PublicKey, payload: &[u8
     [b"BTS batch root 1".as_slice(), &leaf.0].concat()
 }
 
-fn vote_with(signature: [u8; 64], replica: u16) -> SealedVote {
-    SealedVote {
+fn vote_with(signature: [u8; 64], replica: u16) -> SignedVote {
+    SignedVote {
         kind: VoteKind::First,
         payload: codec::encode(&said()),
         replica: ReplicaId(replica),
-        seal: Seal {
-            signature,
+        signature: BatchSignature {
+            of_root: signature,
             path: Vec::new(),
         },
     }
@@ -128,7 +128,7 @@ fn signature_a12_is_not_malleable() {
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
     ];
     let cluster = Keys::of_four();
-    let mut signature = cluster.vote(0, VoteKind::First, &said()).seal.signature;
+    let mut signature = cluster.vote(0, VoteKind::First, &said()).signature.of_root;
     let mut carry = 0;
     for (byte, order) in signature[32..].iter_mut().zip(ORDER) {
         let sum = u16::from(*byte) + u16::from(order) + carry;
@@ -149,13 +149,13 @@ fn signature_a12_is_checked_even_if_the_root_is_known() {
     let vote = cluster.vote(2, VoteKind::First, &said());
     assert!(cluster.verifier.vote(vote.clone()).is_ok());
     let mut forged = vote;
-    forged.seal.signature = [0; 64];
+    forged.signature.of_root = [0; 64];
     let bad = InvalidMessage::BadSignature(cluster.key(2));
     assert_eq!(cluster.verifier.vote(forged.clone()), Err(bad.clone()));
 
     let mut certificate = cluster.certificate(VoteKind::First, &said(), 0..4);
     assert!(cluster.verifier.certificate(certificate.clone()).is_ok());
-    certificate.votes[2].1 = forged.seal;
+    certificate.votes[2].1 = forged.signature;
     assert_eq!(cluster.verifier.certificate(certificate), Err(bad));
 }
 
@@ -169,14 +169,14 @@ fn signature_of_a_batch_is_checked_once() {
         .iter()
         .map(|bytes| (Kind::First, bytes.as_slice()))
         .collect();
-    let seals = cluster.replicas[1].seal(&messages);
-    for (payload, seal) in payloads.into_iter().zip(seals) {
+    let signatures = cluster.replicas[1].sign_batch(&messages);
+    for (payload, signature) in payloads.into_iter().zip(signatures) {
         let (kind, replica) = (VoteKind::First, ReplicaId(1));
-        let vote = SealedVote {
+        let vote = SignedVote {
             kind,
             payload,
             replica,
-            seal,
+            signature,
         };
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         assert!(cluster.verifier.vote(vote).is_ok());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use bts_core::codec::{self, DecodeError};
-use bts_core::consensus::certificate::Certificate;
+use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
 use bts_core::message::{
@@ -96,7 +96,7 @@ fn wire_change_golden_vectors() {
     let samples = Samples::new();
     round_trip::<reconfiguration::Request>(&samples.change_requests());
     round_trip::<reconfiguration::Reply>(&samples.change_replies());
-    round_trip::<Certificate>(&[("certificate.carried", samples.carried())]);
+    round_trip::<QuorumCertificate>(&[("certificate.inherited", samples.inherited())]);
 }
 
 /// Checks the bytes that are signed, and the hashes that all must compute alike.
@@ -185,7 +185,7 @@ fn wire_golden_vectors_are_all_used() {
     names.extend(samples.requests().iter().map(|sample| sample.0));
     names.extend(samples.change_requests().iter().map(|sample| sample.0));
     names.extend(samples.change_replies().iter().map(|sample| sample.0));
-    names.push("certificate.carried");
+    names.push("certificate.inherited");
     names.extend(samples.replies().iter().map(|sample| sample.0));
     names.extend(samples.peer_messages().iter().map(|sample| sample.0));
     for line in GOLDEN

@@ -5,7 +5,7 @@ use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{EntryId, Lsn, Session, SpaceName, TakeNumber};
-use bts_core::invalid::{IllFormed, InvalidMessage};
+use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
     ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
@@ -134,17 +134,17 @@ fn key_r81_only_a_swap_with_its_name_writes_a_key() {
     for (replacement, why) in [
         (value(None), None),
         (plain(key::tuple("k", None)), None),
-        (None, Some(IllFormed::TupleAmongKeys)),
-        (plain(key::tuple("l", None)), Some(IllFormed::NotThisKey)),
-        (plain(Tuple(vec!["k".into()])), Some(IllFormed::NotThisKey)),
-        (plain(deleted_with_value), Some(IllFormed::NotThisKey)),
-        (value(Some(secret)), Some(IllFormed::KeyWithReadList)),
+        (None, Some(Malformed::TupleAmongKeys)),
+        (plain(key::tuple("l", None)), Some(Malformed::NotThisKey)),
+        (plain(Tuple(vec!["k".into()])), Some(Malformed::NotThisKey)),
+        (plain(deleted_with_value), Some(Malformed::NotThisKey)),
+        (value(Some(secret)), Some(Malformed::KeyWithReadList)),
     ] {
         assert_eq!(write(&cluster, &id, replacement).err(), why.map(Into::into));
     }
     let other_session = id_in("jobs#keys", *id.origin(), 0);
     let refusal = write(&cluster, &other_session, value(None)).err();
-    assert_eq!(refusal, Some(IllFormed::NotThisKey.into()));
+    assert_eq!(refusal, Some(Malformed::NotThisKey.into()));
 
     let writer = cluster.client(40);
     let out = EntryPayload {
@@ -152,7 +152,7 @@ fn key_r81_only_a_swap_with_its_name_writes_a_key() {
         ..entry_payload(&writer, 0)
     };
     let entry = cluster.verifier.entry(signed(&writer, Kind::Entry, &out));
-    assert_eq!(entry.err(), Some(IllFormed::TupleAmongKeys.into()));
+    assert_eq!(entry.err(), Some(Malformed::TupleAmongKeys.into()));
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn log_r82_values_are_permanent() {
     };
     for replacement in [value(None), value(Some(expiring)), Some(deleted)] {
         let refusal = write(&cluster, &id, replacement).err();
-        assert_eq!(refusal, Some(IllFormed::LogNotPermanent.into()));
+        assert_eq!(refusal, Some(Malformed::LogNotPermanent.into()));
     }
 }
 
@@ -219,13 +219,13 @@ fn expiry_r85_take_has_exactly_one_form() {
         SignedBytes::unsigned(codec::encode(&take))
     });
     let by_client = signed(&cluster.client(41), Kind::Take, &*expiry);
-    let (mut sealed, mut padded) = (expiry.signed().clone(), expiry.signed().clone());
-    sealed.seal = by_client.seal.clone();
+    let (mut signed, mut padded) = (expiry.signed().clone(), expiry.signed().clone());
+    signed.signature = by_client.signature.clone();
     // Encodes the session, which follows the client's key, in three bytes instead of one.
     padded.payload.splice(33..34, [0xfb, 0, 0]);
     assert!(cluster.verifier.take(padded).is_err());
-    for take in edited.into_iter().chain([by_client, sealed]) {
+    for take in edited.into_iter().chain([by_client, signed]) {
         let refusal = cluster.verifier.take(take).err();
-        assert_eq!(refusal, Some(IllFormed::BadExpiry.into()));
+        assert_eq!(refusal, Some(Malformed::BadExpiry.into()));
     }
 }

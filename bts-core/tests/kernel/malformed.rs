@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::codec::{self, DecodeError};
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch};
+use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteBatch};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
@@ -340,7 +340,7 @@ impl Believed {
             self.said
                 .extend([entry, take, promise].into_iter().flatten());
         }
-        if let Ok(vote) = codec::decode_peer::<SealedVote>(bytes) {
+        if let Ok(vote) = codec::decode_peer::<SignedVote>(bytes) {
             let vote = verifier
                 .vote(vote)
                 .map(|vote| format!("{} {}", vote.replica(), vote.statement()));
@@ -354,7 +354,7 @@ impl Believed {
                 .map(|vote| format!("{} {}", vote.replica(), vote.statement()));
             self.said.extend(said);
         }
-        if let Ok(certificate) = codec::decode_peer::<Certificate>(bytes) {
+        if let Ok(certificate) = codec::decode_peer::<QuorumCertificate>(bytes) {
             let valid = verifier
                 .certificate(certificate.clone())
                 .map(|valid| format!("{valid:?}"));

@@ -1,7 +1,7 @@
-//! Samples of the messages about changes, and of a certificate that was carried over from an earlier configuration.
+//! Samples of the messages about changes, and of a certificate inherited from an earlier configuration.
 
-use bts_core::configuration::{Genesis, Member};
-use bts_core::consensus::certificate::{Certificate, VoteKind};
+use bts_core::configuration::{Genesis, ReplicaInfo};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
@@ -45,7 +45,7 @@ impl Samples {
         };
         let transition = Transition {
             successor,
-            certificate: self.carried(),
+            certificate: self.inherited(),
         };
         let part = Reply::Part {
             file: state.hash,
@@ -70,7 +70,7 @@ impl Samples {
 
     fn approved(&self) -> SignedChange {
         let ending = &self.cluster().configuration;
-        let replica = Member {
+        let replica = ReplicaInfo {
             name: "paris".into(),
             address: "paris.example:7400".into(),
             key: self.cluster().key(0),
@@ -79,16 +79,16 @@ impl Samples {
         change.approve(&self.cluster().client(100))
     }
 
-    pub(crate) fn carried(&self) -> Certificate {
+    pub(crate) fn inherited(&self) -> QuorumCertificate {
         let step = |left| PathStep {
             left,
             sibling: Digest([5; 32]),
         };
-        Certificate {
+        QuorumCertificate {
             kind: VoteKind::Commit,
             payload: self.first_vote().payload,
             votes: Vec::new(),
-            carried: Some([step(true), step(false)].into()),
+            inherited: Some([step(true), step(false)].into()),
         }
     }
 }

@@ -1,12 +1,12 @@
 //! Tests of when a promise is valid (R-5.1c).
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload, ValidPromise};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
-use bts_core::invalid::{IllFormed, InvalidMessage};
+use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
@@ -50,7 +50,7 @@ impl Fixture {
         }
     }
 
-    fn prepared(&self, kind: VoteKind, said: &Statement) -> Certificate {
+    fn prepared(&self, kind: VoteKind, said: &Statement) -> QuorumCertificate {
         self.cluster.certificate(kind, said, 0..3)
     }
 
@@ -109,7 +109,7 @@ fn promise_ill_formed_is_refused() {
     };
     assert_eq!(
         fixture.refusal(&ballot),
-        Some(InvalidMessage::IllFormed(IllFormed::BadPromise))
+        Some(InvalidMessage::Malformed(Malformed::BadPromise))
     );
     let takes = PromisePayload {
         takes: vec![some_hash(1); 3],
@@ -163,7 +163,7 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     let fault = PromiseFault::BadCertificate(InvalidMessage::TooFewVotes(2));
     assert_eq!(fixture.fault(&few), Some(fault));
     let mut forged = fixture.promise();
-    forged.prepared.as_mut().unwrap().votes[1].1.signature[0] ^= 1;
+    forged.prepared.as_mut().unwrap().votes[1].1.of_root[0] ^= 1;
     let fault = PromiseFault::BadCertificate(InvalidMessage::BadSignature(fixture.cluster.key(1)));
     assert_eq!(fixture.fault(&forged), Some(fault));
 }

@@ -1,6 +1,8 @@
 //! One message of every kind, signed with publicly known keys. `golden.rs` compares their bytes, and `malformed.rs` alters them.
 
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{
+    QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
+};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
@@ -10,9 +12,9 @@ use bts_core::ids::{
     SpaceName, TakeHash, TakeNumber,
 };
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchKey, FetchReply, Hello,
+    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget, Hello,
     HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
-    Report, Since, TakeRequest,
+    Since, StatusReport, TakeRequest,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -77,10 +79,10 @@ impl Samples {
     }
 
     /// Returns a first vote whose signature covers a batch of two, so that it has a Merkle path.
-    pub(crate) fn first_vote(&self) -> SealedVote {
+    pub(crate) fn first_vote(&self) -> SignedVote {
         let mut vote = self.vote(VoteKind::First, 0);
         let batch = [(Kind::Commit, [].as_slice()), (Kind::First, &vote.payload)];
-        vote.seal = self.cluster.replicas[0].seal(&batch).remove(1);
+        vote.signature = self.cluster.replicas[0].sign_batch(&batch).remove(1);
         vote
     }
 
@@ -109,7 +111,7 @@ impl Samples {
         statement(&self.id(), ballot, hash)
     }
 
-    fn vote(&self, kind: VoteKind, ballot: u32) -> SealedVote {
+    fn vote(&self, kind: VoteKind, ballot: u32) -> SignedVote {
         let said = self.said(ballot, self.take.hash());
         self.cluster.vote(0, kind, &said)
     }
@@ -122,7 +124,7 @@ impl Samples {
         batch
     }
 
-    fn prepared(&self) -> Certificate {
+    fn prepared(&self) -> QuorumCertificate {
         let said = self.said(0, self.take.hash());
         self.cluster.certificate(VoteKind::First, &said, 0..3)
     }
@@ -165,11 +167,11 @@ impl Samples {
         Template(patterns)
     }
 
-    fn fetch_keys(&self) -> [FetchKey; 3] {
+    fn fetch_keys(&self) -> [FetchTarget; 3] {
         [
-            FetchKey::Content(self.next_id(), ContentHash(self.take.leaf())),
-            FetchKey::Take(self.id(), self.take.hash()),
-            FetchKey::Decision(self.id()),
+            FetchTarget::Content(self.next_id(), ContentHash(self.take.leaf())),
+            FetchTarget::Take(self.id(), self.take.hash()),
+            FetchTarget::Decision(self.id()),
         ]
     }
 
@@ -211,7 +213,7 @@ impl Samples {
             ("hello.ended", HelloReply::Ended(vec![9])),
             (
                 "hello.log-rejected",
-                HelloReply::LogRejected("it was more before".to_owned()),
+                HelloReply::WalRejected("it was more before".to_owned()),
             ),
             (
                 "hello.refused",
@@ -371,8 +373,8 @@ impl Samples {
         ]
     }
 
-    fn report(&self) -> Report {
-        Report {
+    fn report(&self) -> StatusReport {
+        StatusReport {
             version: "0.1.0".to_owned(),
             uptime_us: 1 << 40,
             entries: 3,
@@ -390,7 +392,7 @@ impl Samples {
             forged: vec![(self.cluster.key(3), 9)],
             counters: vec![("syncs".to_owned(), 12)],
             anti_entropy: vec![self.anti_entropy_progress()],
-            ..Report::default()
+            ..StatusReport::default()
         }
     }
 

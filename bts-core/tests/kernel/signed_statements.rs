@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use bts_core::consensus::certificate::{ValidCertificate, VoteKind};
+use bts_core::consensus::certificate::{ValidQuorumCertificate, VoteKind};
 use bts_core::consensus::choose::{Choice, choose};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload};
 use bts_core::content::{TakePayload, TakePromise};
@@ -34,7 +34,7 @@ pub(crate) struct Statements {
     pub(crate) id: EntryId,
     takes: Vec<Verified<TakePayload>>,
     allowed: Vec<bool>,
-    certificates: RefCell<BTreeMap<(u32, Pick), ValidCertificate>>,
+    certificates: RefCell<BTreeMap<(u32, Pick), ValidQuorumCertificate>>,
     promises: RefCell<BTreeMap<(u16, u32, ReportedVotes), TakePromise>>,
 }
 
@@ -81,7 +81,7 @@ impl Statements {
         pick.expect("a Take of this entry")
     }
 
-    pub(crate) fn prepared(&self, ballot: u32, pick: Pick) -> ValidCertificate {
+    pub(crate) fn prepared(&self, ballot: u32, pick: Pick) -> ValidQuorumCertificate {
         let make = || {
             let kind = match ballot {
                 0 => VoteKind::First,

@@ -1,7 +1,7 @@
 //! Tests of counting votes: one per replica and kind, quorums for prepared certificates and decisions, and evidence only against
 //! faulty replicas.
 
-use bts_core::consensus::certificate::{CertificateKind, SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{CertificateKind, SignedVote, Statement, VoteKind};
 use bts_core::consensus::tally::Votes;
 use bts_core::ids::{Ballot, PublicKey, ReplicaId};
 use bts_test_signing::{Keys, statement};
@@ -19,7 +19,7 @@ fn count(
     replica: u16,
     kind: VoteKind,
     said: &Statement,
-) -> Option<[SealedVote; 2]> {
+) -> Option<[SignedVote; 2]> {
     let vote = cluster.verifier.vote(cluster.vote(replica, kind, said));
     votes.count(vote.expect("a good vote"))
 }

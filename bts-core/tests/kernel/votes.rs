@@ -1,12 +1,12 @@
 //! Every change to a valid vote is refused, and for the right reason.
 
 use bts_core::codec::{self, DecodeError};
-use bts_core::consensus::certificate::{SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::crypto::sign::Kind;
 use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId};
-use bts_core::invalid::{IllFormed, InvalidMessage};
+use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
 
@@ -61,7 +61,7 @@ fn vote_every_change_is_refused() {
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         for other in altered(&said) {
             let payload = codec::encode(&other);
-            let forged = SealedVote {
+            let forged = SignedVote {
                 payload,
                 ..vote.clone()
             };
@@ -69,7 +69,7 @@ fn vote_every_change_is_refused() {
         }
         let replica = ReplicaId(2);
         assert_eq!(
-            cluster.verifier.vote(SealedVote {
+            cluster.verifier.vote(SignedVote {
                 replica,
                 ..vote.clone()
             }),
@@ -77,7 +77,7 @@ fn vote_every_change_is_refused() {
         );
         let replica = ReplicaId(4);
         assert_eq!(
-            cluster.verifier.vote(SealedVote {
+            cluster.verifier.vote(SignedVote {
                 replica,
                 ..vote.clone()
             }),
@@ -90,20 +90,20 @@ fn vote_every_change_is_refused() {
 fn vote_with_another_kind_is_refused() {
     let cluster = Keys::of_four();
     let bad = Err(InvalidMessage::BadSignature(cluster.key(0)));
-    let as_kind = |vote: &SealedVote, kind| {
-        cluster.verifier.vote(SealedVote {
+    let as_kind = |vote: &SignedVote, kind| {
+        cluster.verifier.vote(SignedVote {
             kind,
             ..vote.clone()
         })
     };
-    let ill_formed = Err(InvalidMessage::IllFormed(IllFormed::BadVote));
+    let malformed = Err(InvalidMessage::Malformed(Malformed::BadVote));
 
     let first = cluster.vote(0, VoteKind::First, &statements()[0].1);
     assert_eq!(as_kind(&first, VoteKind::Commit), bad);
-    assert_eq!(as_kind(&first, VoteKind::Prepare), ill_formed);
+    assert_eq!(as_kind(&first, VoteKind::Prepare), malformed);
     let prepare = cluster.vote(0, VoteKind::Prepare, &statements()[1].1);
     assert_eq!(as_kind(&prepare, VoteKind::Commit), bad);
-    assert_eq!(as_kind(&prepare, VoteKind::First), ill_formed);
+    assert_eq!(as_kind(&prepare, VoteKind::First), malformed);
     let commit = cluster.vote(0, VoteKind::Commit, &statements()[2].1);
     assert_eq!(as_kind(&commit, VoteKind::First), bad);
 }
@@ -137,19 +137,19 @@ fn vote_that_correct_replicas_never_give_is_ill_formed() {
         let vote = cluster.vote(0, kind, said);
         assert_eq!(
             cluster.verifier.vote(vote),
-            Err(InvalidMessage::IllFormed(why)),
+            Err(InvalidMessage::Malformed(why)),
             "{kind:?} {said}"
         );
     };
     refused(
         VoteKind::First,
         &statement(&entry(), 1, take),
-        IllFormed::BadVote,
+        Malformed::BadVote,
     );
     refused(
         VoteKind::Prepare,
         &statement(&entry(), 0, take),
-        IllFormed::BadVote,
+        Malformed::BadVote,
     );
 }
 
@@ -157,31 +157,31 @@ fn vote_that_correct_replicas_never_give_is_ill_formed() {
 fn vote_a12_has_one_encoding() {
     let cluster = Keys::of_four();
     let said = statement(&entry(), 1, some_hash(1));
-    let seal = |payload: Vec<u8>| {
-        let seal = cluster.replicas[0]
-            .seal(&[(Kind::Prepare, &payload)])
+    let signature = |payload: Vec<u8>| {
+        let signature = cluster.replicas[0]
+            .sign_batch(&[(Kind::Prepare, &payload)])
             .remove(0);
         let (kind, replica) = (VoteKind::Prepare, ReplicaId(0));
-        cluster.verifier.vote(SealedVote {
+        cluster.verifier.vote(SignedVote {
             kind,
             payload,
             replica,
-            seal,
+            signature,
         })
     };
     let canonical = codec::encode(&said);
-    assert!(seal(canonical.clone()).is_ok());
+    assert!(signature(canonical.clone()).is_ok());
     // The last field has 32 bytes, after their number. The byte 251 announces a number of two bytes.
     let mut wasteful = canonical.clone();
     let length = canonical.len() - 33;
     wasteful.splice(length..=length, [251, 32, 0]);
     let undecodable = |error| Err(InvalidMessage::Undecodable(error));
-    assert_eq!(seal(wasteful), undecodable(DecodeError::NotCanonical));
+    assert_eq!(signature(wasteful), undecodable(DecodeError::NotCanonical));
     let mut longer = canonical;
     longer.push(0);
-    assert_eq!(seal(longer), undecodable(DecodeError::Trailing(1)));
+    assert_eq!(signature(longer), undecodable(DecodeError::Trailing(1)));
     assert!(matches!(
-        seal(Vec::new()),
+        signature(Vec::new()),
         Err(InvalidMessage::Undecodable(_))
     ));
 }
@@ -194,12 +194,12 @@ fn vote_with_an_endless_merkle_path_is_refused() {
         left: true,
         sibling: Digest([0; 32]),
     };
-    vote.seal.path = vec![step; MERKLE_PATH_MAX + 1];
+    vote.signature.path = vec![step; MERKLE_PATH_MAX + 1];
     assert_eq!(
         cluster.verifier.vote(vote.clone()),
         Err(InvalidMessage::PathTooLong)
     );
-    vote.seal.path.truncate(MERKLE_PATH_MAX);
+    vote.signature.path.truncate(MERKLE_PATH_MAX);
     assert_eq!(
         cluster.verifier.vote(vote),
         Err(InvalidMessage::BadSignature(cluster.key(0)))
@@ -216,11 +216,11 @@ fn vote_every_flipped_bit_is_refused() {
         (Kind::Commit, &said),
         (Kind::Commit, &[]),
     ];
-    let vote = SealedVote {
+    let vote = SignedVote {
         kind: VoteKind::Prepare,
         payload: said.clone(),
         replica: ReplicaId(3),
-        seal: cluster.replicas[3].seal(&batch).remove(0),
+        signature: cluster.replicas[3].sign_batch(&batch).remove(0),
     };
     let bytes = codec::encode(&vote);
     assert!(cluster.verifier.vote(vote).is_ok());
@@ -228,7 +228,7 @@ fn vote_every_flipped_bit_is_refused() {
     for bit in 0..8 * bytes.len() {
         let mut flipped = bytes.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        if let Ok(vote) = codec::decode_client::<SealedVote>(&flipped) {
+        if let Ok(vote) = codec::decode_client::<SignedVote>(&flipped) {
             decoded += 1;
             assert!(cluster.verifier.vote(vote).is_err(), "bit {bit}");
         }

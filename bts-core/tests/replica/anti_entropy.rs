@@ -6,7 +6,9 @@ use bts_core::counters;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, EntryId, ReplicaId};
 use bts_core::limits::RANGE_CONTENTS_MAX;
-use bts_core::message::{FetchKey, FetchReply, PeerMessage, RangeContents, RangeDigest, ReplyBody};
+use bts_core::message::{
+    FetchReply, FetchTarget, PeerMessage, RangeContents, RangeDigest, ReplyBody,
+};
 use bts_core::replica::{Input, Limits};
 use bts_core::time::Span;
 use bts_core::tuple::{Field, Tuple};
@@ -39,7 +41,7 @@ pub(crate) fn is_compare(message: &PeerMessage) -> bool {
 }
 
 pub(crate) fn is_fetch_of_content(message: &PeerMessage) -> bool {
-    matches!(message, PeerMessage::Fetch(FetchKey::Content(..)))
+    matches!(message, PeerMessage::Fetch(FetchTarget::Content(..)))
 }
 
 /// Returns the answer of a peer that lists everything it holds.
@@ -176,7 +178,7 @@ fn anti_entropy_r66_an_empty_replica_catches_up() {
     let (fetched, _) = traffic(&world, is_fetch_of_content);
     let (_, given) = traffic(&world, |m| matches!(m, PeerMessage::FetchReply(_)));
     let (questions, _) = traffic(&world, |m| {
-        matches!(m, PeerMessage::Fetch(FetchKey::Decision(_)))
+        matches!(m, PeerMessage::Fetch(FetchTarget::Decision(_)))
     });
     println!(
         "{entries} entries: {compared} messages of {bytes} bytes to compare, {fetched} fetches, \
@@ -343,7 +345,7 @@ fn anti_entropy_r66_peer_without_entries_is_asked_about_few() {
     world.pass(Span::from_millis(100));
     world.peer(1, 0, list_of_all(Vec::new()));
     world.pass(Span::from_millis(5_000));
-    let is_doubt = |m: &PeerMessage| matches!(m, PeerMessage::Fetch(FetchKey::Decision(_)));
+    let is_doubt = |m: &PeerMessage| matches!(m, PeerMessage::Fetch(FetchTarget::Decision(_)));
     assert!((1..50).contains(&traffic(&world, is_doubt).0));
 }
 
@@ -364,7 +366,7 @@ fn anti_entropy_r66_missed_decisions_are_fetched() {
         let new: Vec<_> = world.wire[seen..].to_vec();
         seen = world.wire.len();
         for (_, to, message) in new {
-            let PeerMessage::Fetch(FetchKey::Decision(id)) = message else {
+            let PeerMessage::Fetch(FetchTarget::Decision(id)) = message else {
                 continue;
             };
             let number = targets.iter().position(|target| target.id == id);

@@ -1,7 +1,7 @@
 //! Tests that votes, promises and acknowledgements leave only when the records behind them are durable (R-3.2, A9).
 
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::message::{ClientBody, FetchKey, PeerMessage, ReadMode, ReplyBody};
+use bts_core::message::{ClientBody, FetchTarget, PeerMessage, ReadMode, ReplyBody};
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
@@ -231,7 +231,7 @@ fn durability_a9_given_content_waits() {
     let entry = client.entry(2, task(2));
     let other = world.target(entry.clone());
     world.send(&client, 0, ClientBody::Out { entry });
-    let key = FetchKey::Content(other.id.clone(), other.hash);
+    let key = FetchTarget::Content(other.id.clone(), other.hash);
     world.peer(3, 0, PeerMessage::Fetch(key));
     let given = |world: &World| world.sent(|m| matches!(m, PeerMessage::FetchReply(_))) > 0;
     assert!(!given(&world));

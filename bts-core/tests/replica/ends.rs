@@ -185,7 +185,7 @@ fn ends_f3_other_keys_cannot_end_a_session() {
     let target = world.out(&client, 1, task(1), &[0, 1, 2]);
     let answer = end(&mut world, &malicious, 0, client.at);
     assert!(
-        matches!(answer, Some(ReplyBody::Refused(Refused::IllFormed(_)))),
+        matches!(answer, Some(ReplyBody::Refused(Refused::Malformed(_)))),
         "{answer:?}"
     );
     let mut forged = end_of(&malicious, client.at);

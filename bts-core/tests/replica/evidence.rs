@@ -42,7 +42,7 @@ fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
         let certificate = world.keys.certificate(kind, said, [voter]);
         let mut signed = valid.statements[0].clone();
         signed.signer = world.keys.key(voter);
-        (signed.payload, signed.seal) = (certificate.payload, certificate.votes[0].1.clone());
+        (signed.payload, signed.signature) = (certificate.payload, certificate.votes[0].1.clone());
         signed
     };
     let verify = |other| {

@@ -2,7 +2,7 @@
 
 use bts_core::content::Decision;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{ClientBody, FetchKey, PeerMessage, Refused, ReplyBody};
+use bts_core::message::{ClientBody, FetchTarget, PeerMessage, Refused, ReplyBody};
 use bts_core::time::Span;
 
 use crate::signed_messages::{Client, Target, applied, bare, forgotten, task};
@@ -366,7 +366,7 @@ fn forget_h6_take_number_cannot_be_reused() {
         world.ask(&client, 0, ClientBody::Take(bare(&take)))
     };
     let answer = vote(&mut world, 7);
-    let is_refused = matches!(answer, Some(ReplyBody::Refused(Refused::IllFormed(_))));
+    let is_refused = matches!(answer, Some(ReplyBody::Refused(Refused::Malformed(_))));
     assert!(is_refused, "{answer:?}");
     assert!(matches!(vote(&mut world, 8), Some(ReplyBody::Voted)));
 }
@@ -383,7 +383,7 @@ fn forget_h6_peer_that_has_the_decision_is_not_sent_it_again() {
         let of_kind = world.wire.iter().filter(|(_, _, message)| is(message));
         of_kind.count()
     };
-    let asks = |message: &_| matches!(message, PeerMessage::Fetch(FetchKey::Decision(_)));
+    let asks = |message: &_| matches!(message, PeerMessage::Fetch(FetchTarget::Decision(_)));
     assert!(count(asks) > 0);
     let tells = |message: &_| {
         matches!(
@@ -425,6 +425,6 @@ fn forget_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
     swap(&mut world, &client, &[1], &target, 1);
     let sent = |world: &World| world.sent(|message| matches!(message, PeerMessage::Decide(_)));
     let before = sent(&world);
-    world.peer(3, 1, PeerMessage::NotHeld(FetchKey::Decision(target.id)));
+    world.peer(3, 1, PeerMessage::NotHeld(FetchTarget::Decision(target.id)));
     assert_eq!(sent(&world), before + 1);
 }

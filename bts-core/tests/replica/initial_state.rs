@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
 use bts_core::ids::{EntryId, SpaceName, TakeNumber};
@@ -143,57 +143,59 @@ fn initial_state_c7_replica_without_data_catches_up() {
     assert!(world.is_removed(&reader, 3, &swapped));
 }
 
-/// C7: the next configuration accepts only the certificates that were carried over into it. Others of the old configuration are
-/// invalid, also if they claim to be carried over.
+/// C7: the next configuration accepts only the certificates that it has inherited. Others of the old configuration are
+/// invalid, also if they claim to be inherited.
 #[test]
 fn initial_state_c7_only_its_own_certificates_are_valid() {
     let (world, client, [entry, _, swapped], old) = scene();
     let state = merged(&world, &[3], |i| log_of(&world, i)).expect("nobody lies");
     let second = next(&world, &state, &[]);
-    let check =
-        |certificate: &Certificate| second.keys.verifier.certificate(certificate.clone()).err();
+    let check = |certificate: &QuorumCertificate| {
+        second.keys.verifier.certificate(certificate.clone()).err()
+    };
     assert!(matches!(
         check(&old.certificate),
         Some(InvalidMessage::BadSignature(_))
     ));
-    let carried = second.decided(0, &swapped).expect("a carried decision");
-    let check =
-        |certificate: &Certificate| second.keys.verifier.certificate(certificate.clone()).err();
-    let good = &carried.certificate;
+    let inherited = second.decided(0, &swapped).expect("an inherited decision");
+    let check = |certificate: &QuorumCertificate| {
+        second.keys.verifier.certificate(certificate.clone()).err()
+    };
+    let good = &inherited.certificate;
     assert_eq!(check(good), None);
     let elsewhere = next(&world, &MergedState::default(), &[]);
     let there = elsewhere.keys.verifier.certificate(good.clone()).err();
     assert_eq!(
         there,
-        Some(InvalidMessage::NotCarried),
+        Some(InvalidMessage::NotInherited),
         "another initial state"
     );
     let first = world.keys.verifier.certificate(good.clone()).err();
     assert_eq!(
         first,
-        Some(InvalidMessage::NotCarried),
+        Some(InvalidMessage::NotInherited),
         "the first configuration has none"
     );
-    let other = statement(&entry, 1, second.hash(&carried.take));
+    let other = statement(&entry, 1, second.hash(&inherited.take));
     let forged = [
-        Certificate {
+        QuorumCertificate {
             payload: codec::encode(&other),
             ..good.clone()
         },
-        Certificate {
-            carried: Some(Box::new([])),
+        QuorumCertificate {
+            inherited: Some(Box::new([])),
             ..good.clone()
         },
-        Certificate {
+        QuorumCertificate {
             kind: VoteKind::Prepare,
             ..good.clone()
         },
-        Certificate {
+        QuorumCertificate {
             votes: old.certificate.votes,
             ..good.clone()
         },
-        Certificate {
-            carried: None,
+        QuorumCertificate {
+            inherited: None,
             ..good.clone()
         },
     ];
@@ -202,12 +204,12 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     }
     let mut long = good.clone();
     let step = long
-        .carried
+        .inherited
         .iter()
         .flat_map(|path| path.iter())
         .next()
         .copied();
-    long.carried = Some(vec![step.expect("more than one fact"); 33].into());
+    long.inherited = Some(vec![step.expect("more than one fact"); 33].into());
     assert_eq!(check(&long), Some(InvalidMessage::PathTooLong));
     drop(client);
 }

@@ -5,7 +5,7 @@ use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::EntryId;
 use bts_core::limits::{DEFERRED_PER_SENDER_MAX, FETCHES_PER_SENDER_MAX};
-use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, ReplyBody};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::time::Span;
 
 use crate::anti_entropy::{is_held, line};
@@ -32,7 +32,7 @@ fn peers_c5_decisions_are_applied_in_order_of_versions() {
     for decision in decisions.iter().rev() {
         world.peer(1, 0, PeerMessage::Decide(decision.clone()));
         let asked = |(_, to, m): &(u16, u16, PeerMessage)| {
-            *to == 1 && matches!(m, PeerMessage::Fetch(FetchKey::Decision(_)))
+            *to == 1 && matches!(m, PeerMessage::Fetch(FetchTarget::Decision(_)))
         };
         assert!(world.wire.iter().any(asked), "what it lacks is asked for");
     }

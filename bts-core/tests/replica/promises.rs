@@ -134,7 +134,7 @@ fn recover_promise_of_another_replica_and_forged_take_are_reported() {
     let mut take = client.take(&target, 1);
     let promise = promise_of(&target.id, 1, &[world.hash(&take)]);
     let relayed = promised(&world, 2, &promise, &[&take]);
-    take.seal.signature[0] ^= 1;
+    take.signature.of_root[0] ^= 1;
     for message in [relayed, PeerMessage::FetchReply(FetchReply::Take(take))] {
         world.events.clear();
         world.peer(3, 0, message);

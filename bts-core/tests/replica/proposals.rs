@@ -6,7 +6,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::choose::order;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId};
-use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, Proposal};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, Proposal};
 
 use crate::anti_entropy::counter;
 use crate::signed_messages::{Client, Target, bare, promise_of, task, with_proposer};
@@ -85,7 +85,7 @@ fn proposal_a2_voter_requests_missing_content() {
     world.peer(1, 0, PeerMessage::Propose(proposal));
     assert!(!voted(&world));
     assert_eq!(world.events, [], "nobody is blamed");
-    let key = FetchKey::Content(lacked.id.clone(), lacked.hash);
+    let key = FetchTarget::Content(lacked.id.clone(), lacked.hash);
     let asked = (0, 1, PeerMessage::Fetch(key));
     assert!(world.wire.contains(&asked), "{:?}", world.wire);
 
@@ -106,7 +106,7 @@ fn promise_a2_proposer_requests_missing_content() {
     let ops: Vec<_> = takes.iter().map(|take| world.hash(take)).collect();
     let promise = world.keys.promise(2, &promise_of(&held.id, 1, &ops));
     world.peer(2, 0, PeerMessage::Promise { promise, takes });
-    let key = FetchKey::Content(lacked.id, lacked.hash);
+    let key = FetchTarget::Content(lacked.id, lacked.hash);
     assert!(
         world.wire.contains(&(0, 2, PeerMessage::Fetch(key))),
         "{:?}",

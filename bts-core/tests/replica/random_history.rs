@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, EntryId, TakeHash};
@@ -222,7 +222,7 @@ impl RandomHistory {
     }
 }
 
-pub(crate) fn said(certificate: &Certificate) -> Statement {
+pub(crate) fn said(certificate: &QuorumCertificate) -> Statement {
     codec::decode_payload(&certificate.payload).expect("logged")
 }
 

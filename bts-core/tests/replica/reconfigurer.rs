@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use bts_core::configuration::{Member, Policy};
+use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::{Digest, FileId};
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
@@ -29,7 +29,7 @@ impl Scene {
             ..Policy::default()
         };
         let keys = Keys::of(0..4, 1, CLUSTER, 0, policy.clone(), None);
-        let replica = Member {
+        let replica = ReplicaInfo {
             name: "paris".into(),
             address: "paris:7400".into(),
             key: keys.key(0),

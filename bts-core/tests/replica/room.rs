@@ -3,7 +3,7 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{
-    ClientBody, FetchKey, FetchReply, PeerMessage, ReadMode, Refused, ReplyBody,
+    ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody,
 };
 use bts_core::replica::{Input, Limits, Room};
 use bts_core::time::Span;
@@ -148,7 +148,7 @@ fn frozen_replica_answers_requests_that_log_nothing() {
         assert_eq!(candidates.len(), 1, "{mode:?}");
     }
     assert!(is_held(&mut world, &client, 0, &target));
-    let key = FetchKey::Content(target.id, target.hash);
+    let key = FetchTarget::Content(target.id, target.hash);
     world.peer(1, 0, PeerMessage::Fetch(key));
     let given = |(from, to, message): &(u16, u16, PeerMessage)| {
         (*from, *to) == (0, 1)

@@ -11,7 +11,7 @@ use bts_core::ids::{
     Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, Seq, SpaceName, TakeHash,
 };
 use bts_core::message::{
-    ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, Report, TakeRequest,
+    ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, StatusReport, TakeRequest,
 };
 use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// Returns the report of a replica for this client.
-    pub(crate) fn report(&mut self, client: &Client, at: u16) -> Box<Report> {
+    pub(crate) fn report(&mut self, client: &Client, at: u16) -> Box<StatusReport> {
         match self.ask(client, at, ClientBody::Inspect) {
             Some(ReplyBody::Report(report)) => report,
             other => panic!("no report: {other:?}"),

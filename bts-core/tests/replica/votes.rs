@@ -7,7 +7,7 @@ use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::Ballot;
 use bts_core::limits::UNSETTLED_TAKES_MAX;
 use bts_core::message::{
-    ClientBody, FetchKey, FetchReply, PeerMessage, ReadMode, Refused, ReplyBody, TakeRequest,
+    ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody, TakeRequest,
 };
 use bts_core::replica::Event;
 use bts_core::time::Span;
@@ -98,7 +98,7 @@ fn votes_a3_client_cannot_write_a_replacement() {
     let answer = world.ask(&client, 0, ClientBody::Out { entry });
     assert!(matches!(
         answer,
-        Some(ReplyBody::Refused(Refused::IllFormed(_)))
+        Some(ReplyBody::Refused(Refused::Malformed(_)))
     ));
 }
 
@@ -110,7 +110,7 @@ fn votes_a3_take_of_another_signer_gets_no_vote() {
     let take = other.take(&target, 1);
     let answer = ask_vote(&mut world, &client, &take);
     assert!(
-        matches!(answer, Some(ReplyBody::Refused(Refused::IllFormed(_)))),
+        matches!(answer, Some(ReplyBody::Refused(Refused::Malformed(_)))),
         "{answer:?}"
     );
 }
@@ -302,9 +302,12 @@ fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &said);
     let asked = |world: &World, key| world.wire.contains(&(0, 2, PeerMessage::Fetch(key)));
     world.pass(Span::from_millis(50));
-    assert!(asked(&world, FetchKey::Take(target.id.clone(), said.hash)));
+    assert!(asked(
+        &world,
+        FetchTarget::Take(target.id.clone(), said.hash)
+    ));
     world.peer(2, 0, PeerMessage::FetchReply(FetchReply::Take(take)));
-    let content = FetchKey::Content(target.id.clone(), target.hash);
+    let content = FetchTarget::Content(target.id.clone(), target.hash);
     assert!(asked(&world, content));
     assert_eq!(world.votes_of(0, VoteKind::Commit), []);
     let given = FetchReply::Content(target.id.clone(), target.content);

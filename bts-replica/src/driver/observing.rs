@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bts_core::counters;
 use bts_core::ids::ClientRef;
-use bts_core::message::{ClientRequest, Report, RequestKind};
+use bts_core::message::{ClientRequest, RequestKind, StatusReport};
 use bts_core::replica::Unreplayable;
 use tokio::time::Instant;
 
@@ -56,7 +56,7 @@ impl Observations {
     }
 
     /// Adds the counters of the server to a report for a client.
-    pub(super) fn add_to(&mut self, report: &mut Report) {
+    pub(super) fn add_to(&mut self, report: &mut StatusReport) {
         let all: u64 = self.requests.iter().sum();
         let requests = all - self.requests[RequestKind::Inspect as usize];
         let own = [

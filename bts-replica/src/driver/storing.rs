@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::peer_logs::{LogAcceptance, LogState};
+use bts_core::peer_wals::{WalAcceptance, WalState};
 use bts_core::replica::{Input, Options, Outputs, Room, Unreplayable};
 use bts_core::time::Time;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Driver, WAITING_MAX};
-use crate::handshake::LogPositions;
+use crate::handshake::WalPositions;
 use crate::monitor::Phase;
 use crate::shared::LOG_REJECTED;
 use crate::state_machine::{Start, StateMachine};
@@ -45,7 +45,7 @@ pub(super) struct PendingCommit {
 #[derive(Debug)]
 pub(super) struct PositionsRequest {
     pub(super) peer: ReplicaId,
-    pub(super) answer: oneshot::Sender<LogPositions>,
+    pub(super) answer: oneshot::Sender<WalPositions>,
 }
 
 /// A period in which the store has too little room.
@@ -208,7 +208,7 @@ where
             tracing::info!(
                 "enough peers have accepted the new write-ahead log: this replica starts to vote and to serve clients"
             );
-            self.update_acceptance(LogAcceptance::on_stored);
+            self.update_acceptance(WalAcceptance::on_stored);
         }
         for request in pending.requests {
             self.answer(request);
@@ -235,7 +235,7 @@ where
     }
 
     fn answer(&self, request: PositionsRequest) {
-        let positions = LogPositions {
+        let positions = WalPositions {
             stream_next: self.machine.stream_next(request.peer),
             position: self.position,
         };
@@ -245,15 +245,15 @@ where
 
     /// Changes whether the peers accept the log (A8). When enough peers accept it, the replica begins to take part. If `f+1`
     /// peers reject it, the replica serves nobody any more.
-    pub(super) fn update_acceptance(&mut self, update: impl FnOnce(&mut LogAcceptance)) {
+    pub(super) fn update_acceptance(&mut self, update: impl FnOnce(&mut WalAcceptance)) {
         let before = self.shared.log_state();
         self.shared.acceptance.send_modify(update);
         self.next_commit.accepted |= self.shared.acceptance.borrow().must_store();
         match self.shared.log_state() {
             now if now == before => {}
-            LogState::Pending => {}
-            LogState::Accepted => self.announce_peers(),
-            LogState::Rejected => self.end_service(),
+            WalState::Pending => {}
+            WalState::Accepted => self.announce_peers(),
+            WalState::Rejected => self.end_service(),
         }
     }
 

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_certs::{Authority, Subject, Validity};
 use bts_core::configuration::Policy;
-use bts_core::crypto::sign::{Seal, SignedBytes};
+use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
-use bts_core::peer_logs::{Known, Peers};
+use bts_core::peer_wals::{Known, Peers};
 use bts_core::replica::{Options, Record, Room};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_link::LocalIdentity;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::*;
 use crate::inbox::Sender;
@@ -149,8 +149,8 @@ async fn driver_of_a_new_store_waits_until_it_is_accepted() {
     let (mut driver, trace) = driver_among(4, false, StoreFault::Never, Duration::ZERO);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
-    lane.tell(Arrival::LogAccepted(PEER));
-    lane.tell(Arrival::LogAccepted(ReplicaId(2)));
+    lane.tell(Arrival::WalAccepted(PEER));
+    lane.tell(Arrival::WalAccepted(ReplicaId(2)));
     let work = async {
         reached(&trace, 1).await;
         // The store reports the commit before the driver knows of it. Until then, the driver drops messages.
@@ -201,18 +201,18 @@ async fn driver_a8_older_copy_stays_silent_and_does_not_grow() {
     let (mut driver, trace) = driver_among(4, true, StoreFault::Never, Duration::ZERO);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
-    driver.shared.tell(Arrival::LogAccepted(PEER));
+    driver.shared.tell(Arrival::WalAccepted(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
-    driver.shared.tell(Arrival::LogRejected(ReplicaId(2)));
-    driver.shared.tell(Arrival::LogRejected(ReplicaId(3)));
+    driver.shared.tell(Arrival::WalRejected(ReplicaId(2)));
+    driver.shared.tell(Arrival::WalRejected(ReplicaId(3)));
     lane.tell(Arrival::Peer(PEER, message()));
     // This is too late, because `f+1` peers have rejected the log.
-    driver.shared.tell(Arrival::LogAccepted(ReplicaId(2)));
-    driver.shared.tell(Arrival::LogAccepted(ReplicaId(3)));
+    driver.shared.tell(Arrival::WalAccepted(ReplicaId(2)));
+    driver.shared.tell(Arrival::WalAccepted(ReplicaId(3)));
     lane.tell(Arrival::Peer(PEER, message()));
     let shared = driver.shared.clone();
     let rejected = async {
-        while shared.log_state() != LogState::Rejected {
+        while shared.log_state() != WalState::Rejected {
             tokio::task::yield_now().await;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -436,7 +436,7 @@ fn settings_among(replicas: u32) -> Settings {
         authority.member(&subject, Validity::days(1)).expect("made")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();
-    let member = |(port, local): (u16, &LocalIdentity)| Member {
+    let member = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {
         name: local.identity().name.clone(),
         address: format!("localhost:{port}"),
         key: PublicKey(local.identity().key),
@@ -454,8 +454,8 @@ fn nothing() -> SignedBytes {
     SignedBytes {
         payload: Vec::new(),
         signer: PublicKey([0; 32]),
-        seal: Seal {
-            signature: [0; 64],
+        signature: BatchSignature {
+            of_root: [0; 64],
             path: Vec::new(),
         },
     }

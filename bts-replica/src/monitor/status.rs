@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, ReplicaId};
-use bts_core::message::Report;
-use bts_core::peer_logs::LogState;
+use bts_core::message::StatusReport;
+use bts_core::peer_wals::WalState;
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Instant,
-    pub(crate) log: LogState,
+    pub(crate) log: WalState,
     /// Connected peers.
     pub(crate) peers: Vec<ReplicaId>,
     pub(crate) disk: Disk,
@@ -42,7 +42,7 @@ pub(crate) struct Sample {
     pub(crate) busy: Duration,
     pub(crate) requests: Vec<(&'static str, u64)>,
     pub(crate) events: Vec<(&'static str, u64)>,
-    pub(crate) report: Report,
+    pub(crate) report: StatusReport,
 }
 
 /// How much room the disk has.
@@ -112,10 +112,10 @@ impl Sample {
         let caught_up = self.peers.iter().filter(|peer| self.has_caught_up(**peer));
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
-            (self.log == LogState::Rejected, State::LostRecords),
+            (self.log == WalState::Rejected, State::LostRecords),
             (self.committing > STUCK_AFTER, State::DiskStalled),
             (self.disk == Disk::Full, State::DiskFull),
-            (self.log == LogState::Pending, State::NoQuorum),
+            (self.log == WalState::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
             (self.disk == Disk::Reserve, State::DiskReserve),
             (caught_up.count() + 1 < quorum, State::CatchingUp),
@@ -197,7 +197,7 @@ mod tests {
         let state = |disk, seconds| {
             let sample = Sample {
                 at: Instant::now(),
-                log: LogState::Accepted,
+                log: WalState::Accepted,
                 peers: Vec::new(),
                 disk,
                 committing: Duration::from_secs(seconds),
@@ -205,7 +205,7 @@ mod tests {
                 busy: Duration::ZERO,
                 requests: Vec::new(),
                 events: Vec::new(),
-                report: Report::default(),
+                report: StatusReport::default(),
             };
             sample.state(1)
         };

@@ -7,7 +7,7 @@ use bts_core::codec;
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{Stored, Transition};
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
 use crate::settings::{Durability, Settings, host_memory};
@@ -23,7 +23,7 @@ pub(crate) struct History {
     /// The encoded transitions, by the hash of the configuration that each has ended.
     pub(crate) ended: BTreeMap<Digest, Arc<[u8]>>,
     /// The replicas of all known configurations, with their latest addresses.
-    pub(super) members: BTreeMap<PublicKey, Member>,
+    pub(super) members: BTreeMap<PublicKey, ReplicaInfo>,
 }
 
 impl History {
@@ -81,6 +81,6 @@ impl History {
     }
 }
 
-fn members_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, Member)> {
+fn members_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, ReplicaInfo)> {
     cluster.members().map(|(_, it)| (it.key, it.clone()))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::reconfiguration::Request;
-use bts_link::cluster::Member;
+use bts_link::cluster::ReplicaInfo;
 use bts_link::{LocalIdentity, Poller};
 use tokio::runtime;
 use tokio::sync::watch;
@@ -35,7 +35,7 @@ impl Pollers {
     pub(super) fn send(
         &mut self,
         from: (&LocalIdentity, ClusterId),
-        to: &Member,
+        to: &ReplicaInfo,
         request: Request,
     ) {
         if let Some(requests) = self.requests.get(&to.key) {
@@ -63,7 +63,7 @@ impl Pollers {
 
 async fn poll(
     mut poller: Poller,
-    to: Member,
+    to: ReplicaInfo,
     mut requests: watch::Receiver<Request>,
     replies: Handle,
 ) {

@@ -10,8 +10,8 @@ use super::format::{
 };
 use super::frame::{self, Binding, FRAME_BYTES, FrameReader, HEADER_BYTES, Salt, header};
 use super::live_records::LiveRecords;
-use super::log_files::LogFiles;
-use super::segments::LogDir;
+use super::segments::WalDir;
+use super::wal_files::WalFiles;
 
 use bts_core::ids::Lsn;
 
@@ -76,8 +76,8 @@ impl Compaction {
     /// complete.
     pub(super) fn step(
         &mut self,
-        log_dir: &LogDir,
-        files: &LogFiles,
+        log_dir: &WalDir,
+        files: &WalFiles,
         state: &State,
         bytes: u64,
     ) -> Result<bool, StoreError> {
@@ -101,8 +101,8 @@ impl Compaction {
     /// Copies the live records of the next frame. Returns its length, or `None` if there are no more frames.
     fn read_frame(
         &mut self,
-        log_dir: &LogDir,
-        files: &LogFiles,
+        log_dir: &WalDir,
+        files: &WalFiles,
         state: &State,
     ) -> Result<Option<u64>, StoreError> {
         let Some(CompleteFile { file, end, .. }) = self.sources.get(self.at) else {
@@ -142,7 +142,7 @@ impl Compaction {
 
     fn keep(
         &mut self,
-        log_dir: &LogDir,
+        log_dir: &WalDir,
         state: &State,
         lsn: u64,
         record: &[u8],
@@ -165,7 +165,7 @@ impl Compaction {
         Ok(())
     }
 
-    fn end_output(&mut self, log_dir: &LogDir, state: &State) -> Result<(), StoreError> {
+    fn end_output(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
         let Some(mut output) = self.output.take() else {
             return Ok(());
         };
@@ -188,7 +188,7 @@ impl Compaction {
 }
 
 impl Output {
-    fn new(log_dir: &LogDir, salt: &Salt) -> Result<Self, StoreError> {
+    fn new(log_dir: &WalDir, salt: &Salt) -> Result<Self, StoreError> {
         let file = FileId::draw(Kind::Kept);
         let made = log_dir.dir.create(&file.to_string());
         let mut blob = made.map_err(log_dir.error(file, "make"))?;
@@ -206,7 +206,7 @@ impl Output {
         })
     }
 
-    fn write(&mut self, log_dir: &LogDir, salt: Salt, state: &State) -> Result<(), StoreError> {
+    fn write(&mut self, log_dir: &WalDir, salt: Salt, state: &State) -> Result<(), StoreError> {
         if self.piece.len() == new_body().len() {
             return Ok(());
         }
@@ -226,7 +226,7 @@ impl Output {
         }
     }
 
-    fn sync(&mut self, log_dir: &LogDir, state: &State) -> Result<(), StoreError> {
+    fn sync(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
         let failed = log_dir.sync_error(self.file, state);
         self.blob.sync().map_err(failed)?;
         self.synced = self.end;
@@ -248,6 +248,6 @@ pub(super) fn set_records_length(buffer: &mut [u8], start: usize) {
     }
 }
 
-fn broken(log_dir: &LogDir, file: FileId, at: u64) -> StoreError {
+fn broken(log_dir: &WalDir, file: FileId, at: u64) -> StoreError {
     log_dir.damaged(file, format!("the data at byte {at} has disappeared"))
 }

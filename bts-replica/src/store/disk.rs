@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 use bts_core::replica::{Room, Unreplayable};
 
 use super::ballast::Ballast;
@@ -19,11 +19,11 @@ use super::format::{self, Changes, CompleteFile, FileId, State, StoreIdentity};
 use super::frame::{self, FRAME_BYTES, HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
 use super::locked_dir::{Closed, LockedDir, io_error};
-use super::log_files::{LogFiles, Totals};
 use super::open::{Examined, create, examine};
 use super::replay::Replay;
-use super::segments::{LogDir, Segments};
+use super::segments::{Segments, WalDir};
 use super::space::DiskSpace;
+use super::wal_files::{Totals, WalFiles};
 use super::{Commit, Log, Store, StoreError, Usage};
 
 /// Maximum number of bytes of records in one commit. Longer commits are split.
@@ -36,12 +36,12 @@ const BODY: usize = HEADER_BYTES + FRAME_BYTES;
 #[derive(Debug)]
 pub(crate) struct DiskStore {
     dir: LockedDir,
-    log_dir: LogDir,
+    log_dir: WalDir,
     ballast: Ballast,
     space: DiskSpace,
     salt: Salt,
     state: State,
-    files: LogFiles,
+    files: WalFiles,
     log: Writing,
     buffer: Vec<u8>,
     /// The compaction that is under way. Its files then wait in `compacted`, until the next commit replaces the old files by
@@ -92,7 +92,7 @@ impl DiskStore {
         directory: Arc<dyn Directory>,
         identity: &StoreIdentity,
     ) -> Result<(Self, StateAtOpen), StoreError> {
-        let log_dir = LogDir::new(directory, dir.path());
+        let log_dir = WalDir::new(directory, dir.path());
         let closed = dir.closed()?;
         let (examined, is_new) = match examine(&log_dir)? {
             Some(examined) => (examined, false),
@@ -127,7 +127,7 @@ impl DiskStore {
     /// Opens the store of any replica for reading.
     pub(crate) fn inspect(path: &Path) -> Result<(Self, StateAtOpen), StoreError> {
         let dir = LockedDir::hold(path)?;
-        let log_dir = LogDir::new(Arc::new(OsDirectory(path.to_owned())), path);
+        let log_dir = WalDir::new(Arc::new(OsDirectory(path.to_owned())), path);
         let closed = dir.closed()?;
         let examined =
             examine(&log_dir)?.ok_or_else(|| log_dir.damaged("", "there is no write-ahead log"))?;
@@ -137,13 +137,13 @@ impl DiskStore {
         Ok((store, found))
     }
 
-    fn create(log_dir: &LogDir, identity: &StoreIdentity) -> Result<Examined, StoreError> {
+    fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<Examined, StoreError> {
         create(log_dir, identity)?;
         examine(log_dir)?
             .ok_or_else(|| log_dir.damaged("", "the new write-ahead log has disappeared"))
     }
 
-    fn of_log(dir: LockedDir, log_dir: LogDir, examined: &Examined) -> Result<Self, StoreError> {
+    fn of_log(dir: LockedDir, log_dir: WalDir, examined: &Examined) -> Result<Self, StoreError> {
         Ok(Self {
             ballast: Ballast::new(dir.path()),
             space: measure(&log_dir, &examined.state, None)?,
@@ -151,7 +151,7 @@ impl DiskStore {
             log_dir,
             salt: examined.salt,
             state: examined.state.clone(),
-            files: LogFiles::default(),
+            files: WalFiles::default(),
             log: Writing::Never,
             buffer: new_buffer(),
             compaction: None,
@@ -393,7 +393,7 @@ impl DiskStore {
     }
 }
 
-fn measure(log_dir: &LogDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
+fn measure(log_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
     let measured = DiskSpace::measure(&*log_dir.dir, state, limit);
     measured.map_err(log_dir.error("", "measure the free space"))
 }
@@ -414,7 +414,7 @@ impl Store for DiskStore {
         }
         self.buffer = new_buffer();
         self.discard();
-        let mut files = LogFiles::default();
+        let mut files = WalFiles::default();
         let mut replay = Replay::new(&self.log_dir, self.salt, &self.state, &mut files);
         read(&mut replay);
         let count = replay.finish()?;

@@ -6,7 +6,7 @@ use std::fmt;
 use bts_core::codec;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 use bts_core::replica::Record;
 use serde::{Deserialize, Serialize};
 

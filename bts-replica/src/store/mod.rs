@@ -10,7 +10,6 @@ mod format;
 mod frame;
 mod live_records;
 mod locked_dir;
-mod log_files;
 mod memory;
 mod open;
 mod replay;
@@ -18,12 +17,13 @@ mod segments;
 mod space;
 #[cfg(test)]
 mod tests;
+mod wal_files;
 
 use std::path::Path;
 use std::{fs, io};
 
 use bts_core::ids::Lsn;
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 use bts_core::replica::{Record, Room, Unreplayable};
 
 pub(crate) use directory::sync_dir;
@@ -32,8 +32,8 @@ pub(crate) use disk::{DiskStore, StateAtOpen};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
 pub(crate) use locked_dir::{LockedDir, io_error};
-pub(crate) use log_files::Totals;
 pub(crate) use memory::MemoryStore;
+pub(crate) use wal_files::Totals;
 
 /// Returns the length of the files that contain a store's records, and the free space beside them.
 pub(crate) fn sizes(dir: &Path) -> io::Result<(u64, u64)> {

@@ -5,7 +5,7 @@
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 
 use super::StoreError;
 use super::compact::set_records_length;
@@ -15,7 +15,7 @@ use super::format::{
     Tail,
 };
 use super::frame::{self, Binding, FRAME_BYTES, Frame, FrameReader, HEADER_BYTES, Salt};
-use super::segments::{LogDir, PAGE_BYTES, RECYCLED_PREFIX};
+use super::segments::{PAGE_BYTES, RECYCLED_PREFIX, WalDir};
 
 /// The name of a new log while it is incomplete.
 const UNFINISHED: &str = "log.new";
@@ -83,7 +83,7 @@ impl Records {
 }
 
 /// Examines the log. Returns `None` if there is none.
-pub(super) fn examine(log_dir: &LogDir) -> Result<Option<Examined>, StoreError> {
+pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> {
     let names = log_dir.dir.names().map_err(log_dir.error("", "list"))?;
     if names.iter().any(|name| name == OLD_FILE) {
         return Err(StoreError::Version {
@@ -145,13 +145,13 @@ fn is_of_log(name: &str) -> bool {
     name.starts_with(RECYCLED_PREFIX) || FileId::of_name(name).is_some()
 }
 
-fn open(log_dir: &LogDir, file: FileId) -> Result<Box<dyn Blob>, StoreError> {
+fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn Blob>, StoreError> {
     let opened = log_dir.dir.open(&file.to_string(), OpenMode::Read);
     opened.map_err(log_dir.error(file, "open"))
 }
 
 /// Returns the file that begins with the latest commit. Ignores files that do not begin with an intact commit.
-fn newest(log_dir: &LogDir, files: &[FileId]) -> Result<Option<NewestFile>, StoreError> {
+fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
     for file in files.iter().filter(|file| file.kind == Kind::Log) {
@@ -197,7 +197,7 @@ fn newest(log_dir: &LogDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
 
 /// Reads all commits of a file. The result contains the state after the last one.
 fn read_commits(
-    log_dir: &LogDir,
+    log_dir: &WalDir,
     newest: NewestFile,
 ) -> Result<(Examined, Option<Rotation>), StoreError> {
     let NewestFile {
@@ -266,7 +266,7 @@ fn begin(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
 
 /// Continues in the next file if it has no commit yet.
 fn follow(
-    log_dir: &LogDir,
+    log_dir: &WalDir,
     files: &[FileId],
     examined: &mut Examined,
     rotation: Rotation,
@@ -298,7 +298,7 @@ fn follow(
 
 /// Fails if there is a later commit, because the commit at the position of the reader is damaged then.
 fn refuse_later(
-    log_dir: &LogDir,
+    log_dir: &WalDir,
     reader: &mut FrameReader,
     commits: u64,
 ) -> Result<(), StoreError> {
@@ -316,7 +316,7 @@ fn refuse_later(
 
 /// Counts the records of a commit, and returns its other contents.
 fn read_changes(
-    log_dir: &LogDir,
+    log_dir: &WalDir,
     reader: &FrameReader,
     frame: &Frame,
     records: &mut Records,
@@ -337,7 +337,7 @@ fn read_changes(
 }
 
 /// Creates a log under a temporary name first, so that a crash leaves no incomplete log.
-pub(super) fn create(log_dir: &LogDir, identity: &StoreIdentity) -> Result<(), StoreError> {
+pub(super) fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<(), StoreError> {
     let failed = |doing| log_dir.error(UNFINISHED, doing);
     let changes = Changes {
         identity: Some((identity.clone(), Incarnation(rand::random()))),

@@ -10,17 +10,17 @@ use super::StoreError;
 use super::directory::OpenMode;
 use super::format::{self, CompleteFile, FileId, FrameHash, Kind, State};
 use super::frame::{Binding, Frame, FrameReader, HEADER_BYTES, Salt, header};
-use super::log_files::LogFiles;
-use super::segments::LogDir;
+use super::segments::WalDir;
+use super::wal_files::WalFiles;
 
 /// An iterator over all records.
 pub(super) struct Replay<'a> {
-    log_dir: &'a LogDir,
+    log_dir: &'a WalDir,
     salt: Salt,
     state: &'a State,
     waiting: VecDeque<Source>,
     open: Option<Open>,
-    files: &'a mut LogFiles,
+    files: &'a mut WalFiles,
     last: u64,
     count: u64,
     bad: Option<StoreError>,
@@ -49,10 +49,10 @@ struct Open {
 impl<'a> Replay<'a> {
     /// Creates an iterator over this log. It adds all records to `files`, as live ones.
     pub(super) fn new(
-        log_dir: &'a LogDir,
+        log_dir: &'a WalDir,
         salt: Salt,
         state: &'a State,
-        files: &'a mut LogFiles,
+        files: &'a mut WalFiles,
     ) -> Self {
         let complete = state.complete_files.iter().map(|complete| Source {
             file: complete.file,
@@ -159,13 +159,13 @@ impl<'a> Replay<'a> {
 }
 
 impl Open {
-    fn bad(&self, log_dir: &LogDir, what: &str) -> StoreError {
+    fn bad(&self, log_dir: &WalDir, what: &str) -> StoreError {
         let at = self.frame.as_ref().map_or(0, |frame| frame.at);
         log_dir.damaged(self.source.file, format!("the commit at byte {at} {what}"))
     }
 
     /// Returns the next record of the current frame, with its number and length.
-    fn record(&mut self, log_dir: &LogDir) -> Result<Option<(u64, usize, Record)>, StoreError> {
+    fn record(&mut self, log_dir: &WalDir) -> Result<Option<(u64, usize, Record)>, StoreError> {
         let Some(frame) = self.frame.as_ref().filter(|_| !self.records.is_empty()) else {
             return Ok(None);
         };
@@ -181,7 +181,7 @@ impl Open {
     }
 
     /// Reads the next frame. Returns false at the end of the file.
-    fn next_frame(&mut self, log_dir: &LogDir) -> Result<bool, StoreError> {
+    fn next_frame(&mut self, log_dir: &WalDir) -> Result<bool, StoreError> {
         let (file, at) = (self.source.file, self.reader.at());
         if at >= self.source.end {
             return Ok(false);

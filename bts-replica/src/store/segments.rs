@@ -29,7 +29,7 @@ const RECYCLED_MAX: usize = 2;
 
 /// The directory of the log, and its path for error messages.
 #[derive(Clone, Debug)]
-pub(super) struct LogDir {
+pub(super) struct WalDir {
     pub(super) dir: Arc<dyn Directory>,
     pub(super) path: PathBuf,
 }
@@ -48,7 +48,7 @@ struct Segment {
 /// The current segment, the next one, and old files.
 #[derive(Debug)]
 pub(super) struct Segments {
-    log_dir: LogDir,
+    log_dir: WalDir,
     salt: Salt,
     active: Segment,
     next: Option<Segment>,
@@ -59,7 +59,7 @@ pub(super) struct Segments {
     pause: u32,
 }
 
-impl LogDir {
+impl WalDir {
     pub(super) fn new(dir: Arc<dyn Directory>, path: &Path) -> Self {
         let path = path.to_owned();
         Self { dir, path }
@@ -104,7 +104,7 @@ impl LogDir {
 }
 
 impl Segment {
-    fn open(log_dir: &LogDir, file: FileId, end: u64) -> Result<Self, StoreError> {
+    fn open(log_dir: &WalDir, file: FileId, end: u64) -> Result<Self, StoreError> {
         let opened = log_dir.dir.open(&file.to_string(), OpenMode::Write);
         let blob = opened.map_err(log_dir.error(file, "open"))?;
         let length = blob.length().map_err(log_dir.error(file, "open"))?;
@@ -125,7 +125,7 @@ impl Segment {
         self.length < SEGMENT_BYTES && self.length.saturating_sub(self.end) < AHEAD_BYTES
     }
 
-    fn fill(&mut self, log_dir: &LogDir, state: &State) -> Result<(), StoreError> {
+    fn fill(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
         let from = self.length.max(self.end).next_multiple_of(PAGE_BYTES);
         let count = FILL_BYTES.min(SEGMENT_BYTES.saturating_sub(from));
         let zeros = vec![0; usize::try_from(count).unwrap_or(0)];
@@ -141,7 +141,7 @@ impl Segment {
 impl Segments {
     /// Opens the current segment. `retired` are the files in the directory that do not belong to the log.
     pub(super) fn take(
-        log_dir: LogDir,
+        log_dir: WalDir,
         salt: Salt,
         tail: Tail,
         retired: Vec<String>,

@@ -14,7 +14,7 @@ use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber}
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::PEER_FRAME_BYTES_MAX;
 use bts_core::message::{
-    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, Report,
+    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, StatusReport,
 };
 use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal};
 use bts_core::time::Time;
@@ -97,9 +97,9 @@ impl StateMachine for Echo {
 }
 
 fn long_report() -> ReplyBody {
-    ReplyBody::Report(Box::new(Report {
+    ReplyBody::Report(Box::new(StatusReport {
         version: "x".repeat(1 << 20),
-        ..Report::default()
+        ..StatusReport::default()
     }))
 }
 

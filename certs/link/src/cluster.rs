@@ -10,7 +10,7 @@ use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use bts_core::configuration::Member;
+pub use bts_core::configuration::ReplicaInfo;
 use bts_core::configuration::{Configuration, ConfigurationError, Genesis, Policy};
 use bts_core::hash::{Digest, Domain, FileId, Hasher};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
@@ -28,7 +28,7 @@ use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 #[derive(Clone, Debug)]
 pub struct Cluster {
     id: ClusterId,
-    members: Vec<Member>,
+    members: Vec<ReplicaInfo>,
     configuration: Arc<Configuration>,
 }
 
@@ -38,7 +38,7 @@ impl Cluster {
     pub fn new(
         id: ClusterId,
         faults: usize,
-        members: &[Member],
+        members: &[ReplicaInfo],
         policy: &Policy,
     ) -> Result<Self, FileError> {
         let text = render(Some(&id), None, faults, members, policy);
@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     /// Returns the text of a cluster file without an id. The id of such a cluster is [derived](Cluster::has_derived_id).
-    pub fn toml_without_id(faults: usize, members: &[Member], policy: &Policy) -> String {
+    pub fn toml_without_id(faults: usize, members: &[ReplicaInfo], policy: &Policy) -> String {
         render(None, None, faults, members, policy)
     }
 
@@ -130,11 +130,11 @@ impl Cluster {
     }
 
     /// Returns all replicas in order.
-    pub fn members(&self) -> impl Iterator<Item = (ReplicaId, &Member)> {
+    pub fn members(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
         self.configuration.replicas().zip(&self.members)
     }
 
-    pub fn member(&self, replica: ReplicaId) -> Option<&Member> {
+    pub fn member(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
         self.members.get(usize::from(replica.0))
     }
 }
@@ -189,7 +189,7 @@ struct ReplicaEntry {
     key: Spanned<String>,
 }
 
-fn members_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<Member>, FileError> {
+fn members_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaInfo>, FileError> {
     let (mut names, mut addresses, mut keys) = (Taken::new(), Taken::new(), Taken::new());
     let mut members = Vec::new();
     for entry in entries {
@@ -211,7 +211,7 @@ fn members_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<Member>, 
             address.to_ascii_lowercase(),
         )?;
         take(file, &mut keys, &entry.key, hex(&key.0))?;
-        members.push(Member {
+        members.push(ReplicaInfo {
             name: name.clone(),
             address: address.clone(),
             key,
@@ -266,7 +266,7 @@ fn render(
     id: Option<&ClusterId>,
     genesis: Option<(u64, Genesis)>,
     faults: usize,
-    members: &[Member],
+    members: &[ReplicaInfo],
     policy: &Policy,
 ) -> String {
     let id = id.map(|id| format!("# An id, which never changes.\nid = \"{}\"\n\n", hex(&id.0)));
@@ -421,9 +421,9 @@ mod tests {
         )
     }
 
-    fn members(n: u8) -> Vec<Member> {
+    fn members(n: u8) -> Vec<ReplicaInfo> {
         (0..n)
-            .map(|i| Member {
+            .map(|i| ReplicaInfo {
                 name: format!("replica-{i}"),
                 address: format!("127.0.0.1:{}", 7400 + u16::from(i)),
                 key: key(i),

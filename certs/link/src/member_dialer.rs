@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use bts_core::ids::PublicKey;
 use tokio::net::lookup_host;
 
-use crate::cluster::Member;
+use crate::cluster::ReplicaInfo;
 use crate::dial::{Authenticated, Dialer};
 use crate::link::LinkLimits;
 use crate::link_error::LinkError;
@@ -34,7 +34,7 @@ impl MemberDialer {
     }
 
     /// Connects to a replica at the address in the cluster file, and checks its key.
-    pub async fn connect(&self, member: &Member) -> Result<Authenticated, LinkError> {
+    pub async fn connect(&self, member: &ReplicaInfo) -> Result<Authenticated, LinkError> {
         let found = lookup_host(&member.address).await;
         let found = found.map_err(|error| LinkError::Lookup(member.address.clone(), error))?;
         self.connect_to_any(found, member).await
@@ -45,7 +45,7 @@ impl MemberDialer {
     pub async fn connect_to_any(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,
-        member: &Member,
+        member: &ReplicaInfo,
     ) -> Result<Authenticated, LinkError> {
         let mut failed = LinkError::NoAddress(member.address.clone());
         for address in addresses {

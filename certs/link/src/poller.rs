@@ -11,7 +11,7 @@ use bts_core::message::{Hello, HelloRole};
 use bts_core::reconfiguration::{Reply, Request};
 use tokio::time::timeout;
 
-use crate::cluster::Member;
+use crate::cluster::ReplicaInfo;
 use crate::link::{Link, LinkLimits};
 use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Poller {
     cluster: ClusterId,
-    member: Member,
+    member: ReplicaInfo,
     dialer: MemberDialer,
     link: Option<Link>,
 }
@@ -51,7 +51,7 @@ impl Poller {
     pub fn new(
         local: &LocalIdentity,
         cluster: ClusterId,
-        member: Member,
+        member: ReplicaInfo,
     ) -> Result<Self, LinkError> {
         let limits = LinkLimits {
             frame_bytes_max: CHANGE_REPLY_BYTES_MAX,

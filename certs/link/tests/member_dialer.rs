@@ -5,7 +5,7 @@ mod common;
 use std::net::SocketAddr;
 
 use bts_core::ids::PublicKey;
-use bts_link::cluster::Member;
+use bts_link::cluster::ReplicaInfo;
 use bts_link::{LinkError, MemberDialer};
 use common::{LIMITS, authority, client, listen, replica};
 
@@ -16,7 +16,7 @@ async fn member_dialer_every_address_of_a_replica_is_tried() {
     let local = replica(&authority);
     let (mut listener, address) = listen(&local);
     let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
-    let mut member = Member {
+    let mut member = ReplicaInfo {
         name: "replica-0".into(),
         address: address.to_string(),
         key: PublicKey(local.identity().key),

@@ -54,7 +54,7 @@ fn thesis_is_right_with_one_faulty_replica_and_shows_the_losses_with_more() {
 async fn thesis_measures_a_real_cluster_despite_leftovers_and_cleans_up() {
     let cluster = RealCluster::start(5, 1);
     let config = Config::load(cluster.config()).expect("the settings");
-    let client = Client::start(config.with_deadline(None)).expect("a client");
+    let client = Client::start(config.with_timeout(None)).expect("a client");
     let space = client.space("thesis").expect("a name");
     for leftover in [(1, 2), (1, 2), (7, 8)] {
         space.out(leftover).await.expect("a quorum");

@@ -3,11 +3,13 @@
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{
+    QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
+};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::batch;
-use bts_core::crypto::sign::{Kind, Seal, SignedBytes, Signer, SigningContext};
+use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
 use bts_core::ids::{
     ClusterId, ContentHash, EntryId, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash,
     TakeNumber,
@@ -55,8 +57,8 @@ impl ReplicaForge {
     }
 
     /// Signs a vote, even if it contradicts earlier ones.
-    pub fn vote(&self, kind: VoteKind, said: &Statement) -> SealedVote {
-        SealedVote::new(&self.signer, self.id, kind, said)
+    pub fn vote(&self, kind: VoteKind, said: &Statement) -> SignedVote {
+        SignedVote::new(&self.signer, self.id, kind, said)
     }
 
     /// Signs several votes together, even if they contradict earlier ones. There must be at least one.
@@ -65,8 +67,8 @@ impl ReplicaForge {
     }
 
     /// Signs a vote in the name of another replica.
-    pub fn vote_of(&self, other: ReplicaId, kind: VoteKind, said: &Statement) -> SealedVote {
-        SealedVote {
+    pub fn vote_of(&self, other: ReplicaId, kind: VoteKind, said: &Statement) -> SignedVote {
+        SignedVote {
             replica: other,
             ..self.vote(kind, said)
         }
@@ -216,7 +218,7 @@ pub fn votes_of(
     configuration: &Configuration,
     voter: ReplicaId,
     batch: &VoteBatch,
-) -> Vec<SealedVote> {
+) -> Vec<SignedVote> {
     let Some(key) = configuration
         .key_of(voter)
         .filter(|_| !batch.votes.is_empty())
@@ -230,12 +232,12 @@ pub fn votes_of(
         .map(|(kind, payload)| context.leaf(kind.signed_kind(), &key, payload));
     let (_, paths) = batch::build(&leaves.collect::<Vec<_>>());
     let votes = votes.zip(paths);
-    let votes = votes.map(|((kind, payload), path)| SealedVote {
+    let votes = votes.map(|((kind, payload), path)| SignedVote {
         kind: *kind,
         payload: payload.to_vec(),
         replica: voter,
-        seal: Seal {
-            signature: batch.signature,
+        signature: BatchSignature {
+            of_root: batch.signature,
             path,
         },
     });
@@ -243,15 +245,15 @@ pub fn votes_of(
 }
 
 /// Makes a certificate of these votes, without checking them.
-pub fn certificate(votes: &[SealedVote]) -> Option<Certificate> {
+pub fn certificate(votes: &[SignedVote]) -> Option<QuorumCertificate> {
     let first = votes.first()?;
-    Some(Certificate {
+    Some(QuorumCertificate {
         kind: first.kind,
         payload: first.payload.clone(),
         votes: votes
             .iter()
-            .map(|vote| (vote.replica, vote.seal.clone()))
+            .map(|vote| (vote.replica, vote.signature.clone()))
             .collect(),
-        carried: None,
+        inherited: None,
     })
 }

@@ -6,7 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Genesis, Policy};
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{
+    QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
+};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::{Digest, FileId};
@@ -85,8 +87,8 @@ impl Keys {
         ClientForge::new(&self.configuration, key(seed), session)
     }
 
-    pub fn vote(&self, by: u16, kind: VoteKind, said: &Statement) -> SealedVote {
-        SealedVote::new(self.replica(by), ReplicaId(by), kind, said)
+    pub fn vote(&self, by: u16, kind: VoteKind, said: &Statement) -> SignedVote {
+        SignedVote::new(self.replica(by), ReplicaId(by), kind, said)
     }
 
     /// Returns a vote as a replica sends it to its peers.
@@ -100,13 +102,13 @@ impl Keys {
         kind: VoteKind,
         said: &Statement,
         by: impl IntoIterator<Item = u16>,
-    ) -> Certificate {
+    ) -> QuorumCertificate {
         let votes = by.into_iter().map(|voter| self.vote(voter, kind, said));
-        Certificate {
+        QuorumCertificate {
             kind,
             payload: codec::encode(said),
-            votes: votes.map(|vote| (vote.replica, vote.seal)).collect(),
-            carried: None,
+            votes: votes.map(|vote| (vote.replica, vote.signature)).collect(),
+            inherited: None,
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
@@ -16,7 +16,7 @@ use bts_core::replica::{Options, Record};
 use bts_test_signing::{public, signer};
 use ed25519_dalek::SigningKey;
 
-use super::false_snapshots::StoppedLogs;
+use super::false_snapshots::StoppedWals;
 use super::{Adversaries, FaultKind};
 use crate::kit::constants::shared;
 use crate::kit::machine::ReplicaMachine;
@@ -53,7 +53,7 @@ pub struct ChangeLiar {
     stolen: SigningKey,
     /// The lies, and on how many of 1000 occasions the replica tells each.
     lies: Vec<(Lie, u64)>,
-    logs: StoppedLogs,
+    logs: StoppedWals,
     snapshots: Vec<FileId>,
     /// The last change for which the replica has stopped.
     approved: Option<SignedChange>,
@@ -81,7 +81,7 @@ impl ChangeLiar {
             key,
             stolen,
             lies: lies.collect(),
-            logs: StoppedLogs::default(),
+            logs: StoppedWals::default(),
             snapshots: Vec::new(),
             approved: None,
             rng,
@@ -101,7 +101,7 @@ impl ChangeLiar {
 
     /// Returns a false snapshot. `correct` contains the logs of the correct replicas.
     pub fn snapshot(&mut self, ending: &Configuration, correct: Vec<Vec<Record>>) -> Vec<u8> {
-        (self.logs, self.snapshots) = (StoppedLogs { correct }, Vec::new());
+        (self.logs, self.snapshots) = (StoppedWals { correct }, Vec::new());
         self.logs.lie(ending, &self.key, &mut self.rng)
     }
 
@@ -164,11 +164,14 @@ impl ChangeLiar {
             hash: successor.hash(),
         };
         let vote = self.vote(ended, VoteKind::Commit, &said);
-        let certificate = Certificate {
+        let certificate = QuorumCertificate {
             kind: VoteKind::Commit,
             payload: codec::encode(&said),
-            votes: ended.replicas().map(|id| (id, vote.seal.clone())).collect(),
-            carried: None,
+            votes: ended
+                .replicas()
+                .map(|id| (id, vote.signature.clone()))
+                .collect(),
+            inherited: None,
         };
         Some(Transition {
             successor,
@@ -227,10 +230,10 @@ impl ChangeLiar {
         ballots.prepare = Some(self.vote(ending, VoteKind::Prepare, &said));
     }
 
-    fn vote(&self, ending: &Configuration, kind: VoteKind, said: &Statement) -> SealedVote {
+    fn vote(&self, ending: &Configuration, kind: VoteKind, said: &Statement) -> SignedVote {
         let me = ending.replica_of(&public(&self.key));
         let signer = signer(&ending.for_agreement(), self.key.clone());
-        SealedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, said)
+        SignedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, said)
     }
 
     fn tells(&mut self, lie: Lie) -> bool {

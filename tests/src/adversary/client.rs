@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::client::{Input, Outputs};
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
@@ -214,14 +214,14 @@ impl MaliciousClient {
     }
 
     /// Returns a certificate in which the signatures belong to something else.
-    fn unsigned(&self, said: &Statement, count: usize) -> Option<Certificate> {
+    fn unsigned(&self, said: &Statement, count: usize) -> Option<QuorumCertificate> {
         let forged = self
             .adversaries
             .forged_certificate(VoteKind::First, said, count);
         forged.or_else(|| {
             let knowledge = self.adversaries.knowledge();
             let (other, _) = knowledge.certificates.first()?;
-            Some(Certificate {
+            Some(QuorumCertificate {
                 payload: bts_core::codec::encode(said),
                 ..other.clone()
             })

@@ -2,7 +2,7 @@
 //! too few, duplicated, or for something else.
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, EntryPayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{EntryId, Seq};
@@ -61,11 +61,11 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
     let own = context.forge.vote(VoteKind::First, &said);
     let count = configuration.size().fast_quorum();
     let decision = Decision {
-        certificate: Certificate {
+        certificate: QuorumCertificate {
             kind: own.kind,
             payload: own.payload,
-            votes: vec![(own.replica, own.seal); count],
-            carried: None,
+            votes: vec![(own.replica, own.signature); count],
+            inherited: None,
         },
         take: take.take.clone(),
     };
@@ -100,7 +100,7 @@ pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> O
     outgoing
 }
 
-fn spoil(certificate: &mut Certificate, how: u64, other: Option<&Certificate>) {
+fn spoil(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCertificate>) {
     match (how, other) {
         (0, _) => {}
         (1, Some(other)) if other != certificate => *certificate = other.clone(),

@@ -138,8 +138,8 @@ fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessa
             _ => flip(context, &mut batch.signature),
         },
         PeerMessage::Decide(decision) => {
-            if let Some((_, seal)) = decision.certificate.votes.first_mut() {
-                flip(context, &mut seal.signature);
+            if let Some((_, signature)) = decision.certificate.votes.first_mut() {
+                flip(context, &mut signature.of_root);
             }
         }
         PeerMessage::Applied { items, .. } => {

@@ -1,7 +1,7 @@
 //! The additional messages of a [liar](super::liar): false votes and proposals, and repeated or forged messages.
 
 use bts_core::consensus::ballot;
-use bts_core::consensus::certificate::{Certificate, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
 use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId};
@@ -273,7 +273,10 @@ fn perjure(context: &mut LiarContext) -> Vec<Outgoing> {
 }
 
 /// Returns a real certificate for this entry, of any ballot, or none.
-fn false_prepared_certificate(context: &mut LiarContext, id: &EntryId) -> Option<Certificate> {
+fn false_prepared_certificate(
+    context: &mut LiarContext,
+    id: &EntryId,
+) -> Option<QuorumCertificate> {
     if !context.rng.chance(300) {
         return None;
     }

@@ -18,7 +18,7 @@ use crate::kit::tuples::tuple;
 
 /// The logs of the correct replicas, which faulty replicas know when a configuration ends.
 #[derive(Debug, Default)]
-pub struct StoppedLogs {
+pub struct StoppedWals {
     pub correct: Vec<Vec<Record>>,
 }
 
@@ -67,7 +67,7 @@ impl Lie {
     }
 }
 
-impl StoppedLogs {
+impl StoppedWals {
     /// Returns the file of a false snapshot. The replica with this key may add an entry of its own, without the right to do so.
     pub fn lie(&self, ending: &Configuration, key: &SigningKey, rng: &mut Rng) -> Vec<u8> {
         let mut records = rng.pick(&self.correct).cloned().unwrap_or_default();

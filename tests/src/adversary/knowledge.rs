@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
@@ -46,8 +46,8 @@ pub struct Knowledge {
     pub takes: BTreeMap<TakeHash, (SignedBytes, TakePayload)>,
     pub contents: BTreeMap<EntryId, Vec<(ContentHash, Content)>>,
     /// Votes, by statement.
-    pub votes: BTreeMap<Statement, BTreeMap<(ReplicaId, VoteKind), SealedVote>>,
-    pub certificates: Vec<(Certificate, Statement)>,
+    pub votes: BTreeMap<Statement, BTreeMap<(ReplicaId, VoteKind), SignedVote>>,
+    pub certificates: Vec<(QuorumCertificate, Statement)>,
     pub decisions: Vec<Decision>,
     /// Promises, by instance and ballot.
     pub promises: BTreeMap<(EntryId, Ballot), BTreeMap<ReplicaId, SignedBytes>>,
@@ -124,7 +124,7 @@ impl Adversaries {
         kind: VoteKind,
         said: &Statement,
         count: usize,
-    ) -> Option<Certificate> {
+    ) -> Option<QuorumCertificate> {
         let knowledge = self.knowledge();
         let own = knowledge.replicas.first()?;
         let votes = self.configuration.replicas().take(count);
@@ -200,14 +200,14 @@ impl Knowledge {
         }
     }
 
-    fn learn_vote(&mut self, vote: SealedVote) {
+    fn learn_vote(&mut self, vote: SignedVote) {
         if let Ok(said) = codec::decode_payload::<Statement>(&vote.payload) {
             let votes = self.votes.entry(said).or_default();
             votes.insert((vote.replica, vote.kind), vote);
         }
     }
 
-    fn learn_certificate(&mut self, certificate: &Certificate) {
+    fn learn_certificate(&mut self, certificate: &QuorumCertificate) {
         let known = self
             .certificates
             .iter()

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bts_core::client::{Input, Outputs};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
@@ -88,11 +88,11 @@ fn forged_decision(take: &SignedBytes, configuration: &Configuration) -> Option<
         ballot: Ballot(1),
         ..first_statement(configuration, take)?
     };
-    let certificate = Certificate {
+    let certificate = QuorumCertificate {
         kind: VoteKind::Commit,
         payload: codec::encode(&statement),
         votes: Vec::new(),
-        carried: Some(Box::new([])),
+        inherited: Some(Box::new([])),
     };
     Some(Decision {
         certificate,

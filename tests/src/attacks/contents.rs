@@ -35,13 +35,13 @@ pub(super) async fn contents(attacker: &Attacker) {
             .iter()
             .map(|payload| (Kind::Entry, &payload[..]))
             .collect();
-        let seals = scripted.signer().seal(&messages);
+        let signatures = scripted.signer().sign_batch(&messages);
         let signer = scripted.signer().public();
-        for (payload, seal) in payloads.into_iter().zip(seals) {
+        for (payload, signature) in payloads.into_iter().zip(signatures) {
             let entry = SignedBytes {
                 payload,
                 signer,
-                seal,
+                signature,
             };
             let sent = scripted.send_waiting(&all, write_back(entry)).await;
             answered(&mut scripted, sent, all.len()).await;

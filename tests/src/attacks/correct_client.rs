@@ -117,7 +117,7 @@ impl CorrectClient {
         let space = |client: &Client| client.space(SPACE).map_err(|error| error.to_string());
         Ok(Self {
             space: space(&client)?,
-            waiting: space(&worker)?.without_deadline(),
+            waiting: space(&worker)?.without_timeout(),
             config: config(CLIENT)?,
             scene,
             seen: Arc::default(),
@@ -234,7 +234,7 @@ impl CorrectClient {
     /// Connects a new client for each operation.
     async fn connect_anew(self, end: Instant) {
         while Instant::now() < end {
-            let config = self.config.clone().with_connect_deadline(OPERATION_TIMEOUT);
+            let config = self.config.clone().with_connect_timeout(OPERATION_TIMEOUT);
             let visit = async {
                 let client = Client::connect(config)
                     .await

@@ -22,7 +22,7 @@ const SHORT_BYTES: usize = 1000;
 pub(super) async fn fill(attacker: &Attacker) {
     let client = attacker.client().await;
     let space = client.space(SPACE).expect("a legal name");
-    let space = space.with_deadline(WRITE_TIMEOUT);
+    let space = space.with_timeout(WRITE_TIMEOUT);
     loop {
         let mut writes = JoinSet::new();
         for number in 0..AT_ONCE {

@@ -315,7 +315,7 @@ impl Worker {
 fn config(deployment: &Deployment, number: usize) -> Result<Config, String> {
     let config = Config::new(deployment.cluster().clone(), deployment.client(number));
     let config = config.map_err(|error| error.to_string())?;
-    Ok(config.with_deadline(Some(TIMEOUT)))
+    Ok(config.with_timeout(Some(TIMEOUT)))
 }
 
 fn value_of(counter: &Tuple) -> u64 {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use bts_core::client;
-use bts_core::consensus::certificate::Certificate;
+use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
@@ -142,7 +142,7 @@ pub fn promise(
     c: &Cluster,
     item: &Item,
     ballot: u32,
-    (first, prepared): (Option<&SignedBytes>, Option<Certificate>),
+    (first, prepared): (Option<&SignedBytes>, Option<QuorumCertificate>),
     takes: &[&SignedBytes],
 ) -> SignedBytes {
     let hash = |take: &SignedBytes| take_hash_of(&c.world.configuration, take);

@@ -4,7 +4,7 @@
 
 use bts_core::client::Outcome;
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::Ballot;
@@ -49,7 +49,7 @@ struct Fast {
     item: Item,
     rival: SignedBytes,
     take: SignedBytes,
-    decision: Certificate,
+    decision: QuorumCertificate,
     promises: [SignedBytes; 2],
 }
 
@@ -269,10 +269,10 @@ fn commit_votes_on_unequal_votes() {
 struct Prepared {
     item: Item,
     take: SignedBytes,
-    votes: Certificate,
+    votes: QuorumCertificate,
     /// The Take that is decided in ballot 3.
     rival: SignedBytes,
-    decision: Certificate,
+    decision: QuorumCertificate,
 }
 
 fn prepared(s: &mut Stage) -> Prepared {
@@ -325,10 +325,13 @@ fn voter_counted_twice() {
 }
 
 /// Returns the same votes with another statement.
-fn relabel(certificate: &Certificate, change: impl FnOnce(&mut Statement)) -> Certificate {
+fn relabel(
+    certificate: &QuorumCertificate,
+    change: impl FnOnce(&mut Statement),
+) -> QuorumCertificate {
     let mut said: Statement = codec::decode_payload(&certificate.payload).expect("a statement");
     change(&mut said);
-    Certificate {
+    QuorumCertificate {
         payload: codec::encode(&said),
         ..certificate.clone()
     }

@@ -250,7 +250,7 @@ fn fetch_reply_with_a_forged_entry() {
     let id = stranger.id(&space(), 1);
     let mut entry = stranger.entry(id.clone(), tuple("prize 1"));
     let hash = content_hash(&c.world.configuration, &entry);
-    entry.seal.signature[0] ^= 1;
+    entry.signature.of_root[0] ^= 1;
     for _ in 0..40 {
         c.run_ms(250);
         for heard in c.heard(3) {

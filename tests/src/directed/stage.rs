@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use bts_core::codec;
 use bts_core::consensus::ballot::proposer;
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId, TakeHash};
@@ -163,7 +163,7 @@ impl Stage {
     }
 
     /// Asks these replicas for their first votes. Returns all first votes for the Take, including that of the faulty replica.
-    pub fn ask_votes(&mut self, who: usize, take: &SignedBytes, of: &[u16]) -> Vec<SealedVote> {
+    pub fn ask_votes(&mut self, who: usize, take: &SignedBytes, of: &[u16]) -> Vec<SignedVote> {
         self.takes.push(take.clone());
         let request = TakeRequest {
             take: take.clone(),
@@ -218,7 +218,7 @@ impl Stage {
         &self,
         item: &Item,
         ballot: u32,
-        prepared: Certificate,
+        prepared: QuorumCertificate,
         takes: &[&SignedBytes],
     ) -> SignedBytes {
         promise(&self.c, item, ballot, (None, Some(prepared)), takes)
@@ -231,7 +231,7 @@ impl Stage {
         promises: &[SignedBytes],
         takes: &[&SignedBytes],
         to: &[u16],
-    ) -> Vec<SealedVote> {
+    ) -> Vec<SignedVote> {
         let proposal = Proposal {
             id: said.id.clone(),
             ballot: said.ballot,
@@ -245,7 +245,7 @@ impl Stage {
     }
 
     /// Delivers the votes that make this prepared certificate to these replicas. Returns the commit votes for it.
-    pub fn commit_votes(&mut self, said: &Statement, to: &[u16]) -> Vec<SealedVote> {
+    pub fn commit_votes(&mut self, said: &Statement, to: &[u16]) -> Vec<SignedVote> {
         let kind = match said.ballot {
             Ballot::ZERO => VoteKind::First,
             _ => VoteKind::Prepare,
@@ -285,13 +285,13 @@ impl Stage {
     }
 
     /// Returns a certificate of these votes, if there are enough: 4 for a decision by first votes, otherwise 3.
-    pub fn certify(&self, votes: &[SealedVote], fast: bool) -> Option<Certificate> {
+    pub fn certify(&self, votes: &[SignedVote], fast: bool) -> Option<QuorumCertificate> {
         let enough = if fast { 4 } else { 3 };
         certificate(votes).filter(|_| votes.len() >= enough)
     }
 
     /// Lets the faulty replica send a decision to these replicas.
-    pub fn decide(&mut self, certificate: &Certificate, take: &SignedBytes, to: &[u16]) {
+    pub fn decide(&mut self, certificate: &QuorumCertificate, take: &SignedBytes, to: &[u16]) {
         let decision = Decision {
             certificate: certificate.clone(),
             take: take.clone(),
@@ -308,7 +308,7 @@ impl Stage {
         promises: &[SignedBytes],
         takes: &[&SignedBytes],
         to: &[u16],
-    ) -> Option<Certificate> {
+    ) -> Option<QuorumCertificate> {
         let prepared = self.propose(said, promises, takes, to);
         self.certify(&prepared, false)?;
         let commits = self.commit_votes(said, to);
@@ -318,8 +318,8 @@ impl Stage {
     /// Lets the faulty replica send the first decision to s0 and the second one to s1.
     pub fn reveal(
         &mut self,
-        one: (&Certificate, &SignedBytes),
-        other: (&Certificate, &SignedBytes),
+        one: (&QuorumCertificate, &SignedBytes),
+        other: (&QuorumCertificate, &SignedBytes),
     ) {
         self.decide(one.0, one.1, &[0]);
         self.decide(other.0, other.1, &[1]);

@@ -1,6 +1,6 @@
 //! Steps with which several attacks on one instance begin or end.
 
-use bts_core::consensus::certificate::Certificate;
+use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::crypto::sign::SignedBytes;
 
 use super::attackers::Item;
@@ -19,7 +19,7 @@ pub(super) struct HalfVoted {
     pub(super) a: SignedBytes,
     pub(super) b: SignedBytes,
     /// The first votes for `a` of s0, s1 and the faulty replica.
-    pub(super) votes: Certificate,
+    pub(super) votes: QuorumCertificate,
     /// The promises of s0 and s2, and one of the faulty replica that tells of no vote.
     pub(super) promises: [SignedBytes; 3],
 }
@@ -123,7 +123,7 @@ fn decide_slowly(
     item: &Item,
     take: &SignedBytes,
     of: &[u16],
-) -> Option<Certificate> {
+) -> Option<QuorumCertificate> {
     let votes = s.ask_votes(s.signer_of(take), take, of);
     s.certify(&votes, false)?;
     let commits = s.commit_votes(&s.says(item, 0, take), of);

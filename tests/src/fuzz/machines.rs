@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bts_core::client::{self, Client, Handle};
 use bts_core::codec;
 use bts_core::ids::{Lsn, ReplicaId, RequestId, Session};
-use bts_core::message::{ClientBody, ClientRequest, ReplyBody, Report};
+use bts_core::message::{ClientBody, ClientRequest, ReplyBody, StatusReport};
 use bts_core::replica::{self, Limits, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 
@@ -63,7 +63,7 @@ struct ReplicaHost {
     faulty: Faulty,
     now: Time,
     last: Lsn,
-    report: Option<Box<Report>>,
+    report: Option<Box<StatusReport>>,
 }
 
 impl ReplicaHost {

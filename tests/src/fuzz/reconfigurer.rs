@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 
 use bts_core::codec;
-use bts_core::configuration::{Member, Policy};
+use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{
     Action, ConfigurationChange, Input, Outputs, Reconfigurer, Reply, Request, SignedChange, Stored,
@@ -90,7 +90,7 @@ impl Fixture {
             ..Policy::default()
         };
         let keys = Keys::of(0..4, 1, CLUSTER, 1, policy.clone(), None);
-        let member = Member {
+        let member = ReplicaInfo {
             name: "s0".into(),
             address: "s0:1".into(),
             key: keys.key(0),

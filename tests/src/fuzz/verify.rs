@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::consensus::certificate::{Certificate, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, HeldContent, TakePromise};
-use bts_core::crypto::sign::{Kind, Seal, SignedBytes, Signer};
+use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer};
 use bts_core::ids::{EntryId, ReplicaId};
 use bts_core::verified::Verifier;
 
@@ -48,32 +48,39 @@ impl Keys {
         }
     }
 
-    fn seal(&self, kind: VoteKind, payload: &[u8], replica: ReplicaId, seal: &mut Seal) {
+    fn sign_vote(
+        &self,
+        kind: VoteKind,
+        payload: &[u8],
+        replica: ReplicaId,
+        signature: &mut BatchSignature,
+    ) {
         let signer = self.replicas.get(usize::from(replica.0));
-        let sealed = signer.map(|signer| signer.seal(&[(kind.signed_kind(), payload)]));
-        if let Some(new) = sealed.into_iter().flatten().next() {
-            *seal = new;
+        let signed = signer.map(|signer| signer.sign_batch(&[(kind.signed_kind(), payload)]));
+        if let Some(new) = signed.into_iter().flatten().next() {
+            *signature = new;
         }
     }
 
-    fn seal_batch(&self, replica: ReplicaId, batch: &mut VoteBatch) {
+    fn sign_batch(&self, replica: ReplicaId, batch: &mut VoteBatch) {
         let votes = batch.votes.iter();
         let votes = votes.map(|(kind, payload)| (kind.signed_kind(), payload.as_slice()));
-        let seals = self.replicas[usize::from(replica.0)].seal(&votes.collect::<Vec<_>>());
-        if let Some(seal) = seals.first() {
-            batch.signature = seal.signature;
+        let signatures =
+            self.replicas[usize::from(replica.0)].sign_batch(&votes.collect::<Vec<_>>());
+        if let Some(signature) = signatures.first() {
+            batch.signature = signature.of_root;
         }
     }
 
-    fn certify(&self, certificate: &mut Certificate) {
-        let Certificate {
+    fn certify(&self, certificate: &mut QuorumCertificate) {
+        let QuorumCertificate {
             kind,
             payload,
             votes,
-            carried: _,
+            inherited: _,
         } = certificate;
-        for (replica, seal) in votes {
-            self.seal(*kind, payload, *replica, seal);
+        for (replica, signature) in votes {
+            self.sign_vote(*kind, payload, *replica, signature);
         }
     }
 
@@ -189,12 +196,12 @@ impl Claim<'_> {
     /// Verifies a batch of votes. Each of its votes must be valid alone too, or replicas could not put it into a certificate.
     fn votes(&self, bytes: &[u8]) {
         let voter = ReplicaId(u16::from(self.key) % 4);
-        let batch = self.read(bytes, |keys, _, batch| keys.seal_batch(voter, batch));
+        let batch = self.read(bytes, |keys, _, batch| keys.sign_batch(voter, batch));
         let votes = batch.map(|batch| self.verifier.votes(voter, batch));
         for vote in votes.into_iter().flatten().flatten() {
             let encoded = codec::encode(vote.statement());
-            assert_eq!(encoded, vote.sealed().payload, "votes have one encoding");
-            assert_eq!(self.verifier.vote(vote.sealed().clone()), Ok(vote));
+            assert_eq!(encoded, vote.signed().payload, "votes have one encoding");
+            assert_eq!(self.verifier.vote(vote.signed().clone()), Ok(vote));
         }
     }
 

@@ -32,7 +32,7 @@ pub type Mark = ([u8; 64], u64);
 pub fn mark(signed: &SignedBytes) -> Mark {
     let mut hasher = DefaultHasher::new();
     signed.payload.hash(&mut hasher);
-    (signed.seal.signature, hasher.finish())
+    (signed.signature.of_root, hasher.finish())
 }
 
 /// Calls `see` with each signed part of a copy of the message.

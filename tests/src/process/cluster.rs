@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 
 use bts_client::{Client, Config};
-use bts_core::configuration::Member;
+use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
 
 use super::TIMEOUT;
@@ -80,7 +80,7 @@ impl Cluster {
             self.deployment.cluster().clone(),
             self.deployment.client(number),
         );
-        let config = config.expect("a client").with_deadline(Some(TIMEOUT));
+        let config = config.expect("a client").with_timeout(Some(TIMEOUT));
         Client::connect(config).await.expect("a quorum")
     }
 
@@ -125,7 +125,7 @@ impl Cluster {
     }
 
     /// Starts a further replica, which is on standby until operators add it.
-    pub fn add_replica(&mut self, index: u16) -> Member {
+    pub fn add_replica(&mut self, index: u16) -> ReplicaInfo {
         let member = self.deployment.add_replica(index);
         self.restart(index);
         member

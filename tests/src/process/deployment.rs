@@ -9,7 +9,7 @@ use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, set
 use bts_certs::directory::{Existing, add_member, load_member, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
 use bts_core::ids::{PublicKey, ReplicaId};
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, LocalIdentity, replica_name};
 use tempfile::TempDir;
 
@@ -121,7 +121,7 @@ impl Deployment {
     }
 
     /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.
-    pub fn add_replica(&self, index: u16) -> Member {
+    pub fn add_replica(&self, index: u16) -> ReplicaInfo {
         let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
         let address = free.addresses.concat();
         let subject = Subject::replica(index.into(), &[] as &[&str]).expect("a replica");
@@ -129,7 +129,7 @@ impl Deployment {
         let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
         let code = JoinCode { role, name, key };
         add_settings(self.path(), &code).expect("the folder is ours");
-        Member {
+        ReplicaInfo {
             name: code.name,
             address,
             key,
@@ -155,21 +155,21 @@ impl Deployment {
 
     /// Returns the same cluster with other addresses for these replicas.
     pub fn cluster_through(&self, addresses: &BTreeMap<ReplicaId, SocketAddr>) -> Cluster {
-        let moved = |(id, member): (ReplicaId, &Member)| match addresses.get(&id) {
-            Some(address) => Member {
+        let moved = |(id, member): (ReplicaId, &ReplicaInfo)| match addresses.get(&id) {
+            Some(address) => ReplicaInfo {
                 address: address.to_string(),
                 ..member.clone()
             },
             None => member.clone(),
         };
-        let members: Vec<Member> = self.cluster.members().map(moved).collect();
+        let members: Vec<ReplicaInfo> = self.cluster.members().map(moved).collect();
         let configuration = self.cluster.configuration();
         let faults = configuration.size().faults();
         Cluster::new(self.cluster.id(), faults, &members, configuration.policy())
             .expect("only addresses changed")
     }
 
-    fn member(&self, replica: ReplicaId) -> &Member {
+    fn member(&self, replica: ReplicaId) -> &ReplicaInfo {
         self.cluster
             .member(replica)
             .expect("a replica of this cluster")

@@ -99,7 +99,7 @@ impl ScriptedClient {
         let answer = answer.map_err(|_| "no answer to Hello")?.map_err(said)?;
         match codec::decode_client(&answer.ok_or("it hung up")?) {
             Ok(HelloReply::Ack { .. }) => {}
-            Ok(HelloReply::Refused(reason) | HelloReply::LogRejected(reason)) => {
+            Ok(HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) => {
                 return Err(reason);
             }
             Ok(HelloReply::Ended(_) | HelloReply::Changing) => {
@@ -262,7 +262,7 @@ impl ScriptedClient {
         self.forge.signer()
     }
 
-    pub async fn report(&mut self, replica: ReplicaId) -> Box<bts_core::message::Report> {
+    pub async fn report(&mut self, replica: ReplicaId) -> Box<bts_core::message::StatusReport> {
         let request = self.send(&[replica], ClientBody::Inspect);
         let report = |body| match body {
             ReplyBody::Report(report) => Some(report),

@@ -87,7 +87,7 @@ impl Workers {
     /// Connects another client with these settings, except the deadline.
     pub async fn join(&mut self, config: Config) {
         let name = config.identity().name.clone();
-        let config = config.with_deadline(Some(OPERATION_TIMEOUT));
+        let config = config.with_timeout(Some(OPERATION_TIMEOUT));
         let client = Client::connect(config).await;
         let client = client.unwrap_or_else(|error| panic!("{name}: {error}"));
         self.spaces.push(client.space(SPACE).expect("a good name"));

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{SealedVote, Statement};
+use bts_core::consensus::certificate::{SignedVote, Statement};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
@@ -87,6 +87,6 @@ impl Agreement {
     }
 }
 
-fn statement_of(vote: &SealedVote) -> Statement {
+fn statement_of(vote: &SignedVote) -> Statement {
     codec::decode_payload(&vote.payload).expect("the statement of a vote")
 }

@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use bts_core::configuration::{Allow, Member};
+use bts_core::configuration::{Allow, ReplicaInfo};
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
 use bts_core::reconfiguration::{ConfigurationChange, Input, Request, SignedChange};
 use bts_test_signing::signer;
@@ -153,7 +153,7 @@ impl Run {
         }
         let mut allowed = 0..size.1;
         ids.retain(|id| !unreliable.contains(id) || allowed.next().is_some());
-        let member = |id: &ReplicaId| Member {
+        let member = |id: &ReplicaId| ReplicaInfo {
             name: id.to_string(),
             address: String::new(),
             key: world.replicas[id].host.key,

@@ -6,11 +6,13 @@ use std::fmt;
 
 use bts_core::client::Outcome;
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, TakePayload};
 use bts_core::ids::{Ballot, TakeNumber};
-use bts_core::message::{EntryStatus, FetchKey, PeerMessage, Proposal, Refused, ReplyBody, Since};
+use bts_core::message::{
+    EntryStatus, FetchTarget, PeerMessage, Proposal, Refused, ReplyBody, Since,
+};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::Event;
 
@@ -217,11 +219,11 @@ impl Coverage {
         });
     }
 
-    fn note_fetch(&mut self, key: &FetchKey) {
+    fn note_fetch(&mut self, key: &FetchTarget) {
         self.mark(match key {
-            FetchKey::Content(..) => "fetch of a content",
-            FetchKey::Take(..) => "fetch of a Take",
-            FetchKey::Decision(_) => "fetch of a decision",
+            FetchTarget::Content(..) => "fetch of a content",
+            FetchTarget::Take(..) => "fetch of a Take",
+            FetchTarget::Decision(_) => "fetch of a decision",
         });
     }
 
@@ -233,7 +235,7 @@ impl Coverage {
         });
     }
 
-    pub(super) fn note_decision(&mut self, certificate: &Certificate, said: &Statement) {
+    pub(super) fn note_decision(&mut self, certificate: &QuorumCertificate, said: &Statement) {
         self.mark(match (certificate.kind, said.ballot) {
             (VoteKind::First, _) => "fast decision",
             (_, Ballot::ZERO) => "commit decision in ballot 0",

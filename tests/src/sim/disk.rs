@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::{Incarnation, Lsn};
-use bts_core::peer_logs::Peers;
+use bts_core::peer_wals::Peers;
 use bts_core::replica::Record;
 
 use crate::kit::rng::Rng;

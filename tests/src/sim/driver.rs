@@ -8,8 +8,8 @@ use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
 use bts_core::replica::{Outgoing, Record};
 use bts_core::{client, replica};
 
-use super::log_check::LogCheck;
 use super::schedule::Event;
+use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::{Flight, Message, Node};
 
@@ -63,10 +63,10 @@ impl World {
             self.observer.on_records(self.moment, id, &out.records);
         }
         let writes = !out.records.is_empty();
-        if let Some(check) = node.log_check.as_mut().filter(|_| writes) {
+        if let Some(check) = node.wal_check.as_mut().filter(|_| writes) {
             check.note_positions(now_us, &mut node.disk);
         }
-        let may_send = node.log_check.as_ref().is_none_or(LogCheck::may_send);
+        let may_send = node.wal_check.as_ref().is_none_or(WalCheck::may_send);
         let doomed = node.doomed.take_if(|_| writes);
         if node.disk.append(out.records, out.obsolete) {
             self.start_sync(id);
@@ -171,7 +171,7 @@ impl World {
             return;
         };
         let takes_part =
-            |node: &ReplicaNode| node.log_check.as_ref().is_some_and(LogCheck::takes_part);
+            |node: &ReplicaNode| node.wal_check.as_ref().is_some_and(WalCheck::takes_part);
         let nodes = self.replicas.values_mut();
         for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
             let inspect = ClientRequest {

@@ -6,8 +6,8 @@ use bts_core::replica::Replica;
 
 use super::disk::Disk;
 use super::fault_parameters::{Loss, ReplicaFault, lasting};
-use super::log_check::LogCheck;
 use super::setup::incarnation;
+use super::wal_check::WalCheck;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
 use crate::kit::rng::Rng;
@@ -79,7 +79,7 @@ impl World {
         let size = self.configuration.size();
         if let Some(node) = self.replicas.get_mut(&id) {
             node.disk = Disk::new(incarnation(id));
-            node.log_check = Some(LogCheck::started(size, &node.disk, 0));
+            node.wal_check = Some(WalCheck::started(size, &node.disk, 0));
             node.alive = false;
         }
     }
@@ -112,7 +112,7 @@ impl World {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
             **other != id
                 && node.correct
-                && node.log_check.is_some()
+                && node.wal_check.is_some()
                 && known.is_some()
                 && known != own
         });

@@ -4,12 +4,12 @@
 use std::collections::BTreeMap;
 
 use bts_core::ids::ReplicaId;
-use bts_core::peer_logs::{LogAcceptance, LogLoss, LogState, Presented};
+use bts_core::peer_wals::{Presented, WalAcceptance, WalLoss, WalState};
 use bts_core::replica::Input;
 
-use super::log_check::LogCheck;
 use super::network::Link;
 use super::schedule::Event;
+use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -29,8 +29,8 @@ impl World {
                 goes_on
             }
             (Node::Client(_), Node::Replica(to)) => {
-                let check = self.replicas[&to].log_check.as_ref();
-                let is_served = check.is_none_or(LogCheck::takes_part);
+                let check = self.replicas[&to].wal_check.as_ref();
+                let is_served = check.is_none_or(WalCheck::takes_part);
                 if !is_served {
                     self.unserved.insert(link);
                 }
@@ -44,7 +44,7 @@ impl World {
         let (dialer, listener) = (self.presented(from), self.presented(to));
         let mut meet = |who, whom, presented| {
             let node = self.replicas.get_mut(&who);
-            let check = node.and_then(|node| Some((node.log_check.as_mut()?, &mut node.disk)));
+            let check = node.and_then(|node| Some((node.wal_check.as_mut()?, &mut node.disk)));
             match (check, presented) {
                 (Some((check, disk)), Some(presented)) => check.check_peer(whom, presented, disk),
                 _ => Ok(()),
@@ -65,11 +65,11 @@ impl World {
     /// Returns what a replica says about its store in a Hello. `None` for faulty replicas, which are always accepted.
     fn presented(&self, id: ReplicaId) -> Option<Presented> {
         let node = &self.replicas[&id];
-        let check = node.log_check.as_ref()?;
+        let check = node.wal_check.as_ref()?;
         Some(check.presented(&node.disk))
     }
 
-    fn on_refused(&mut self, by: ReplicaId, whom: ReplicaId, loss: &LogLoss) {
+    fn on_refused(&mut self, by: ReplicaId, whom: ReplicaId, loss: &WalLoss) {
         self.trace
             .line(self.now_us(), || format!("{by} refuses {whom}: {loss}"));
         if !self.replicas[&whom].lost {
@@ -80,7 +80,7 @@ impl World {
     /// Notes what an input says about the logs. Returns the input if the state machine is to receive it.
     pub(super) fn check_logs(&mut self, id: ReplicaId, input: Input) -> Option<Input> {
         let node = self.replicas.get_mut(&id).filter(|node| node.alive)?;
-        let Some(check) = &mut node.log_check else {
+        let Some(check) = &mut node.wal_check else {
             return Some(input);
         };
         let accepted_by = match &input {
@@ -99,12 +99,12 @@ impl World {
     pub(super) fn update_acceptance(
         &mut self,
         id: ReplicaId,
-        update: impl FnOnce(&mut LogAcceptance),
+        update: impl FnOnce(&mut WalAcceptance),
     ) {
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
         };
-        let Some(check) = &mut node.log_check else {
+        let Some(check) = &mut node.wal_check else {
             return;
         };
         let Some(after) = check.update_acceptance(update, &mut node.disk) else {
@@ -113,9 +113,9 @@ impl World {
         self.trace
             .line(self.now_us(), || format!("{id}: {after:?}"));
         match after {
-            LogState::Pending => {}
-            LogState::Accepted => self.begin_to_take_part(id),
-            LogState::Rejected => self.observer.coverage.mark("log rejected"),
+            WalState::Pending => {}
+            WalState::Accepted => self.begin_to_take_part(id),
+            WalState::Rejected => self.observer.coverage.mark("log rejected"),
         }
     }
 
@@ -129,7 +129,7 @@ impl World {
         let own = self.replicas.get(&id).map(|node| node.disk.incarnation());
         let remembers = |(other, node): &(&ReplicaId, &ReplicaNode)| {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
-            let is_faulty = !node.correct || node.lost || node.log_check.is_none();
+            let is_faulty = !node.correct || node.lost || node.wal_check.is_none();
             let has_moved_on = node.host.newest_log > configuration.number();
             **other != id && members.contains(other) && (is_faulty || has_moved_on || known == own)
         };
@@ -147,7 +147,7 @@ impl World {
         let check = self
             .replicas
             .get(&id)
-            .and_then(|node| node.log_check.as_ref());
+            .and_then(|node| node.wal_check.as_ref());
         let connected = check.map_or_else(BTreeMap::new, |check| check.connected.clone());
         for (peer, next) in connected {
             self.drive_machine(id, Input::PeerConnected(peer, next));

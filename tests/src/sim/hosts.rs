@@ -18,8 +18,8 @@ use bts_core::{client, codec};
 
 use super::disk::Disk;
 use super::host::{decode, numbered};
-use super::log_check::LogCheck;
 use super::network::Link;
+use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::adversary::change_liar::ChangeLiar;
 use crate::adversary::scripted_replica::ScriptedReplica;
@@ -124,7 +124,7 @@ impl World {
             return;
         }
         let condition = Condition {
-            has_lost_records: node.log_check.as_ref().is_some_and(LogCheck::is_rejected),
+            has_lost_records: node.wal_check.as_ref().is_some_and(WalCheck::is_rejected),
             lacks_room: false,
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);

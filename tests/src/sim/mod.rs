@@ -41,7 +41,6 @@ mod invocation;
 mod key_check;
 mod key_workload;
 mod links;
-mod log_check;
 mod operations;
 mod phases;
 mod power;
@@ -50,6 +49,7 @@ mod secrets;
 mod session_ends;
 mod timing;
 mod trace_format;
+mod wal_check;
 mod watches;
 mod work_limits;
 

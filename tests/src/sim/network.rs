@@ -227,7 +227,7 @@ mod tests {
     use super::*;
     use crate::kit::node::replica;
     use bts_core::ids::EntryId;
-    use bts_core::message::{FetchKey, PeerMessage};
+    use bts_core::message::{FetchTarget, PeerMessage};
 
     fn flight() -> Flight {
         let space = bts_core::ids::SpaceName::new("s").expect("a good name");
@@ -240,7 +240,7 @@ mod tests {
         Flight {
             from: replica(0),
             to: replica(1),
-            message: Message::Peer(PeerMessage::Fetch(FetchKey::Decision(id))),
+            message: Message::Peer(PeerMessage::Fetch(FetchTarget::Decision(id))),
         }
     }
 

@@ -3,15 +3,15 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::{Incarnation, Lsn, ReplicaId};
-use bts_core::peer_logs::Known;
+use bts_core::peer_wals::Known;
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
 use super::host::Host;
-use super::log_check::LogCheck;
 use super::network::Link;
 use super::schedule::Event;
 use super::setup::incarnation;
+use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -62,7 +62,7 @@ impl World {
 
     /// Restarts a crashed replica with what is left of its log.
     pub fn restart_replica(&mut self, id: ReplicaId) {
-        let restarts = |node: &&mut ReplicaNode| node.log_check.is_some() && !node.alive;
+        let restarts = |node: &&mut ReplicaNode| node.wal_check.is_some() && !node.alive;
         let run = self.rng.number();
         let Some(node) = self.replicas.get_mut(&id).filter(restarts) else {
             return;
@@ -110,8 +110,8 @@ impl World {
             Ok(machine) => node.machine = Box::new(machine),
             Err(why) => return self.violation(format!("{id} cannot restart: {why}")),
         }
-        let log_check = LogCheck::started(own.size(), &node.disk, run);
-        node.log_check = Some(log_check);
+        let wal_check = WalCheck::started(own.size(), &node.disk, run);
+        node.wal_check = Some(wal_check);
         // Nobody is connected yet.
         out.send.clear();
         self.drop_notices(Node::Replica(id));
@@ -157,7 +157,7 @@ impl World {
             known.is_some_and(|known| known.position > position)
         };
         let others = self.replicas.iter().filter(move |(other, node)| {
-            **other != id && node.correct && node.log_check.is_some() && knows(node)
+            **other != id && node.correct && node.wal_check.is_some() && knows(node)
         });
         others.map(|(other, _)| *other)
     }
@@ -176,7 +176,7 @@ impl World {
             let who: BTreeSet<_> = more.chain(self.who_know_another(*id)).collect();
             let count = who.iter().filter(|who| reached.contains(who)).count();
             let is_bound = count >= self.configuration.size().weak_quorum();
-            !is_bound || node.log_check.as_ref().is_some_and(LogCheck::is_rejected)
+            !is_bound || node.wal_check.as_ref().is_some_and(WalCheck::is_rejected)
         })
     }
 
@@ -200,8 +200,8 @@ impl World {
         for (of, node) in &mut self.replicas {
             if *of == id {
                 node.disk = empty.clone();
-            } else if let Some(log_check) = &mut node.log_check {
-                log_check.forget_positions(&mut node.disk);
+            } else if let Some(wal_check) = &mut node.wal_check {
+                wal_check.forget_positions(&mut node.disk);
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, EndPayload, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
@@ -180,7 +180,7 @@ fn votes(batch: &VoteBatch) -> String {
     format!("votes: {}", votes.join("; "))
 }
 
-fn certificate(of: &Certificate) -> String {
+fn certificate(of: &QuorumCertificate) -> String {
     let voters: Vec<_> = of
         .votes
         .iter()

@@ -24,13 +24,13 @@ use super::disk::Disk;
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
-use super::log_check::LogCheck;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
 use super::schedule::{Event, Notice, Schedule};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
+use super::wal_check::WalCheck;
 use super::watch_check::WatchCheck;
 use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
@@ -48,7 +48,7 @@ pub struct ReplicaNode {
     pub(super) timing: Timing,
     pub(super) work_limits: WorkLimits,
     /// The server around the replica. `None` if the replica is faulty.
-    pub(super) log_check: Option<LogCheck>,
+    pub(super) wal_check: Option<WalCheck>,
     /// Whether it restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
@@ -154,7 +154,7 @@ impl World {
             machine,
             correct,
             alive: true,
-            log_check: correct.then(|| LogCheck::settled(self.configuration.size(), &disk)),
+            wal_check: correct.then(|| WalCheck::settled(self.configuration.size(), &disk)),
             lost: false,
             disk,
             timing: self.timing(),

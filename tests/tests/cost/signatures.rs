@@ -12,12 +12,12 @@ pub(crate) fn collect(message: &(impl HasParts + Clone), into: &mut BTreeSet<Str
     let mut add = |signature: [u8; 64]| into.extend([format!("{signature:?}")]);
     parts::visit(message, &mut |part| match part {
         Part::Entry(signed) | Part::Take(signed) | Part::Promise(signed) | Part::End(signed) => {
-            add(signed.seal.signature)
+            add(signed.signature.of_root)
         }
         Part::Votes(batch) => add(batch.signature),
         Part::Decision(decision) => {
             let votes = decision.certificate.votes.iter();
-            votes.for_each(|(_, seal)| add(seal.signature));
+            votes.for_each(|(_, signature)| add(signature.of_root));
         }
     });
 }
@@ -47,6 +47,6 @@ impl Shown {
     }
 
     pub(crate) fn signature(&self) -> [u8; 64] {
-        self.0.seal.signature
+        self.0.signature.of_root
     }
 }

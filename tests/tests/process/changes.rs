@@ -32,7 +32,7 @@ fn deployment() -> Deployment {
 fn config(cluster: &Cluster, number: usize) -> Config {
     let deployment = cluster.deployment();
     let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    config.expect("a client").with_connect_deadline(TIMEOUT)
+    config.expect("a client").with_connect_timeout(TIMEOUT)
 }
 
 async fn space(cluster: &Cluster, number: usize, name: &str) -> Space {
@@ -309,7 +309,7 @@ async fn changes_that_cannot_work_are_not_approved() {
     let new = cluster.add_replica(4);
     cluster.node(4).kill();
     let hasty = config(&cluster, 0);
-    let hasty = hasty.with_connect_deadline(Duration::from_secs(5));
+    let hasty = hasty.with_connect_timeout(Duration::from_secs(5));
     let mut operator = until("a quorum", async || Operator::connect(&hasty).await.ok()).await;
     let mut change = operator.cluster().unchanged();
     change.replicas.push(new);

@@ -61,7 +61,7 @@ async fn crash_pause_of_a_majority_delays_operations() {
     workers.operations(15).await;
     cluster.node(0).pause();
     cluster.node(1).pause();
-    let space = workers.space().with_deadline(Duration::from_secs(1));
+    let space = workers.space().with_timeout(Duration::from_secs(1));
     let alone = space.rdp(of_key("nothing")).await;
     assert!(
         matches!(alone, Err(bts_client::Error::NoQuorum { .. })),

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use bts_client::evidence::Proof;
+use bts_client::evidence::VerifiedEvidence;
 use bts_core::ids::{PublicKey, ReplicaId};
-use bts_core::message::Report;
+use bts_core::message::StatusReport;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, Workers};
 
@@ -69,13 +69,21 @@ async fn faulty_two_votes_are_survived_and_proven() {
         collect().await.len() as u64
     })
     .await;
-    let text: String = collect().await.iter().map(Proof::to_text).collect();
-    let proofs = Proof::check(&text, cluster.deployment().cluster()).expect("it is valid");
+    let text: String = collect()
+        .await
+        .iter()
+        .map(VerifiedEvidence::to_text)
+        .collect();
+    let proofs =
+        VerifiedEvidence::check(&text, cluster.deployment().cluster()).expect("it is valid");
     assert_eq!(
-        proofs.iter().map(Proof::replica).collect::<Vec<_>>(),
+        proofs
+            .iter()
+            .map(VerifiedEvidence::replica)
+            .collect::<Vec<_>>(),
         ["replica-1"]
     );
-    assert!(Proof::check(&text, Deployment::new(4, 1, 1).cluster()).is_err());
+    assert!(VerifiedEvidence::check(&text, Deployment::new(4, 1, 1).cluster()).is_err());
 }
 
 #[tokio::test]
@@ -181,7 +189,7 @@ async fn broken_by(cluster: &Cluster, faulty: u16) -> u64 {
 async fn sum_of<N: PartialEq>(
     cluster: &Cluster,
     name: &N,
-    counts: impl Fn(Report) -> Vec<(N, u64)>,
+    counts: impl Fn(StatusReport) -> Vec<(N, u64)>,
 ) -> u64 {
     let mut scripted = cluster.scripted_client().await;
     let mut sum = 0;

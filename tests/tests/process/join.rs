@@ -22,7 +22,7 @@ fn start(dir: &Path, name: &str) -> Node {
 
 fn config(dir: &Path, name: &str) -> Config {
     let config = Config::load(settings_path(dir, name)).expect("the settings of a client");
-    config.with_connect_deadline(Duration::from_secs(60))
+    config.with_connect_timeout(Duration::from_secs(60))
 }
 
 #[tokio::test]

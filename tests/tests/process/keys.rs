@@ -284,7 +284,7 @@ async fn connect(cluster: &Cluster, number: u64) -> (Client, Space) {
         .await
         .expect("a quorum runs");
     let space = client.space("tools").expect("a good name");
-    (client, space.with_deadline(Duration::from_secs(120)))
+    (client, space.with_timeout(Duration::from_secs(120)))
 }
 
 async fn each_client<T: Send + 'static, F: Future<Output = Result<T, Error>> + Send + 'static>(

@@ -205,7 +205,7 @@ async fn large_value_resists_a_malicious_client() -> Outcome {
     assert!(files(&reader).rd(&query).await?.1 == value);
 
     let too_large = files(&reader).with_size_limit(99_999).inp(&query).await;
-    assert!(matches!(too_large, Err(Error::Undecodable { .. })));
+    assert!(matches!(too_large, Err(Error::Unreadable { .. })));
     assert_eq!(files(&reader).with_size_limit(1).purge(&query).await?, 0);
     let (_, reference) = files(&reader).raw().rd(&query).await?;
     files(&evil).raw().out(("copy", &reference)).await?;
@@ -220,7 +220,7 @@ async fn large_value_resists_a_malicious_client() -> Outcome {
         .take(template!["copy", b"readable".to_vec()])
         .await?;
     let stolen = files(&evil).inp(template!["copy", _]).await;
-    assert!(matches!(stolen, Err(Error::Undecodable { .. })));
+    assert!(matches!(stolen, Err(Error::Unreadable { .. })));
     assert_eq!(files(&evil).purge(template!["copy", _]).await?, 1);
 
     files(&writer).out(("like a reference", &reference)).await?;

@@ -4,7 +4,7 @@
 use std::thread;
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
@@ -233,7 +233,7 @@ impl Flood {
             runtime.block_on(async move {
                 scripted = scripted.connect_to(&replicas).await;
                 let mut entry = scripted.new_entry(&space_name(), Tuple(vec!["spam".into()]));
-                entry.seal.signature[0] ^= 1;
+                entry.signature.of_root[0] ^= 1;
                 let frame = codec::encode(&ClientRequest {
                     request: RequestId(1),
                     settled_below: TakeNumber(0),
@@ -303,13 +303,13 @@ fn forged(
     take: &SignedBytes,
     kind: VoteKind,
     ballot: Ballot,
-) -> Certificate {
+) -> QuorumCertificate {
     let said = Statement {
         id: target.id.clone(),
         ballot,
         hash: take_hash_of(scripted.configuration(), take),
     };
-    let vote = |replica| SealedVote::new(scripted.signer(), replica, kind, &said);
+    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &said);
     let votes: Vec<_> = scripted.configuration().replicas().map(vote).collect();
     certificate(&votes).expect("a cluster has replicas")
 }

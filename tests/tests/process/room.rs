@@ -34,7 +34,7 @@ fn junk(number: u64) -> (&'static str, u64, String) {
 
 /// Writes tuples until one is refused. Returns how many were written, and the refusal.
 async fn fill(space: &Space) -> (u64, String) {
-    let space = space.clone().with_deadline(SHORT);
+    let space = space.clone().with_timeout(SHORT);
     for number in 0..STORE_BYTES / 60_000 {
         match space.out(junk(number)).await {
             Ok(_) => {}
@@ -87,7 +87,7 @@ async fn room_r33_full_cluster_recovers_by_takes() {
     assert!(trouble.contains("the store is full"), "{trouble}");
     take_junk(&one, written).await;
     until("there is room for new entries", async || {
-        let space = other.clone().with_deadline(SHORT);
+        let space = other.clone().with_timeout(SHORT);
         space.out(junk(0)).await.ok()
     })
     .await;

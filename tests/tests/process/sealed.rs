@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bts_client::seal::Protection::{Matchable, Open, Secret};
-use bts_client::seal::SpaceKeyError;
+use bts_client::seal::SealingKeyError;
 use bts_client::{Error, Query, template};
 use bts_tests::faulty::Behavior;
 
@@ -17,16 +17,16 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
         .each_ref()
         .map(|it| it.space("payroll").expect("a name"));
     let key = alice
-        .create_key(&[Open, Matchable, Secret], &[bob_key])
+        .create_sealing_key(&[Open, Matchable, Secret], &[bob_key])
         .await?;
     let (of_alice, of_bob) = (
         alice.sealed(&key),
-        bob.sealed(&bob.open_key(founder).await?),
+        bob.sealed(&bob.load_sealing_key(founder).await?),
     );
-    let refused = carol.open_key(founder).await;
+    let refused = carol.load_sealing_key(founder).await;
     assert!(matches!(
         refused,
-        Err(Error::SpaceKey(SpaceKeyError::NotAMember { .. }))
+        Err(Error::SealingKey(SealingKeyError::NotAMember { .. }))
     ));
 
     of_alice.out(("salary", "dave", "classified")).await?;
@@ -50,7 +50,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     carol.out(&stored).await?;
     assert!(matches!(
         of_bob.inp(&dave).await,
-        Err(Error::Undecodable { .. })
+        Err(Error::Unreadable { .. })
     ));
     assert!(of_bob.raw().inp(template![_, _, _, _, _]).await?.is_some());
 
@@ -63,17 +63,17 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     // Bob's handle does not know the new key yet, but must not use the old one.
     let scan = random(300_000);
     of_bob.out(("scan", "old", &scan)).await?;
-    bob.open_key(founder)
+    bob.load_sealing_key(founder)
         .await?
         .replace(&[carol_key], &[founder])
         .await?;
     of_bob.out(("scan", "new", &scan)).await?;
-    let of_carol = carol.sealed(&carol.open_key(founder).await?);
+    let of_carol = carol.sealed(&carol.load_sealing_key(founder).await?);
     let scans = of_carol.rd_all(template!["scan", _, ?Vec<u8>]).await?;
     assert!(scans.len() == 2 && scans.iter().all(|it| it.2 == scan));
     assert!(matches!(
         of_alice.rdp(template!["scan", "new", _]).await,
-        Err(Error::Undecodable { .. })
+        Err(Error::Unreadable { .. })
     ));
     assert!(of_alice.out(("salary", "alice", 1)).await.is_err());
     assert!(of_alice.inp(template!["scan", "old", _]).await.is_err());
@@ -88,9 +88,12 @@ async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
     let dave = [cluster.client(0).await.public_key()];
     let one = clients[0]
         .space("payroll")?
-        .create_key(&[], &[bob, carol])
+        .create_sealing_key(&[], &[bob, carol])
         .await?;
-    let other = clients[1].space("payroll")?.open_key(founder).await?;
+    let other = clients[1]
+        .space("payroll")?
+        .load_sealing_key(founder)
+        .await?;
     tokio::try_join!(
         one.replace(&dave, &[]),
         other.replace(&[], std::slice::from_ref(&carol))
@@ -105,14 +108,17 @@ async fn sealed_cancelled_takes_lose_no_tuple() -> Outcome {
     let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
     let key = writer
         .space("jobs")?
-        .create_key(&[Open], &[taker.public_key()])
+        .create_sealing_key(&[Open], &[taker.public_key()])
         .await?;
     writer
         .space("jobs")?
         .sealed(&key)
         .out_all((0..40).map(|number| ("job", number)))
         .await?;
-    let key = taker.space("jobs")?.open_key(writer.public_key()).await?;
+    let key = taker
+        .space("jobs")?
+        .load_sealing_key(writer.public_key())
+        .await?;
     let (jobs, query) = (taker.space("jobs")?.sealed(&key), template!["job", ?u64]);
     let mut taken = Vec::new();
     for step in 1..=12 {

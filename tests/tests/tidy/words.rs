@@ -58,7 +58,7 @@ const PRIVILEGED: &[(&str, &[&str])] = &[
     ("Checked::assertion(", &["context/voting.rs", "record.rs"]),
     // the durable state accepts only changes that are in a write-ahead log.
     (
-        "LoggedChange::from_log(",
+        "LoggedMutation::from_log(",
         &["replay.rs", "reconfiguration/snapshot.rs"],
     ),
 ];

@@ -9,7 +9,7 @@ use bts_client::admin::{ApprovalOutcome, ConfigurationChange, Operator};
 use bts_client::{Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
-use bts_link::cluster::{Cluster, Member};
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::hex;
 use clap::Subcommand;
 
@@ -196,7 +196,9 @@ fn add(
                 .iter()
                 .all(|it| it.key != key && it.name != name);
             let index = vacant.pop().unwrap_or(change.replicas.len());
-            change.replicas.insert(index, Member { name, address, key });
+            change
+                .replicas
+                .insert(index, ReplicaInfo { name, address, key });
             is_new
         }
     };
@@ -244,7 +246,7 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
             operators.len()
         ),
     ]);
-    let replica = |it: &Member| {
+    let replica = |it: &ReplicaInfo| {
         format!(
             "replica {} at {}, key {}",
             it.name,

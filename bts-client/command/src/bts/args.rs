@@ -322,9 +322,9 @@ impl Args {
         let timeout = self.timeout;
         move |config| match timeout {
             Some(Timeout::After(timeout)) => config
-                .with_deadline(Some(timeout))
-                .with_connect_deadline(timeout),
-            Some(Timeout::Never) => config.with_deadline(None),
+                .with_timeout(Some(timeout))
+                .with_connect_timeout(timeout),
+            Some(Timeout::Never) => config.with_timeout(None),
             None => config,
         }
     }

@@ -29,7 +29,7 @@ pub(crate) async fn run<M: Mode>(
             Ok(tuple) if tuple.check().is_err() => list.add(&tuple)?,
             Ok(tuple) => tuples.push(tuple),
             // One malicious writer must not prevent a backup.
-            Err(error @ Error::Undecodable { .. }) => {
+            Err(error @ Error::Unreadable { .. }) => {
                 output.message(&error.to_string());
                 exit = Exit::Failed;
             }

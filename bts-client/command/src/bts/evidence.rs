@@ -5,7 +5,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bts_client::evidence::{Cluster, Proof};
+use bts_client::evidence::{Cluster, VerifiedEvidence};
 use bts_client::{Client, Config};
 use bts_link::hex;
 use clap::Subcommand;
@@ -47,7 +47,7 @@ pub(crate) async fn save(
         return Ok(Exit::NotFound);
     }
     let (text, path): (String, _) = (
-        proofs.iter().map(Proof::to_text).collect(),
+        proofs.iter().map(VerifiedEvidence::to_text).collect(),
         options.output.display(),
     );
     // The file may have older evidence, which the replicas have forgotten.
@@ -80,14 +80,14 @@ pub(crate) fn check(
             format!("{error}\nname the cluster file with --cluster"),
         )
     })?;
-    let proofs = Proof::check(&String::from_utf8_lossy(&read(file)?), &cluster);
+    let proofs = VerifiedEvidence::check(&String::from_utf8_lossy(&read(file)?), &cluster);
     let proofs = proofs
         .map_err(|error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display())))?;
     print(&proofs, output)?;
     Ok(Exit::Done)
 }
 
-fn print(proofs: &[Proof], output: &Output) -> Result<(), Failure> {
+fn print(proofs: &[VerifiedEvidence], output: &Output) -> Result<(), Failure> {
     proofs.iter().try_for_each(|proof| {
         let (replica, key, proven) = (proof.replica(), hex(&proof.key().0), proof.to_string());
         output.line(&match output.json {

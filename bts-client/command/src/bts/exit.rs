@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use bts_bench::BenchError;
 use bts_client::admin::AdminError;
-use bts_client::seal::SpaceKeyError;
+use bts_client::seal::SealingKeyError;
 use bts_client::{ConfigError, ConnectError, Error};
 use bts_core::reconfiguration::InvalidChange;
 
@@ -121,15 +121,15 @@ impl From<Error> for Failure {
             Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
                 Exit::Timeout
             }
-            Error::SpaceKey(SpaceKeyError::InvalidMember(_) | SpaceKeyError::UnknownMember(_)) => {
-                Exit::Usage
-            }
+            Error::SealingKey(
+                SealingKeyError::InvalidMember(_) | SealingKeyError::UnknownMember(_),
+            ) => Exit::Usage,
             Error::Refused { .. }
-            | Error::SpaceKey(_)
+            | Error::SealingKey(_)
             | Error::Excluded
             | Error::Permanent { .. }
             | Error::WriteProtected { .. } => Exit::Refused,
-            Error::Undecodable { .. } => {
+            Error::Unreadable { .. } => {
                 return Self::new(
                     Exit::Failed,
                     format!(

@@ -33,7 +33,7 @@ pub(crate) struct Program {
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
     /// The program and its arguments, after `--`. It is killed if the lease is lost. With an exclusive lock, an election or a
-    /// key, it gets the fencing token in BTS_TOKEN
+    /// key, it gets the fencing token in BTS_FENCING_TOKEN
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     words: Vec<String>,
 }
@@ -62,8 +62,14 @@ impl Program {
         };
         let name = &self.words[0];
         let mut command = Command::new(name);
-        command.args(&self.words[1..]).env_remove("BTS_TOKEN");
-        command.envs(lease.token().map(|token| ("BTS_TOKEN", token.to_string())));
+        command
+            .args(&self.words[1..])
+            .env_remove("BTS_FENCING_TOKEN");
+        command.envs(
+            lease
+                .token()
+                .map(|token| ("BTS_FENCING_TOKEN", token.to_string())),
+        );
         let mut tree = ProcessTree::start(&mut command)
             .map_err(|error| Failure::new(Exit::Usage, format!("cannot start {name}: {error}")))?;
         let code = tokio::select! {

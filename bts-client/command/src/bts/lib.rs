@@ -143,7 +143,9 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
     match &args.command {
         Command::Tuples(command) => match &args.sealed {
             Some(founder) => {
-                let key = space.open_key(authors::resolve(client, founder)?).await?;
+                let key = space
+                    .load_sealing_key(authors::resolve(client, founder)?)
+                    .await?;
                 tuples::run(client, &space.sealed(&key), command, output).await
             }
             None if args.raw => tuples::run(client, &space.raw(), command, output).await,

@@ -35,7 +35,7 @@ impl Output {
                 biased;
                 item = items.next() => match item {
                     // One malicious writer must not end the stream.
-                    Some(Err(error @ Error::Undecodable { .. })) => {
+                    Some(Err(error @ Error::Unreadable { .. })) => {
                         self.message(&error.to_string());
                         continue;
                     }

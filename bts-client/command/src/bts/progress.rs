@@ -2,7 +2,7 @@
 //!
 //! A replica reports how many entries it has compared with each peer. The peer's own report says how many there are.
 
-use bts_client::{AntiEntropyProgress, ReplicaStatus, Report};
+use bts_client::{AntiEntropyProgress, ReplicaStatus, StatusReport};
 use serde_json::{Value, json};
 
 /// Whether a replica has the entries that its peers have.
@@ -18,7 +18,7 @@ pub(crate) enum Progress {
 
 impl Progress {
     /// Returns the progress of the replica that sent `report`.
-    pub(crate) fn of(report: &Report, replicas: &[ReplicaStatus], quorum: usize) -> Self {
+    pub(crate) fn of(report: &StatusReport, replicas: &[ReplicaStatus], quorum: usize) -> Self {
         let Some(last) = quorum.saturating_sub(1).checked_sub(1) else {
             return Self::UpToDate;
         };

@@ -1,6 +1,6 @@
 //! `bts seal`: creates the key of a sealed space, and changes its members.
 
-use bts_client::seal::{Protection, SpaceKey};
+use bts_client::seal::{Protection, SealingKey};
 use bts_client::{Client, PublicKey, Space};
 use bts_link::hex;
 use clap::Subcommand;
@@ -67,13 +67,13 @@ pub(crate) async fn run(
         };
         Ok::<_, Failure>(
             space
-                .open_key(resolve(client, founder.ok_or_else(missing)?)?)
+                .load_sealing_key(resolve(client, founder.ok_or_else(missing)?)?)
                 .await?,
         )
     };
     let key = match command {
         SealCommand::Create { fields, members } => {
-            space.create_key(fields, &keys(members)?).await?
+            space.create_sealing_key(fields, &keys(members)?).await?
         }
         SealCommand::Replace { add, remove } => {
             let key = open().await?;
@@ -85,7 +85,7 @@ pub(crate) async fn run(
     print(client, &key, output).await
 }
 
-async fn print(client: &Client, key: &SpaceKey, output: &Output) -> Result<Exit, Failure> {
+async fn print(client: &Client, key: &SealingKey, output: &Output) -> Result<Exit, Failure> {
     let name = |protection| {
         PROTECTIONS
             .iter()

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bts_client::{Client, LinkState, PublicKey, ReplicaStatus, Report};
+use bts_client::{Client, LinkState, PublicKey, ReplicaStatus, StatusReport};
 use bts_link::hex;
 use serde_json::{Value, json};
 
@@ -73,7 +73,7 @@ fn accusations(replicas: &[ReplicaStatus]) -> Vec<Accusation> {
     all.into_iter().map(accusation).collect()
 }
 
-fn reports(replicas: &[ReplicaStatus]) -> impl Iterator<Item = (usize, &Report)> {
+fn reports(replicas: &[ReplicaStatus]) -> impl Iterator<Item = (usize, &StatusReport)> {
     let indexed = replicas.iter().enumerate();
     indexed.filter_map(|(index, replica)| Some((index, replica.report.as_ref()?)))
 }
@@ -90,7 +90,7 @@ fn health(
         .filter(|replica| matches!(replica.link, LinkState::RefusesUs(_)))
         .count();
     if answered >= quorum {
-        let is_troubled = |(_, report): (usize, &Report)| report.trouble.is_some();
+        let is_troubled = |(_, report): (usize, &StatusReport)| report.trouble.is_some();
         let is_well = answered == replicas.len()
             && !replicas
                 .iter()
@@ -182,8 +182,9 @@ pub(crate) fn state(replica: &ReplicaStatus) -> &'static str {
 }
 
 fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 12] {
-    let of =
-        |value: fn(&Report) -> String| replica.report.as_ref().map_or_else(|| "-".into(), value);
+    let of = |value: fn(&StatusReport) -> String| {
+        replica.report.as_ref().map_or_else(|| "-".into(), value)
+    };
     [
         replica.replica.to_string(),
         replica.name.clone(),
@@ -268,7 +269,7 @@ fn replica_as_json(replica: &ReplicaStatus, progress: Option<Progress>) -> Value
     })
 }
 
-fn report_as_json(report: &Report) -> Value {
+fn report_as_json(report: &StatusReport) -> Value {
     let by_key = |counts: &[(PublicKey, u64)]| -> Value {
         counts
             .iter()
@@ -309,7 +310,7 @@ mod tests {
 
     use super::*;
 
-    fn replica(index: u16, report: Option<Report>) -> ReplicaStatus {
+    fn replica(index: u16, report: Option<StatusReport>) -> ReplicaStatus {
         let silent = LinkState::Unreachable("the peer does not answer".into());
         let link = report.as_ref().map_or(silent, |_| LinkState::Connected);
         ReplicaStatus {
@@ -323,8 +324,8 @@ mod tests {
         }
     }
 
-    fn report(forged: &[(u8, u64)]) -> Option<Report> {
-        Some(Report {
+    fn report(forged: &[(u8, u64)]) -> Option<StatusReport> {
+        Some(StatusReport {
             version: "0.1.0".into(),
             uptime_us: 61_000_000,
             entries: 12,
@@ -332,7 +333,7 @@ mod tests {
                 .iter()
                 .map(|(key, n)| (PublicKey([*key; 32]), *n))
                 .collect(),
-            ..Report::default()
+            ..StatusReport::default()
         })
     }
 
@@ -342,7 +343,7 @@ mod tests {
 
     #[test]
     fn status_health_needs_a_quorum_and_more_than_f_accusers() {
-        let four = |reports: [Option<Report>; 4]| -> Vec<ReplicaStatus> {
+        let four = |reports: [Option<StatusReport>; 4]| -> Vec<ReplicaStatus> {
             (0..)
                 .zip(reports)
                 .map(|(index, report)| replica(index, report))

@@ -35,7 +35,7 @@ async fn backup_reports_poison_and_saves_everything_else() -> Outcome {
     jobs.out(("task", "q", "running", 1, "id", 0, "", input, "", ""))
         .await?;
     // The space now looks sealed, and so does a tuple of Bob.
-    jobs.create_key(&[], &[]).await?;
+    jobs.create_sealing_key(&[], &[]).await?;
     bob.space("jobs")?.out(("zeros", vec![0u8; 64])).await?;
     eve.space("odd#keys")?.key("k").set(1).await?;
     let problems = [

@@ -264,7 +264,7 @@ async fn fill_sealed(old: &Site) -> Outcome {
     let (bob, eve) = (old.client("bob").await, old.client("eve").await);
     let space = bob.space("pay")?;
     let key = space
-        .create_key(&[Open, Matchable], &[eve.public_key()])
+        .create_sealing_key(&[Open, Matchable], &[eve.public_key()])
         .await?;
     space
         .sealed(&key)
@@ -288,7 +288,9 @@ async fn fill_sealed(old: &Site) -> Outcome {
 
 async fn compare_sealed(new: &Site) -> Outcome {
     let space = new.client("ann").await.space("pay")?;
-    let key = space.open_key(new.client("bob").await.public_key()).await?;
+    let key = space
+        .load_sealing_key(new.client("bob").await.public_key())
+        .await?;
     let sealed = space.sealed(&key);
     let salaries = sealed.rd_all(template!["salary", "carol", ?String]).await?;
     assert!(matches!(&salaries[..], [(_, _, it)] if it == "classified"));

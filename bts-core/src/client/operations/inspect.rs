@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::ids::ReplicaId;
-use crate::message::{ClientBody, ReplyBody, Report};
+use crate::message::{ClientBody, ReplyBody, StatusReport};
 use crate::time::{Span, Time};
 
 #[derive(Debug)]
 pub(in crate::client) struct Inspect {
     began: Time,
-    reports: BTreeMap<ReplicaId, (Report, Span)>,
+    reports: BTreeMap<ReplicaId, (StatusReport, Span)>,
 }
 
 impl Inspect {

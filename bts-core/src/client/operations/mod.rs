@@ -20,7 +20,7 @@ use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
-use crate::invalid::IllFormed;
+use crate::invalid::Malformed;
 use crate::message::{Reply, WatchRequest};
 use compare_and_swap::CompareAndSwap;
 use end::EndSessions;
@@ -64,7 +64,7 @@ impl Cancelled {
 
 impl Operation {
     /// Begins an operation. Fails before anything is sent if a tuple or template is ill-formed.
-    pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Self, IllFormed> {
+    pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Self, Malformed> {
         if let Some(template) = op.template() {
             template.check()?;
         }

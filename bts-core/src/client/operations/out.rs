@@ -7,7 +7,7 @@ use crate::client::step::Step;
 use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, SpaceName};
-use crate::invalid::IllFormed;
+use crate::invalid::Malformed;
 use crate::message::{ClientBody, ReplyBody};
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ impl Out {
         step: &mut Step<'_>,
         space: SpaceName,
         new: NewTuple,
-    ) -> Result<Self, IllFormed> {
+    ) -> Result<Self, Malformed> {
         Ok(Self {
             id: step.sign_entry(space, new)?,
             signed: None,

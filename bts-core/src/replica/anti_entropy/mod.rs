@@ -17,7 +17,7 @@ use super::context::Context;
 use super::timers::Timer;
 use crate::counters;
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
-use crate::message::{AntiEntropyProgress, FetchKey, PeerMessage, RangeContents, RangeDigest};
+use crate::message::{AntiEntropyProgress, FetchTarget, PeerMessage, RangeContents, RangeDigest};
 use crate::time::{Span, Time};
 
 use pass::{Fetching, Pass, Stage};
@@ -237,7 +237,7 @@ impl AntiEntropy {
 
     fn request(&mut self, ctx: &mut Context, peer: ReplicaId, items: Vec<Item>) {
         for (id, hash) in items {
-            let key = FetchKey::Content(id, hash);
+            let key = FetchTarget::Content(id, hash);
             ctx.effects.send_peer(peer, PeerMessage::Fetch(key));
         }
         self.continue_at(ctx, peer, ctx.now + FETCH_WITHIN);
@@ -266,8 +266,8 @@ impl AntiEntropy {
     }
 
     /// Notes that a peer does not hold a content that it was asked for.
-    pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchKey) {
-        if let FetchKey::Content(id, hash) = key
+    pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchTarget) {
+        if let FetchTarget::Content(id, hash) = key
             && let Some(pass) = self.passes.get_mut(&from)
             && let Stage::Contents(fetching) = &mut pass.stage
             && fetching.asked.remove(&(id, hash))
@@ -310,7 +310,7 @@ impl AntiEntropy {
             .count("anti-entropy: asked whether removed", ids.len() as u64);
         for id in ids {
             ctx.effects
-                .send_peer(peer, PeerMessage::Fetch(FetchKey::Decision(id)));
+                .send_peer(peer, PeerMessage::Fetch(FetchTarget::Decision(id)));
         }
     }
 

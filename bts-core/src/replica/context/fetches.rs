@@ -7,7 +7,7 @@ use super::Context;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
 use crate::limits::FETCHES_PER_SENDER_MAX;
-use crate::message::{FetchKey, PeerMessage};
+use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::Principal;
 use crate::replica::timers::Timer;
 use crate::replica::usage::Usage;
@@ -35,7 +35,7 @@ type ForgottenClaims = BTreeMap<ReplicaId, u64>;
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Fetches {
-    open: BTreeMap<FetchKey, Fetch>,
+    open: BTreeMap<FetchTarget, Fetch>,
     /// The number of open fetches that each client key or peer has caused. It is limited.
     open_of: Usage<PublicKey>,
     /// Peers whose streams of decisions are paused until there is room for more fetches.
@@ -43,25 +43,28 @@ pub(in crate::replica) struct Fetches {
 }
 
 impl Fetches {
-    pub(in crate::replica) fn contains(&self, key: &FetchKey) -> bool {
+    pub(in crate::replica) fn contains(&self, key: &FetchTarget) -> bool {
         self.open.contains_key(key)
     }
 
     /// Returns the open fetches for contents of an entry.
-    pub(in crate::replica) fn contents_of(&self, id: &EntryId) -> impl Iterator<Item = &FetchKey> {
-        let least = FetchKey::Content(id.clone(), ContentHash(Digest([0; 32])));
+    pub(in crate::replica) fn contents_of(
+        &self,
+        id: &EntryId,
+    ) -> impl Iterator<Item = &FetchTarget> {
+        let least = FetchTarget::Content(id.clone(), ContentHash(Digest([0; 32])));
         let from = self.open.range(least..).map(|(key, _)| key);
-        from.take_while(move |key| matches!(key, FetchKey::Content(of, _) if of == id))
+        from.take_while(move |key| matches!(key, FetchTarget::Content(of, _) if of == id))
     }
 
     /// Returns the `Forgotten` answers to the fetch of a decision.
-    pub(in crate::replica) fn claims(&self, key: &FetchKey) -> Option<&ForgottenClaims> {
+    pub(in crate::replica) fn claims(&self, key: &FetchTarget) -> Option<&ForgottenClaims> {
         self.open.get(key).map(|fetch| &fetch.forgotten)
     }
 
     pub(in crate::replica) fn claims_mut(
         &mut self,
-        key: &FetchKey,
+        key: &FetchTarget,
     ) -> Option<&mut ForgottenClaims> {
         self.open.get_mut(key).map(|fetch| &mut fetch.forgotten)
     }
@@ -79,7 +82,7 @@ pub(in crate::replica) enum FetchOutcome {
 impl Context {
     /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later. If no peer mentioned it, asks
     /// all peers at once.
-    pub(in crate::replica) fn fetch(&mut self, key: FetchKey, by: Principal) {
+    pub(in crate::replica) fn fetch(&mut self, key: FetchTarget, by: Principal) {
         if self.fetch_after(key.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
         }
@@ -96,7 +99,7 @@ impl Context {
     /// Requests a missing item from all peers after `delay`, if the replica still lacks it then.
     pub(in crate::replica) fn fetch_after(
         &mut self,
-        key: FetchKey,
+        key: FetchTarget,
         by: Principal,
         delay: Span,
     ) -> FetchOutcome {
@@ -133,7 +136,7 @@ impl Context {
         FetchOutcome::Opened
     }
 
-    pub(in crate::replica) fn close_fetch(&mut self, key: &FetchKey) {
+    pub(in crate::replica) fn close_fetch(&mut self, key: &FetchTarget) {
         let Some(fetch) = self.fetches.open.remove(key) else {
             return;
         };
@@ -161,7 +164,7 @@ impl Context {
     }
 
     /// Repeats a fetch if it is due, unless the replica has what it asked for.
-    pub(in crate::replica) fn on_fetch_timer(&mut self, key: &FetchKey, has_fetched: bool) {
+    pub(in crate::replica) fn on_fetch_timer(&mut self, key: &FetchTarget, has_fetched: bool) {
         let Some(fetch) = self.fetches.open.get_mut(key) else {
             return;
         };
@@ -173,7 +176,7 @@ impl Context {
         // Peers announce a decision only once, so the replica repeats the fetch until it has the decision (E5). Other fetches can
         // end, because the messages that caused them are repeated.
         let by_peer = matches!(fetch.by, Principal::Replica(_));
-        let is_unlimited = by_peer && matches!(key, FetchKey::Decision(_));
+        let is_unlimited = by_peer && matches!(key, FetchTarget::Decision(_));
         if has_fetched || (fetch.tries == FETCH_TRIES && !is_unlimited) {
             return self.close_fetch(key);
         }

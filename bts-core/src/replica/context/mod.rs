@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::deferred::{Deferred, DeferredForEntry};
 use super::expiries::AgreedExpiries;
 use super::outputs::Effects;
-use super::record::Change;
+use super::record::Mutation;
 use super::state::DurableState;
 use super::{Options, Outgoing, Principal};
 use crate::crypto::sign::Signer;
@@ -93,7 +93,7 @@ impl Context {
     }
 
     /// Logs a change, and applies it to the durable state.
-    pub(super) fn log(&mut self, change: Change) {
+    pub(super) fn log(&mut self, change: Mutation) {
         let logged = self.effects.log(change);
         self.state.apply(&logged);
         self.effects.discard(self.state.take_obsolete());

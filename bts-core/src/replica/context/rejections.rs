@@ -1,10 +1,10 @@
 //! Refused requests, invalid messages and equivocations. The replica reports each of them as an event, and counts them for its
-//! [`Report`](crate::message::Report).
+//! [`StatusReport`](crate::message::Report).
 
 use std::collections::BTreeMap;
 
 use super::Context;
-use crate::consensus::certificate::SealedVote;
+use crate::consensus::certificate::SignedVote;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::evidence::Evidence;
 use crate::ids::{ClientRef, PublicKey, RequestId};
@@ -52,7 +52,7 @@ impl Context {
         what: InvalidMessage,
     ) {
         let refused = match &what {
-            InvalidMessage::IllFormed(why) => Refused::IllFormed(why.to_string()),
+            InvalidMessage::Malformed(why) => Refused::Malformed(why.to_string()),
             other => Refused::Forged(other.to_string()),
         };
         self.report_invalid(Principal::Client(client), what);
@@ -65,7 +65,7 @@ impl Context {
     }
 
     /// Counts and reports two conflicting votes of one replica.
-    pub(in crate::replica) fn report_rival_votes(&mut self, votes: [SealedVote; 2]) {
+    pub(in crate::replica) fn report_rival_votes(&mut self, votes: [SignedVote; 2]) {
         if let Some(evidence) = Evidence::of_votes(&self.options.configuration, votes) {
             self.report_evidence(evidence);
         }

@@ -13,7 +13,7 @@ use std::ops::Deref;
 
 use super::Context;
 use crate::codec;
-use crate::consensus::certificate::{ValidCertificate, VerifiedVote, VoteBatch};
+use crate::consensus::certificate::{ValidQuorumCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakePayload};
@@ -22,7 +22,7 @@ use crate::ids::{Ballot, EntryId, ReplicaId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::replica::outputs::DurableVote;
-use crate::replica::record::{Change, Checked};
+use crate::replica::record::{Checked, Mutation};
 use crate::verified::Verified;
 
 /// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
@@ -52,7 +52,7 @@ impl Context {
         if own.first().is_some() {
             return FirstVoteOutcome::Repeated;
         }
-        self.log(Change::FirstVote(Checked::assertion(take.0.clone())));
+        self.log(Mutation::FirstVote(Checked::assertion(take.0.clone())));
         FirstVoteOutcome::New
     }
 
@@ -74,7 +74,7 @@ impl Context {
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let signed = self.verifier.signed_promise(signed);
         let signed = signed.expect("our own promise is well-formed");
-        self.log(Change::Entered(
+        self.log(Mutation::Entered(
             Checked::assertion(signed.clone()),
             takes.clone(),
         ));
@@ -95,19 +95,19 @@ impl Context {
             return self.count("proposal refused");
         }
         if own.voted() != Some((ballot, hash)) {
-            self.log(Change::PrepareVote(Checked::assertion(statement.clone())));
+            self.log(Mutation::PrepareVote(Checked::assertion(statement.clone())));
         }
     }
 
     /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
     pub(in crate::replica) fn commit_vote(
         &mut self,
-        certificate: ValidCertificate,
+        certificate: ValidQuorumCertificate,
         take: VotableTake,
     ) {
         let prepared = PreparedTake::new(certificate, take.0);
         let prepared = prepared.expect("the certificate names this Take");
-        self.log(Change::CommitVote(Checked::assertion(prepared)));
+        self.log(Mutation::CommitVote(Checked::assertion(prepared)));
     }
 
     /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.

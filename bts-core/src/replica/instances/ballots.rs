@@ -14,7 +14,7 @@ use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
-use crate::message::{FetchKey, PeerMessage, Proposal};
+use crate::message::{FetchTarget, PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
@@ -94,7 +94,7 @@ impl Instances {
         let is_valid = self.add_promise(ctx, signed, verified.clone());
         let lacking = verified.iter().filter(|take| !ctx.is_votable(take));
         let lacking: Vec<_> = lacking
-            .map(|take| FetchKey::Content(id.clone(), take.content))
+            .map(|take| FetchTarget::Content(id.clone(), take.content))
             .collect();
         if !is_valid && !lacking.is_empty() {
             let message = PeerMessage::Promise { promise, takes };

@@ -12,7 +12,7 @@ use crate::content::TakePayload;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
-use crate::message::{FetchKey, PeerMessage, Proposal};
+use crate::message::{FetchTarget, PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::{Context, VotableTake};
 use crate::replica::deferred::Deferred;
@@ -87,7 +87,7 @@ impl Instances {
         ctx.deferred_for_entry
             .keep(&id, Deferred::Peer(from, PeerMessage::Propose(proposal)));
         for content in lacks {
-            ctx.fetch(FetchKey::Content(id.clone(), content), by);
+            ctx.fetch(FetchTarget::Content(id.clone(), content), by);
         }
     }
 

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use super::Instances;
 use super::pending::{Opener, Pending};
 use crate::consensus::certificate::{
-    Statement, ValidCertificate, VerifiedVote, VoteBatch, VoteKind,
+    Statement, ValidQuorumCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
 use crate::content::{DecidedTake, TakePayload};
 use crate::counters;
 use crate::ids::{EntryId, ReplicaId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
-use crate::message::FetchKey;
+use crate::message::FetchTarget;
 use crate::replica::Principal;
 use crate::replica::context::Context;
 use crate::replica::outputs::DurableVote;
@@ -104,7 +104,7 @@ impl Instances {
                 ctx.count("vote over the limit");
                 continue;
             };
-            let is_in_time = vote.sealed().kind == VoteKind::First && !pending.are_votes_late;
+            let is_in_time = vote.signed().kind == VoteKind::First && !pending.are_votes_late;
             if let Some(rivals) = pending.votes.count(vote) {
                 ctx.report_rival_votes(rivals);
             }
@@ -117,7 +117,11 @@ impl Instances {
     }
 
     /// Reports the voters of a certificate that have sent this replica a conflicting vote.
-    pub(in crate::replica) fn find_rival_votes(&self, ctx: &mut Context, shown: &ValidCertificate) {
+    pub(in crate::replica) fn find_rival_votes(
+        &self,
+        ctx: &mut Context,
+        shown: &ValidQuorumCertificate,
+    ) {
         let pending = self.pending.get(&shown.statement().id);
         for rivals in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
             ctx.report_rival_votes(rivals);
@@ -152,7 +156,7 @@ impl Instances {
             return false;
         };
         let Some(take) = ctx.votable(&take) else {
-            let key = FetchKey::Content(id.clone(), take.content);
+            let key = FetchTarget::Content(id.clone(), take.content);
             ctx.fetch(key, Principal::Replica(ctx.options.id));
             return false;
         };
@@ -215,13 +219,13 @@ impl Instances {
     fn take_of(
         &self,
         ctx: &mut Context,
-        votes: &ValidCertificate,
+        votes: &ValidQuorumCertificate,
     ) -> Option<Verified<TakePayload>> {
         let Statement { id, hash, .. } = votes.statement();
         let known = self.known_take(&ctx.state, id, hash);
         if known.is_none() {
             let me = Principal::Replica(ctx.options.id);
-            let key = FetchKey::Take(id.clone(), *hash);
+            let key = FetchTarget::Take(id.clone(), *hash);
             ctx.fetch_after(key, me, EXPECT_TAKE_WITHIN);
         }
         known

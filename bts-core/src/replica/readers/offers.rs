@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Readers;
-use super::pushes::Named;
+use super::pushes::Match;
 use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
@@ -195,7 +195,7 @@ impl Readers {
         key: &PublicKey,
         start: u64,
         last: Option<Turn>,
-    ) -> Option<(Turn, Named)> {
+    ) -> Option<(Turn, Match)> {
         let policy = ctx.options.configuration.policy();
         let next = tuples.iter_mut().filter_map(|(content, tuple)| {
             let may_take = policy.may_take(key, id.space(), content.attributes.as_ref());

@@ -21,19 +21,19 @@ const PAUSE: Span = Span::from_millis(1);
 const PUSHES_AT_ONCE: usize = 64;
 
 /// A content to push to a blocked operation.
-pub(super) type Named = Arc<(EntryId, ContentHash)>;
+pub(super) type Match = Arc<(EntryId, ContentHash)>;
 
 /// The pending pushes. They are dropped with their operation, so the limits on blocked operations also bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Pushes {
-    pending: BTreeMap<WaiterKey, VecDeque<Named>>,
+    pending: BTreeMap<WaiterKey, VecDeque<Match>>,
     /// The client key served last.
     turn: Option<PublicKey>,
     due: Time,
 }
 
 impl Pushes {
-    pub(super) fn add(&mut self, waiter: WaiterKey, named: Named) {
+    pub(super) fn add(&mut self, waiter: WaiterKey, named: Match) {
         self.pending.entry(waiter).or_default().push_back(named);
     }
 
@@ -48,7 +48,7 @@ impl Pushes {
         (!is_empty).then_some((self.due, "telling blocked operations"))
     }
 
-    fn next(&mut self) -> Option<(WaiterKey, Named)> {
+    fn next(&mut self) -> Option<(WaiterKey, Match)> {
         let (waiter, _) = in_turn(&self.pending, self.turn).next()?;
         let waiter = *waiter;
         self.turn = Some(waiter.0.key);
@@ -82,7 +82,7 @@ impl Readers {
     }
 
     /// Pushes a content to a blocked operation, if both still exist. Returns the bytes sent.
-    fn push(&mut self, ctx: &mut Context, to: WaiterKey, named: &Named) -> usize {
+    fn push(&mut self, ctx: &mut Context, to: WaiterKey, named: &Match) -> usize {
         if self
             .waiters
             .get(&to)

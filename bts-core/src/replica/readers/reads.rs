@@ -233,8 +233,8 @@ impl Readers {
         template: &Template,
         is_take: bool,
     ) -> Result<Viewer, Refused> {
-        let ill_formed = |error: TupleError| Refused::IllFormed(error.to_string());
-        template.check().map_err(ill_formed)?;
+        let malformed = |error: TupleError| Refused::Malformed(error.to_string());
+        template.check().map_err(malformed)?;
         let policy = ctx.options.configuration.policy();
         Viewer::admit(policy, from.key, space, is_take).ok_or_else(|| {
             let what = if is_take { "take from" } else { "read" };

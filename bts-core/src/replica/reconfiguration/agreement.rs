@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::change::{Successor, Transition};
 use crate::configuration::Configuration;
 use crate::consensus::acceptor::Acceptor;
-use crate::consensus::certificate::{Certificate, SealedVote, Statement, VoteKind};
+use crate::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use crate::consensus::choose::Choice;
 use crate::consensus::promise::{PromisePayload, ValidPromise};
 use crate::consensus::proposal::choice_of;
@@ -39,9 +39,9 @@ pub struct Ballots {
     /// The replica's own proposal for the current ballot.
     pub proposal: Option<Proposal>,
     /// The last prepare vote.
-    pub prepare: Option<SealedVote>,
+    pub prepare: Option<SignedVote>,
     /// The last commit vote, the prepared certificate behind it, and its value.
-    pub commit: Option<(SealedVote, Certificate, Successor)>,
+    pub commit: Option<(SignedVote, QuorumCertificate, Successor)>,
 }
 
 /// A proposed value, with the `P` promises that justify it.
@@ -288,8 +288,8 @@ impl Agreement {
         .ok()
     }
 
-    fn sign_vote(&self, kind: VoteKind, successor: &Successor) -> SealedVote {
-        SealedVote::new(&self.signer, self.me, kind, &self.statement(successor))
+    fn sign_vote(&self, kind: VoteKind, successor: &Successor) -> SignedVote {
+        SignedVote::new(&self.signer, self.me, kind, &self.statement(successor))
     }
 
     fn statement(&self, successor: &Successor) -> Statement {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::codec;
-use crate::configuration::{Configuration, ConfigurationError, Genesis, Member, Policy};
-use crate::consensus::certificate::Certificate;
+use crate::configuration::{Configuration, ConfigurationError, Genesis, Policy, ReplicaInfo};
+use crate::consensus::certificate::QuorumCertificate;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey, TakeHash};
@@ -25,7 +25,7 @@ pub struct ConfigurationChange {
     /// Number of the next configuration.
     pub number: u64,
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
-    pub replicas: Vec<Member>,
+    pub replicas: Vec<ReplicaInfo>,
     pub faults: usize,
     pub policy: Policy,
 }
@@ -54,7 +54,7 @@ pub struct Successor {
 pub struct Transition {
     pub successor: Successor,
     /// Commit votes of `q` replicas of the configuration that ended.
-    pub certificate: Certificate,
+    pub certificate: QuorumCertificate,
 }
 
 /// The reason why a change or a transition is invalid.
@@ -88,7 +88,7 @@ impl ConfigurationChange {
     /// Creates a change that ends this configuration.
     pub fn new(
         ending: &Configuration,
-        replicas: Vec<Member>,
+        replicas: Vec<ReplicaInfo>,
         faults: usize,
         policy: Policy,
     ) -> Self {

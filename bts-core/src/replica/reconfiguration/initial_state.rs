@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::merge::MergedState;
 use crate::codec;
-use crate::consensus::certificate::{Certificate, Statement, VoteKind};
+use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::content::{ContentProof, Decision, TakePayload};
 use crate::crypto::batch;
 use crate::crypto::sign::SigningContext;
@@ -35,7 +35,7 @@ impl InitialState {
         let statements: Vec<_> = takes.values().map(|take| statement_of(take)).collect();
         let leaves: Vec<_> = statements
             .iter()
-            .map(|one| context.carried_leaf(one))
+            .map(|one| context.inherited_leaf(one))
             .collect();
         let (decisions_root, paths) = match leaves.is_empty() {
             true => (Hasher::new(Domain::Reconfiguration).finish(), Vec::new()),
@@ -43,11 +43,11 @@ impl InitialState {
         };
         let proven = takes.values().zip(statements).zip(paths);
         let decided = proven.map(|((take, payload), path)| Decision {
-            certificate: Certificate {
+            certificate: QuorumCertificate {
                 kind: VoteKind::Commit,
                 payload,
                 votes: Vec::new(),
-                carried: Some(path.into_boxed_slice()),
+                inherited: Some(path.into_boxed_slice()),
             },
             take: take.signed().clone(),
         });

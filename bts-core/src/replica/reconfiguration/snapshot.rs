@@ -16,9 +16,9 @@ use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{ClientRef, ContentHash, EntryId, Lsn, ReplicaId, TakeHash, TakeNumber};
 use crate::invalid::InvalidMessage;
-use crate::replica::outputs::LoggedChange;
+use crate::replica::outputs::LoggedMutation;
 use crate::replica::ranges::RemovedRanges;
-use crate::replica::record::Change;
+use crate::replica::record::Mutation;
 use crate::replica::state::{Admitted, DurableState};
 use crate::verified::{Verified, Verifier};
 
@@ -71,15 +71,15 @@ impl SnapshotReader {
                 true => &self.trusting,
                 false => &self.checking,
             };
-            let change = Change::from_record(verifier, record)
+            let change = Mutation::from_record(verifier, record)
                 .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
             self.verified.insert(hash);
-            if let Change::Ended(end) = &change {
+            if let Mutation::Ended(end) = &change {
                 ends.insert(end.session(), end.signed().clone());
             }
             let admitted = state.admits(&change);
             match admitted.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))? {
-                Admitted::Fits => state.apply(&LoggedChange::from_log(lsn, change)),
+                Admitted::Fits => state.apply(&LoggedMutation::from_log(lsn, change)),
                 Admitted::Leftover => {}
             }
             state.take_obsolete();

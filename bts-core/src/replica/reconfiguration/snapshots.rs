@@ -25,7 +25,7 @@ const SMALL_BYTES: u64 = 1 << 20;
 const BYTES_PER_MICROSECOND: u64 = 20;
 
 /// A snapshot, as its signed header names it.
-type Named = (ReplicaId, FileId);
+type SnapshotId = (ReplicaId, FileId);
 
 /// Collects and verifies the snapshots of all replicas.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ pub(super) struct Snapshots {
     /// The first snapshot that each replica has announced, with its header.
     announced: BTreeMap<ReplicaId, (FileId, SignedBytes)>,
     /// The snapshots that have arrived. `None` stands for an invalid one.
-    received: BTreeMap<Named, Option<Snapshot>>,
+    received: BTreeMap<SnapshotId, Option<Snapshot>>,
     /// Number of snapshots in the last merge that left a removal unconfirmed.
     too_few: usize,
     /// The last value that has failed the check.
@@ -122,7 +122,7 @@ impl Snapshots {
     }
 
     /// Merges valid snapshots that have arrived. Returns the genesis and the file of the initial state.
-    fn merge(&self, named: &[Named]) -> Option<(Genesis, FileOp)> {
+    fn merge(&self, named: &[SnapshotId]) -> Option<(Genesis, FileOp)> {
         let ending = self.verifier.configuration();
         let snapshots = named.iter().map(|named| self.received.get(named)?.as_ref());
         let snapshots: Vec<_> = snapshots.collect::<Option<_>>()?;
@@ -138,13 +138,13 @@ impl Snapshots {
     }
 
     /// Returns the snapshots that a value names, at most one of each replica.
-    fn named_in(&self, successor: Option<&Successor>) -> impl Iterator<Item = Named> {
+    fn named_in(&self, successor: Option<&Successor>) -> impl Iterator<Item = SnapshotId> {
         let headers = successor.into_iter().flat_map(|it| &it.snapshots);
         let named = headers.filter_map(|header| self.named_by(header));
         named.collect::<BTreeMap<_, _>>().into_iter()
     }
 
-    fn named_by(&self, header: &SignedBytes) -> Option<Named> {
+    fn named_by(&self, header: &SignedBytes) -> Option<SnapshotId> {
         let (replica, file) = self.verifier.snapshot::<FileId>(header.clone()).ok()?;
         Some((replica, *file))
     }

@@ -6,7 +6,7 @@ use super::DurableState;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::ids::EntryId;
-use crate::replica::record::Change;
+use crate::replica::record::Mutation;
 
 /// How a replay treats a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,18 +23,18 @@ type Conflict = &'static str;
 impl DurableState {
     /// Returns how a replay treats a change, or an error if the change contradicts the records before it. Obsolete records are
     /// deleted one by one, so any of them may be missing.
-    pub(in crate::replica) fn admits(&self, change: &Change) -> Result<Admitted, Conflict> {
+    pub(in crate::replica) fn admits(&self, change: &Mutation) -> Result<Admitted, Conflict> {
         match change {
-            Change::Entry(content, _) => self.undecided(&content.id).map(|_| Admitted::Fits),
-            Change::FirstVote(take) => {
+            Mutation::Entry(content, _) => self.undecided(&content.id).map(|_| Admitted::Fits),
+            Mutation::FirstVote(take) => {
                 let own = self.undecided(&take.id)?;
                 fits(own.may_first_vote(take.hash()).is_ok())
             }
-            Change::Entered(promise, _) => {
+            Mutation::Entered(promise, _) => {
                 let own = self.undecided(&promise.promise.id)?;
                 fits(promise.promise.ballot > own.promised())
             }
-            Change::PrepareVote(statement) => {
+            Mutation::PrepareVote(statement) => {
                 let Statement { id, ballot, hash } = &**statement;
                 let own = self.undecided(id)?;
                 match own.promised().cmp(ballot) {
@@ -43,7 +43,7 @@ impl DurableState {
                     Ordering::Greater => Err(CONFLICTING_VOTE),
                 }
             }
-            Change::CommitVote(prepared) => {
+            Mutation::CommitVote(prepared) => {
                 let statement = prepared.certificate().statement();
                 match self
                     .undecided(&statement.id)?
@@ -55,11 +55,12 @@ impl DurableState {
                     Ordering::Greater => Err(CONFLICTING_VOTE),
                 }
             }
-            Change::Decided(decided) => self.undecided(decided.id()).map(|_| Admitted::Fits),
-            Change::Expired(id, hash) if !self.holds(id, hash) => Ok(Admitted::Leftover),
-            Change::Expired(..) | Change::Forgot(..) | Change::Settled(..) | Change::Ended(_) => {
-                Ok(Admitted::Fits)
-            }
+            Mutation::Decided(decided) => self.undecided(decided.id()).map(|_| Admitted::Fits),
+            Mutation::Expired(id, hash) if !self.holds(id, hash) => Ok(Admitted::Leftover),
+            Mutation::Expired(..)
+            | Mutation::Forgot(..)
+            | Mutation::Settled(..)
+            | Mutation::Ended(_) => Ok(Admitted::Fits),
         }
     }
 

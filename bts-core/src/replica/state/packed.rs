@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::codec;
 use crate::content::{Attributes, EntryPayload};
 use crate::crypto::batch::PathStep;
-use crate::crypto::sign::{Seal, SignedBytes};
+use crate::crypto::sign::{BatchSignature, SignedBytes};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, IdParts, Seq};
 use crate::replica::ranges::WriterSession;
@@ -91,18 +91,20 @@ impl PackedEntry {
             entry.signer(),
             "an entry is signed by its writer"
         );
-        let SignedBytes { payload, seal, .. } = entry.signed();
+        let SignedBytes {
+            payload, signature, ..
+        } = entry.signed();
         let rest = payload.strip_prefix(encoded_id);
         let layout = Layout {
-            steps: seal.path.len(),
+            steps: signature.path.len(),
             id_left_out: rest.is_some(),
         };
         let rest = rest.unwrap_or(payload);
         let length = 1 + SIGNATURE_BYTES + layout.steps * STEP_BYTES + rest.len();
         let mut bytes = Vec::with_capacity(length);
         bytes.push(layout.byte());
-        bytes.extend(seal.signature);
-        for step in &seal.path {
+        bytes.extend(signature.of_root);
+        for step in &signature.path {
             bytes.push(u8::from(step.left));
             bytes.extend(step.sibling.0);
         }
@@ -160,8 +162,8 @@ impl PackedEntry {
             false => Vec::new(),
         };
         payload.extend(parts.rest);
-        let seal = Seal {
-            signature: *parts.signature,
+        let signature = BatchSignature {
+            of_root: *parts.signature,
             path: parts
                 .path
                 .chunks(STEP_BYTES)
@@ -171,7 +173,7 @@ impl PackedEntry {
         let signed = SignedBytes {
             payload,
             signer: self.session.writer,
-            seal,
+            signature,
         };
         Some((signed, parts.body()?))
     }
@@ -233,11 +235,16 @@ mod tests {
     }
 
     /// Packs and unpacks an entry, and returns the number of stored bytes.
-    fn through(value: EntryPayload, payload: Vec<u8>, seal: Seal, signer: PublicKey) -> usize {
+    fn through(
+        value: EntryPayload,
+        payload: Vec<u8>,
+        signature: BatchSignature,
+        signer: PublicKey,
+    ) -> usize {
         let signed = SignedBytes {
             payload,
             signer,
-            seal,
+            signature,
         };
         let (session, seq) = WriterSession::of(&value.id);
         let leaf = Digest([9; 32]);
@@ -271,9 +278,9 @@ mod tests {
             let payload = codec::encode(&value);
             let one = (Kind::Entry, payload.as_slice());
             for batch in [1, 2, 7] {
-                for seal in signer.seal(&vec![one; batch]) {
-                    let steps = seal.path.len();
-                    let kept = through(value.clone(), payload.clone(), seal, signer.public());
+                for signature in signer.sign_batch(&vec![one; batch]) {
+                    let steps = signature.path.len();
+                    let kept = through(value.clone(), payload.clone(), signature, signer.public());
                     let id = codec::encode(&value.id).len();
                     let expected = 1 + SIGNATURE_BYTES + steps * STEP_BYTES + payload.len() - id;
                     assert_eq!(kept, expected, "the id is left out");
@@ -292,8 +299,8 @@ mod tests {
         payload.splice(0..1, [251, 4, 0]);
         let decoded: EntryPayload = codec::decode_payload(&payload).expect("long, but legal");
         assert_eq!(decoded, value);
-        let seal = signer.seal(&[(Kind::Entry, &payload)]).remove(0);
-        let kept = through(value, payload.clone(), seal, signer.public());
+        let signature = signer.sign_batch(&[(Kind::Entry, &payload)]).remove(0);
+        let kept = through(value, payload.clone(), signature, signer.public());
         assert_eq!(kept, 1 + SIGNATURE_BYTES + payload.len());
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use bts_core::ids::Incarnation;
-use bts_core::peer_logs::Known;
+use bts_core::peer_wals::Known;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

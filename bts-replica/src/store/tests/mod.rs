@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use bts_core::crypto::sign::{Seal, SignedBytes};
+use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Lsn, PublicKey, ReplicaId};
 use bts_core::replica::Record;
@@ -38,8 +38,8 @@ fn record(number: u64, length: usize) -> Record {
     let signed = SignedBytes {
         payload,
         signer: PublicKey([5; 32]),
-        seal: Seal {
-            signature: [6; 64],
+        signature: BatchSignature {
+            of_root: [6; 64],
             path: Vec::new(),
         },
     };

@@ -2,7 +2,7 @@
 //! that, it reports that only its reserve is left.
 
 use bts_core::ids::Incarnation;
-use bts_core::peer_logs::Known;
+use bts_core::peer_wals::Known;
 use bts_core::replica::Room;
 
 use super::sim::{Limits, Sim};

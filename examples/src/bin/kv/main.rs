@@ -86,7 +86,7 @@ async fn kv(arguments: Arguments) -> Result {
     })?;
 
     let client = lab.client().await?;
-    let store = Store::new(client.space("kv")?.with_deadline(timeout));
+    let store = Store::new(client.space("kv")?.with_timeout(timeout));
     let mut menu = Menu::new(store.clone(), probe, lab.embedded.as_mut());
     let done = match arguments.command {
         Some(Command::Put { key, value }) => menu::put(&store, &key, &value).await.map(print),

@@ -32,7 +32,7 @@ pub(crate) async fn deliver(
     // After a timeout, an `out` may still take effect. That is harmless above. Here, the sender's next attempt would
     // deliver a second copy, so this `out` has no deadline.
     let delivered = ("delivered", &id, bytes.len() as u64);
-    space.without_deadline().out(delivered).await?;
+    space.without_timeout().out(delivered).await?;
     Ok(id)
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Message {
 impl Mailbox {
     /// Locks a mailbox and lists its messages. Returns `None` if a session of any server keeps it locked.
     pub(crate) async fn open(space: &Space, user: &str) -> Result<Option<Self>, Error> {
-        let lock = match space.with_deadline(LOCK_WAIT).mutex(user).lock().await {
+        let lock = match space.with_timeout(LOCK_WAIT).mutex(user).lock().await {
             Err(Error::WaitedTooLong { .. }) => return Ok(None),
             locked => locked?,
         };

@@ -23,7 +23,7 @@ pub(crate) async fn serve(space: &Space) -> Result {
 
 /// Sends a request, and prints the reply.
 pub(crate) async fn ask(space: &Space, text: &str) -> Result {
-    let space = space.with_ttl(TIMEOUT).with_deadline(TIMEOUT);
+    let space = space.with_ttl(TIMEOUT).with_timeout(TIMEOUT);
     let id: u64 = rand::random();
     space.out(("request", id, text)).await?;
     match space.take(template!["reply", id, ?String]).await {

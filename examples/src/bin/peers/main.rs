@@ -101,7 +101,7 @@ async fn peers(Arguments { command, target }: Arguments) -> Result {
 async fn play(role: Role, settings: PathBuf) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
     // Without a deadline, operations wait during an outage of the cluster, and continue after it.
-    let space = client.space("peers")?.without_deadline();
+    let space = client.space("peers")?.without_timeout();
     let mut peer = Peer::default();
     let work = async {
         match &role {

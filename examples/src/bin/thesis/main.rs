@@ -138,8 +138,8 @@ async fn measure_own(settings: &Path, files: &Files) -> Result<Scores> {
 }
 
 async fn connect(settings: &Path) -> Result<Client> {
-    let config = Config::load(settings)?.with_deadline(Some(OPERATION_TIMEOUT));
-    Ok(Client::connect(config.with_connect_deadline(OPERATION_TIMEOUT)).await?)
+    let config = Config::load(settings)?.with_timeout(Some(OPERATION_TIMEOUT));
+    Ok(Client::connect(config.with_connect_timeout(OPERATION_TIMEOUT)).await?)
 }
 
 fn demand_right(scores: &Scores) -> Result {

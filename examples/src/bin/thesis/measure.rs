@@ -59,7 +59,7 @@ pub(crate) async fn measure(
     read_deadline: Duration,
 ) -> Result<Scores, Error> {
     let written = all(&files.correct, |tuple| first.out(tuple)).await?;
-    let reader = second.with_deadline(read_deadline);
+    let reader = second.with_timeout(read_deadline);
     let (read, absent) = tokio::try_join!(
         all(&files.correct, |tuple| reader.rdp(exactly(tuple))),
         all(&files.faulty, |tuple| reader.rdp(exactly(tuple))),

@@ -1,7 +1,7 @@
 //! The parts of random messages. Most are known parts that are combined at random. Others are new, and signed by faulty nodes.
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{Certificate, Statement, VoteBatch, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
@@ -9,7 +9,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, Ballot, ContentHash, EntryId, ReplicaId, SpaceName, TakeHash};
 use bts_core::key;
 use bts_core::message::{
-    Candidate, Disclosed, EntryStatus, FetchKey, FetchReply, Proposal, RangeContents, ReadMode,
+    Candidate, Disclosed, EntryStatus, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode,
     ReadRequest, Refused, ReplyBody, Since, TakeRequest,
 };
 use bts_core::tuple::Tuple;
@@ -194,7 +194,7 @@ impl RandomMessages<'_> {
         let other = self.statement(id).filter(|_| self.rng.chance(50));
         let other = other.map(|said| own.vote(VoteKind::Commit, &said));
         Some(VoteBatch {
-            signature: other.map_or(batch.signature, |other| other.seal.signature),
+            signature: other.map_or(batch.signature, |other| other.signature.of_root),
             ..batch
         })
     }
@@ -206,7 +206,7 @@ impl RandomMessages<'_> {
 
     /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another entry are
     /// added, or the statement is replaced.
-    pub(crate) fn certificate(&mut self, id: &EntryId) -> Option<Certificate> {
+    pub(crate) fn certificate(&mut self, id: &EntryId) -> Option<QuorumCertificate> {
         let kind = self.vote_kind();
         let id = &self.related(id);
         let mut certificate = self.collected(kind, id)?;
@@ -226,9 +226,9 @@ impl RandomMessages<'_> {
         Some(certificate)
     }
 
-    fn collected(&mut self, kind: VoteKind, id: &EntryId) -> Option<Certificate> {
+    fn collected(&mut self, kind: VoteKind, id: &EntryId) -> Option<QuorumCertificate> {
         let knowledge = self.adversaries.knowledge();
-        let of_id = |certificate: &&(Certificate, Statement)| certificate.1.id == *id;
+        let of_id = |certificate: &&(QuorumCertificate, Statement)| certificate.1.id == *id;
         let known: Vec<_> = knowledge.certificates.iter().filter(of_id).collect();
         let known = self
             .rng
@@ -257,7 +257,7 @@ impl RandomMessages<'_> {
         forge::certificate(&votes)
     }
 
-    fn maybe_certificate(&mut self, id: &EntryId) -> Option<Certificate> {
+    fn maybe_certificate(&mut self, id: &EntryId) -> Option<QuorumCertificate> {
         let some = self.rng.chance(300);
         some.then(|| self.certificate(id)).flatten()
     }
@@ -379,13 +379,13 @@ impl RandomMessages<'_> {
         })
     }
 
-    pub(super) fn fetch_key(&mut self, id: EntryId) -> FetchKey {
+    pub(super) fn fetch_key(&mut self, id: EntryId) -> FetchTarget {
         let hash = self.hash(&id);
         let take = self.take_hash(&id);
         match (self.rng.below(3), hash, take) {
-            (0, Some(hash), _) => FetchKey::Content(id, hash),
-            (1, _, Some(hash)) => FetchKey::Take(id, hash),
-            _ => FetchKey::Decision(id),
+            (0, Some(hash), _) => FetchTarget::Content(id, hash),
+            (1, _, Some(hash)) => FetchTarget::Take(id, hash),
+            _ => FetchTarget::Decision(id),
         }
     }
 
@@ -437,7 +437,7 @@ impl RandomMessages<'_> {
         match self.kind(7, 9) {
             0 => Refused::Limit(why),
             1 => Refused::Forbidden(why),
-            2 => Refused::IllFormed(why),
+            2 => Refused::Malformed(why),
             3 => Refused::SessionEnded,
             4 => Refused::Starting,
             5 => Refused::NoRoom(why),

@@ -1,11 +1,11 @@
 //! The messages that the faulty replica receives from correct replicas and clients, and its replies.
 
 use bts_core::codec;
-use bts_core::consensus::certificate::{SealedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, Reply, ReplyBody};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, Reply, ReplyBody};
 
 use super::Stage;
 use crate::adversary::forge::votes_of;
@@ -31,7 +31,7 @@ impl Stage {
     }
 
     /// Returns all votes for this statement, including that of the faulty replica.
-    pub fn votes(&mut self, kind: VoteKind, said: &Statement) -> Vec<SealedVote> {
+    pub fn votes(&mut self, kind: VoteKind, said: &Statement) -> Vec<SignedVote> {
         self.listen();
         let configuration = &self.c.world.configuration;
         let heard = self
@@ -43,7 +43,7 @@ impl Stage {
             });
         let own = self.c.forge(FAULTY).vote(kind, said);
         let payload = codec::encode(said);
-        let mut votes: Vec<SealedVote> = Vec::new();
+        let mut votes: Vec<SignedVote> = Vec::new();
         for vote in heard.flatten().chain([own]) {
             let fits = vote.kind == kind && vote.payload == payload;
             if fits && votes.iter().all(|known| known.replica != vote.replica) {
@@ -94,7 +94,7 @@ impl Stage {
                     continue;
                 }
             };
-            if let PeerMessage::Fetch(FetchKey::Take(_, hash)) = &message {
+            if let PeerMessage::Fetch(FetchTarget::Take(_, hash)) = &message {
                 let take = self.takes.iter().find(|take| self.hash(take) == *hash);
                 if let Some(take) = take.cloned() {
                     let reply = PeerMessage::FetchReply(FetchReply::Take(take));

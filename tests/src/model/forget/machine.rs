@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::message::{FetchKey, PeerMessage, ReplyBody};
+use bts_core::message::{FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 
@@ -309,7 +309,7 @@ impl RealReplica {
     /// Returns the replies to a peer that asks for the decision about an entry.
     fn answers(&mut self, entry: Entry) -> Vec<Action> {
         self.sent.clear();
-        let key = FetchKey::Decision(self.messages.id(entry).clone());
+        let key = FetchTarget::Decision(self.messages.id(entry).clone());
         let asker = ReplicaId((u16::from(self.number) + 1) % 3);
         self.feed(Input::Peer(asker, PeerMessage::Fetch(key)));
         let sent = self.take_sent();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bts_core::consensus::ballot::proposer;
-use bts_core::consensus::certificate::{Statement, ValidCertificate, VoteKind};
+use bts_core::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, TakePayload, TakePromise};
 use bts_core::crypto::sign::SignedBytes;
@@ -40,7 +40,7 @@ pub(super) struct Material {
     pub(super) contents: Vec<(ContentHash, SignedBytes)>,
     verifier: Verifier,
     takes: Vec<Verified<TakePayload>>,
-    certificates: RefCell<BTreeMap<(u8, Pick), ValidCertificate>>,
+    certificates: RefCell<BTreeMap<(u8, Pick), ValidQuorumCertificate>>,
     promises: RefCell<BTreeMap<(u16, u8, ReportedVotes), TakePromise>>,
 }
 
@@ -142,7 +142,7 @@ impl Material {
     }
 
     /// Returns the prepared certificate of a Take in a ballot.
-    pub(super) fn prepared(&self, ballot: u8, pick: Pick) -> ValidCertificate {
+    pub(super) fn prepared(&self, ballot: u8, pick: Pick) -> ValidQuorumCertificate {
         let make = || {
             let kind = match ballot {
                 0 => VoteKind::First,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bts_core::client::{self, Client, Handle, Op, Outcome};
-use bts_core::consensus::certificate::{Certificate, VoteKind};
+use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, SpaceName};
@@ -43,7 +43,7 @@ pub(super) struct Messages {
     rival: SignedBytes,
     swapper: ClientRef,
     pub(super) reader: ClientRef,
-    prepared: Certificate,
+    prepared: QuorumCertificate,
     pub(super) decision: Decision,
 }
 

@@ -8,7 +8,7 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId};
-use bts_core::message::{ClientBody, FetchKey, FetchReply, PeerMessage, ReplyBody, TakeRequest};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody, TakeRequest};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::{codec, key};
@@ -279,7 +279,7 @@ pub(super) fn is_of_votes(message: &PeerMessage, ballots: bool) -> bool {
     match message {
         PeerMessage::Votes(_)
         | PeerMessage::Decide(_)
-        | PeerMessage::Fetch(FetchKey::Take(..))
+        | PeerMessage::Fetch(FetchTarget::Take(..))
         | PeerMessage::FetchReply(FetchReply::Take(_)) => true,
         PeerMessage::Promise { .. } | PeerMessage::Propose(_) => ballots,
         _ => false,

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use bts_client::evidence::Proof;
+use bts_client::evidence::VerifiedEvidence;
 use bts_client::text::{escape, show_template};
-use bts_client::{Blocked, Client, Error, PublicKey, ReplicaStatus, Report, SpaceName};
+use bts_client::{Blocked, Client, Error, PublicKey, ReplicaStatus, SpaceName, StatusReport};
 use bts_core::counters;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_link::hex;
@@ -32,7 +32,7 @@ pub(super) struct Overview {
     /// The number of tuples in each space that has any.
     pub(super) spaces: BTreeMap<SpaceName, u64>,
     /// Evidence against replicas. It stays here when the replicas restart and forget it.
-    pub(super) proofs: Vec<Proof>,
+    pub(super) proofs: Vec<VerifiedEvidence>,
 }
 
 /// The recent figures of one replica.
@@ -58,7 +58,11 @@ pub(super) async fn keep_current(client: &Client, published: watch::Sender<Overv
     }
 }
 
-async fn add_proofs(client: &Client, replicas: &[ReplicaStatus], proofs: &mut Vec<Proof>) {
+async fn add_proofs(
+    client: &Client,
+    replicas: &[ReplicaStatus],
+    proofs: &mut Vec<VerifiedEvidence>,
+) {
     let is_new = |key| proofs.iter().all(|proof| proof.key() != key);
     let reports = replicas.iter().filter_map(|it| it.report.as_ref());
     if reports
@@ -75,7 +79,7 @@ fn overview(
     client: &Client,
     replicas: &[ReplicaStatus],
     charts: &mut BTreeMap<PublicKey, Charts>,
-    proofs: &[Proof],
+    proofs: &[VerifiedEvidence],
 ) -> Overview {
     let size = client.cluster().configuration().size();
     let reports: Vec<_> = replicas
@@ -110,7 +114,7 @@ fn overview(
             "count": count,
         })
     };
-    let show_proof = |proof: &Proof| json!({ "text": proof.to_string(), "signatures": proof.signatures().map(|it| hex(&it)) });
+    let show_proof = |proof: &VerifiedEvidence| json!({ "text": proof.to_string(), "signatures": proof.signatures().map(|it| hex(&it)) });
     let show_space = |(name, count): (&SpaceName, _)| json!({ "name": name.as_str(), "label": escape(name.as_str()), "count": count });
     let shown = json!({
         "client": short_name(client, client.public_key()),
@@ -156,8 +160,8 @@ impl Charts {
 }
 
 /// Returns the blocked operations, and how many equal ones each session has.
-fn blocked(size: ClusterSize, reports: &[&Report]) -> BTreeMap<Blocked, u64> {
-    let count = |report: &&Report| {
+fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<Blocked, u64> {
+    let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
         for blocked in &report.blocked {
             *counts.entry(blocked.clone()).or_default() += 1;

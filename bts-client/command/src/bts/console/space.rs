@@ -52,7 +52,7 @@ pub(super) fn contents(
 ) -> impl Stream<Item = Value> {
     let lister = Lister {
         client,
-        space: space.raw().with_deadline(TIMEOUT),
+        space: space.raw().with_timeout(TIMEOUT),
         overview,
         lengths: BTreeSet::new(),
         next_search: Instant::now(),

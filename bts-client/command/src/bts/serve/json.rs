@@ -120,7 +120,7 @@ impl From<Error> for Problem {
             | Error::WriteProtected { .. }
             | Error::Excluded => Kind::Refused,
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Kind::Invalid,
-            Error::Unreadable { .. } | Error::Undecodable { .. } => Kind::Unreadable,
+            Error::WrongType { .. } | Error::Unreadable { .. } => Kind::Unreadable,
             _ => Kind::Failed,
         };
         Self {
@@ -143,7 +143,7 @@ impl From<TaskError> for Problem {
             TaskError::Closed { .. } => Kind::QueueClosed,
             TaskError::ClaimLost { .. } => Kind::ClaimLost,
             TaskError::InvalidId { .. } | TaskError::Unstorable { .. } => Kind::Invalid,
-            TaskError::Unreadable { .. } => Kind::Unreadable,
+            TaskError::WrongType { .. } => Kind::Unreadable,
             _ => Kind::Failed,
         };
         kind.because(error)

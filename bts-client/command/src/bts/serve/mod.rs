@@ -100,7 +100,7 @@ impl Server {
             .map_err(|error| Kind::Invalid.because(error))?;
         let mut space = space.with_size_limit(self.size_limit);
         if let Some(timeout) = timeout {
-            space = space.with_deadline(timeout.0);
+            space = space.with_timeout(timeout.0);
         }
         Ok(ttl.map_or_else(|| space.clone(), |ttl| space.with_ttl(ttl.0)))
     }

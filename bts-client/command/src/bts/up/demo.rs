@@ -66,7 +66,7 @@ pub(crate) async fn work(space: &Space) -> Result<Exit, Failure> {
 impl Producer {
     pub(super) fn start(config: Config) -> Result<Self, Failure> {
         // Without a deadline, each operation waits while too many replicas are stopped, so its effect is always known.
-        let client = Client::start(config.with_deadline(None))?;
+        let client = Client::start(config.with_timeout(None))?;
         let space = client.space(SPACE).expect("the name is valid");
         let (sender, counter) = watch::channel(Tally::default());
         let producing = space.clone();

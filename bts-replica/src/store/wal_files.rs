@@ -23,7 +23,7 @@ struct Held {
 
 /// The records of all files, in the order of their numbers.
 #[derive(Debug, Default)]
-pub(super) struct LogFiles {
+pub(super) struct WalFiles {
     held: Vec<Held>,
     /// The records of the current segment.
     active: LiveRecords,
@@ -56,7 +56,7 @@ impl Held {
     }
 }
 
-impl LogFiles {
+impl WalFiles {
     /// Adds a live record to the current segment. Returns false if `admits` rejects the number.
     pub(super) fn push(&mut self, lsn: u64, length: usize) -> bool {
         self.active.push(lsn, length)

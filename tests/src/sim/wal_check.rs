@@ -1,4 +1,4 @@
-//! The part of a server that detects lost logs (R-1.2, A8). As in the real server, `bts_core::peer_logs` decides which peers a
+//! The part of a server that detects lost logs (R-1.2, A8). As in the real server, `bts_core::peer_wals` decides which peers a
 //! replica accepts, and when the replica takes part. Unlike there, new peers are stored at once. Peers cannot notice that,
 //! because a server replies to a Hello only when it has stored the peer.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::PeerMessage;
-use bts_core::peer_logs::{LogAcceptance, LogLoss, LogState, PeerLogs, Presented};
+use bts_core::peer_wals::{PeerWals, Presented, WalAcceptance, WalLoss, WalState};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::Input;
 
@@ -17,22 +17,22 @@ const POSITIONS_US: u64 = 100_000;
 
 /// The knowledge of a correct replica about the logs of its peers, and their answers about its own log.
 #[derive(Debug)]
-pub(super) struct LogCheck {
+pub(super) struct WalCheck {
     run: u64,
-    peer_logs: PeerLogs,
-    acceptance: LogAcceptance,
+    peer_wals: PeerWals,
+    acceptance: WalAcceptance,
     /// The peers that accepted the replica, and the number at which its stream to each of them continues.
     pub(super) connected: BTreeMap<ReplicaId, u64>,
     positions_noted_us: u64,
 }
 
-impl LogCheck {
+impl WalCheck {
     /// Begins for a replica that starts with this disk.
     pub(super) fn started(size: ClusterSize, disk: &Disk, run: u64) -> Self {
         Self {
             run,
-            peer_logs: PeerLogs::new(disk.peers().clone()),
-            acceptance: LogAcceptance::new(size, disk.is_accepted()),
+            peer_wals: PeerWals::new(disk.peers().clone()),
+            acceptance: WalAcceptance::new(size, disk.is_accepted()),
             connected: BTreeMap::new(),
             positions_noted_us: 0,
         }
@@ -47,12 +47,12 @@ impl LogCheck {
 
     /// Returns whether the replica takes part.
     pub(super) fn takes_part(&self) -> bool {
-        self.acceptance.state() == LogState::Accepted
+        self.acceptance.state() == WalState::Accepted
     }
 
     /// Returns whether the replica knows that its log lost records.
     pub(super) fn is_rejected(&self) -> bool {
-        self.acceptance.state() == LogState::Rejected
+        self.acceptance.state() == WalState::Rejected
     }
 
     /// Returns whether messages may leave the replica.
@@ -63,7 +63,7 @@ impl LogCheck {
     /// Returns the input if the state machine is to receive it.
     pub(super) fn pass(&mut self, input: Input) -> Option<Input> {
         if let Input::Peer(peer, PeerMessage::Applied { durable, .. }) = &input {
-            self.peer_logs.on_position(*peer, *durable);
+            self.peer_wals.on_position(*peer, *durable);
         }
         match input {
             Input::PeerConnected(peer, next) => {
@@ -80,7 +80,7 @@ impl LogCheck {
     /// Forgets how far the logs of the peers were durable.
     pub(super) fn forget_positions(&mut self, disk: &mut Disk) {
         disk.forget_positions();
-        self.peer_logs = PeerLogs::new(disk.peers().clone());
+        self.peer_wals = PeerWals::new(disk.peers().clone());
     }
 
     /// Returns what the replica says about its store in a Hello.
@@ -98,9 +98,9 @@ impl LogCheck {
         peer: ReplicaId,
         presented: Presented,
         disk: &mut Disk,
-    ) -> Result<(), LogLoss> {
-        self.peer_logs.check(peer, presented)?;
-        if let Some(news) = self.peer_logs.take_changes() {
+    ) -> Result<(), WalLoss> {
+        self.peer_wals.check(peer, presented)?;
+        if let Some(news) = self.peer_wals.take_changes() {
             disk.remember(news);
         }
         Ok(())
@@ -112,7 +112,7 @@ impl LogCheck {
             return;
         }
         self.positions_noted_us = now_us;
-        if let Some(news) = self.peer_logs.take_changes() {
+        if let Some(news) = self.peer_wals.take_changes() {
             disk.note(news);
         }
     }
@@ -120,9 +120,9 @@ impl LogCheck {
     /// Handles the answer of a peer about the log of this replica. Returns the new state if it has changed.
     pub(super) fn update_acceptance(
         &mut self,
-        update: impl FnOnce(&mut LogAcceptance),
+        update: impl FnOnce(&mut WalAcceptance),
         disk: &mut Disk,
-    ) -> Option<LogState> {
+    ) -> Option<WalState> {
         let before = self.acceptance.state();
         update(&mut self.acceptance);
         if self.acceptance.must_store() {

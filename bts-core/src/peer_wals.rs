@@ -37,7 +37,7 @@ pub struct Presented {
 
 /// The loss of a peer's log, or of a part of it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum LogLoss {
+pub enum WalLoss {
     #[error(
         "replica {0} has lost records: it uses another write-ahead log than before, and may have lost votes. \
          `bts admin change` gives it a new copy of the data"
@@ -60,7 +60,7 @@ pub enum LogLoss {
 
 /// The last known states of all peers' logs. The caller must store them before the replica accepts a peer.
 #[derive(Debug, Default)]
-pub struct PeerLogs {
+pub struct PeerWals {
     peers: Peers,
     /// The latest `run` of each peer that has connected since this replica started.
     runs: BTreeMap<ReplicaId, u64>,
@@ -68,7 +68,7 @@ pub struct PeerLogs {
     is_changed: bool,
 }
 
-impl PeerLogs {
+impl PeerWals {
     /// Restores what earlier runs of this replica have stored.
     pub fn new(peers: Peers) -> Self {
         Self {
@@ -78,7 +78,7 @@ impl PeerLogs {
     }
 
     /// Checks that a peer still has its whole log, and remembers the length of the log.
-    pub fn check(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), LogLoss> {
+    pub fn check(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
         let Presented {
             incarnation,
             position,
@@ -87,12 +87,12 @@ impl PeerLogs {
         let known = self.peers.get(&peer).copied();
         let is_other = known.is_some_and(|known| known.incarnation != incarnation);
         if is_other {
-            return Err(LogLoss::Whole(peer));
+            return Err(WalLoss::Whole(peer));
         }
         let before = known.map_or(Lsn(0), |known| known.position);
         let is_shorter = position < before && self.runs.get(&peer) != Some(&run);
         if is_shorter {
-            return Err(LogLoss::Part {
+            return Err(WalLoss::Part {
                 peer,
                 now: position,
                 before,
@@ -131,19 +131,19 @@ impl PeerLogs {
 /// Whether the peers accept the log of this replica. The replica takes part in the protocol only if they do. Otherwise it handles
 /// no messages and no timers.
 #[derive(Debug)]
-pub struct LogAcceptance {
+pub struct WalAcceptance {
     size: ClusterSize,
     /// The peers that have accepted or rejected the log since the replica started.
     accepted_by: ReplicaSet,
     rejected_by: ReplicaSet,
     /// Whether the log says that enough peers have accepted it, in this run or an earlier one.
     is_stored: bool,
-    state: LogState,
+    state: WalState,
 }
 
 /// The conclusion from the answers of the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LogState {
+pub enum WalState {
     /// Too few peers have answered since the replica started.
     Pending,
     /// `n-f` replicas accept the log, including this one. If the log had lost something, enough correct peers would reject it.
@@ -152,7 +152,7 @@ pub enum LogState {
     Rejected,
 }
 
-impl LogState {
+impl WalState {
     /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events,
     /// so it gives no vote that contradicts a lost one.
     pub fn admits(self, input: &Input) -> bool {
@@ -174,7 +174,7 @@ impl LogState {
     }
 }
 
-impl LogAcceptance {
+impl WalAcceptance {
     /// Begins without any answer. `is_stored` says whether the log was accepted in an earlier run.
     pub fn new(size: ClusterSize, is_stored: bool) -> Self {
         let mut new = Self {
@@ -182,7 +182,7 @@ impl LogAcceptance {
             accepted_by: ReplicaSet::default(),
             rejected_by: ReplicaSet::default(),
             is_stored,
-            state: LogState::Pending,
+            state: WalState::Pending,
         };
         // A replica without peers needs no answers.
         new.update();
@@ -190,7 +190,7 @@ impl LogAcceptance {
     }
 
     /// Returns the conclusion so far.
-    pub fn state(&self) -> LogState {
+    pub fn state(&self) -> WalState {
         self.state
     }
 
@@ -210,22 +210,22 @@ impl LogAcceptance {
 
     /// Returns whether the caller must store that enough peers have accepted the log, and then call [`Self::on_stored`].
     pub fn must_store(&self) -> bool {
-        self.state == LogState::Pending && !self.is_stored && self.has_quorum()
+        self.state == WalState::Pending && !self.is_stored && self.has_quorum()
     }
 
     /// Notes that the log durably says that enough peers have accepted it.
     pub fn on_stored(&mut self) {
         self.is_stored = true;
-        if self.state == LogState::Pending {
-            self.state = LogState::Accepted;
+        if self.state == WalState::Pending {
+            self.state = WalState::Accepted;
         }
     }
 
     fn update(&mut self) {
         if self.rejected_by.len() >= self.size.weak_quorum() {
-            self.state = LogState::Rejected;
-        } else if self.state == LogState::Pending && self.is_stored && self.has_quorum() {
-            self.state = LogState::Accepted;
+            self.state = WalState::Rejected;
+        } else if self.state == WalState::Pending && self.is_stored && self.has_quorum() {
+            self.state = WalState::Accepted;
         }
     }
 
@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn peer_logs_a8_shorter_log_is_rejected_but_not_a_late_hello() {
-        let mut logs = PeerLogs::default();
+        let mut logs = PeerWals::default();
         assert_eq!(logs.check(PEER, presented(7, 10, 1)), Ok(()));
         assert_eq!(
             logs.take_changes().expect("it is new")[&PEER].position,
@@ -264,9 +264,9 @@ mod tests {
         );
         assert_eq!(logs.take_changes(), None);
         let other = logs.check(PEER, presented(8, 40, 1));
-        assert_eq!(other, Err(LogLoss::Whole(PEER)));
+        assert_eq!(other, Err(WalLoss::Whole(PEER)));
         let (peer, now, before) = (PEER, Lsn(20), Lsn(30));
-        let rolled_back = Err(LogLoss::Part { peer, now, before });
+        let rolled_back = Err(WalLoss::Part { peer, now, before });
         assert_eq!(logs.check(PEER, presented(7, 20, 2)), rolled_back);
         assert_eq!(
             logs.check(PEER, presented(7, 20, 2)),
@@ -298,46 +298,46 @@ mod tests {
             // that lost its log counts as faulty too.
             let faulty = f.saturating_sub(1);
             let remember = n - 1 - f - faulty;
-            let mut acceptance = LogAcceptance::new(size, true);
+            let mut acceptance = WalAcceptance::new(size, true);
             let peers = (1..).map(ReplicaId);
             peers
                 .take(n - 1 - remember)
                 .for_each(|peer| acceptance.on_accepted(peer));
             if f > 0 {
-                assert_eq!(acceptance.state(), LogState::Pending, "n = {n}");
+                assert_eq!(acceptance.state(), WalState::Pending, "n = {n}");
             }
-            let mut acceptance = LogAcceptance::new(size, true);
+            let mut acceptance = WalAcceptance::new(size, true);
             let faulty = (1..).map(ReplicaId).take(f);
             faulty.for_each(|peer| acceptance.on_rejected(peer));
-            assert_eq!(acceptance.state(), LogState::Pending, "n = {n}");
+            assert_eq!(acceptance.state(), WalState::Pending, "n = {n}");
         }
     }
 
     #[test]
     fn peer_logs_acceptance_is_stored_before_a_new_log_is_used() {
         let size = ClusterSize::new(4, 1).expect("a legal size");
-        let accept = |acceptance: &mut LogAcceptance| {
+        let accept = |acceptance: &mut WalAcceptance| {
             acceptance.on_accepted(ReplicaId(1));
-            assert_eq!(acceptance.state(), LogState::Pending);
+            assert_eq!(acceptance.state(), WalState::Pending);
             assert!(!acceptance.must_store());
             acceptance.on_accepted(ReplicaId(2));
         };
-        let mut new = LogAcceptance::new(size, false);
+        let mut new = WalAcceptance::new(size, false);
         accept(&mut new);
-        assert_eq!(new.state(), LogState::Pending);
+        assert_eq!(new.state(), WalState::Pending);
         assert!(new.must_store());
         new.on_stored();
-        assert_eq!(new.state(), LogState::Accepted);
-        let mut old = LogAcceptance::new(size, true);
+        assert_eq!(new.state(), WalState::Accepted);
+        let mut old = WalAcceptance::new(size, true);
         accept(&mut old);
-        assert_eq!(old.state(), LogState::Accepted);
+        assert_eq!(old.state(), WalState::Accepted);
         assert!(!old.must_store());
         old.on_rejected(ReplicaId(1));
         old.on_rejected(ReplicaId(2));
-        assert_eq!(old.state(), LogState::Rejected);
+        assert_eq!(old.state(), WalState::Rejected);
         old.on_accepted(ReplicaId(1));
         old.on_accepted(ReplicaId(2));
         old.on_stored();
-        assert_eq!(old.state(), LogState::Rejected, "this is final");
+        assert_eq!(old.state(), WalState::Rejected, "this is final");
     }
 }
