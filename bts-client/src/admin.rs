@@ -37,7 +37,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub use bts_core::reconfiguration::ConfigurationChange;
 
 use crate::config::{Config, OPERATION_TIMEOUT};
-use crate::connection::printable;
+use crate::driver::connection::printable;
 
 /// Pause between two requests to a replica.
 const POLL_PAUSE: Duration = Duration::from_millis(50);

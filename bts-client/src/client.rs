@@ -16,13 +16,13 @@ use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::call::{Call, Command, Commands, Ended, WatchEvents};
 use crate::config::{Config, Timeout};
-use crate::connection::printable;
 use crate::driver::Driver;
+use crate::driver::call::{Call, Command, Commands, Ended, WatchEvents};
+use crate::driver::connection::printable;
+use crate::driver::process::Process;
+use crate::driver::replicas::ConnectionTable;
 use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
-use crate::process::Process;
-use crate::replicas::ConnectionTable;
 
 /// How long the client waits before it first repeats an unanswered request.
 const RESEND: Span = Span::from_millis(250);
@@ -90,10 +90,10 @@ impl Client {
     /// Fails after the connect timeout of the settings, which is 10 seconds by default. Fails earlier if so many replicas refuse
     /// the client that no quorum is left. The error contains the reason for each replica.
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
-        let deadline = config.connect_timeout;
+        let timeout = config.connect_timeout;
         let client = Self::start(config)?;
         let (sender, mut welcomed) = oneshot::channel();
-        client.shared.send(Command::Ready(deadline, sender));
+        client.shared.send(Command::Ready(timeout, sender));
         match client.shared.commands.answer(&mut welcomed).await? {
             Some(Ok(())) => Ok(client),
             Some(Err(error)) => Err(error),
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their deadlines.
+    /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
     /// Use this to examine a cluster that may be broken.
     pub fn start(config: Config) -> Result<Self, ConnectError> {
         // Otherwise processes that were forked from the same parent could choose the same session.
@@ -157,7 +157,7 @@ impl Client {
         Ok((Self { shared }, driving))
     }
 
-    /// Returns the settings.
+    /// Returns the settings with which the client was started.
     pub fn config(&self) -> &Config {
         &self.shared.config
     }
@@ -234,10 +234,9 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::ClosedDuringOperation`], and new
     /// ones fail.
     ///
-    /// Returns when the background work is done, after at most about 8 seconds, or a minute more if large or
-    /// sealed tuples or those of `take_up_to` must go back. The client releases dropped leases, and puts back
-    /// tuples that cancelled takes have won. The client also ends its session and those of crashed processes with the same client
-    /// key, so that the replicas can delete their state.
+    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. It then ends its session, and those
+    /// of crashed processes with the same client key, so that the replicas can delete their state. This takes at most about 8
+    /// seconds. Putting tuples back can add a minute.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
         let undelivered = self.shared.undelivered.clone();
@@ -261,6 +260,11 @@ impl Client {
 impl Shared {
     pub(crate) fn public_key(&self) -> PublicKey {
         PublicKey(self.config.identity().key)
+    }
+
+    /// Returns the name in the client's certificate.
+    pub(crate) fn name(&self) -> &str {
+        &self.config.identity().name
     }
 
     pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {
@@ -293,36 +297,46 @@ impl Shared {
         }
     }
 
-    /// Returns the error of an operation that did not succeed.
-    pub(crate) fn error_of(&self, ended: Ended) -> Error {
-        match ended {
+    /// Returns the outcome of an operation that has succeeded, or else its error.
+    pub(crate) fn result_of(&self, ended: Ended) -> Result<Outcome, Error> {
+        Err(match ended {
             Ended::Expired {
                 after,
                 effect,
                 answered,
-            } => {
-                let replicas = answered.keys().copied().collect();
-                let mut answers = self.connections.answers(replicas);
-                for (replica, refused) in answered {
-                    if let Some(refused) = refused {
-                        let reason = printable(&refused.to_string());
-                        let replicas = answers.refused.entry(reason).or_default();
-                        replicas.push(replica);
-                    }
-                }
-                if answers.answered.len() < answers.needed {
-                    return Error::NoQuorum { answers, effect };
-                }
-                Error::Timeout {
-                    after,
-                    answers,
-                    effect,
-                }
-            }
+            } => self.timeout_error(after, effect, answered),
             Ended::Closed(Effect::None) => Error::Closed,
             Ended::Closed(effect) => Error::ClosedDuringOperation(effect),
             Ended::Forked(forked) => forked.into(),
-            Ended::Outcome(outcome) => error_of_outcome(outcome),
+            Ended::Outcome(Outcome::Refused(refused)) => refusal_error(&refused),
+            Ended::Outcome(Outcome::Malformed(reason)) => Error::Malformed(reason),
+            Ended::Outcome(Outcome::Cancelled) => Error::ClosedDuringOperation(Effect::None),
+            Ended::Outcome(Outcome::Unknown) => Error::ClosedDuringOperation(Effect::Possible),
+            Ended::Outcome(success) => return Ok(success),
+        })
+    }
+
+    /// Returns the error of an operation that took too long. `answered` has the replicas that answered, with their refusals.
+    pub(crate) fn timeout_error(
+        &self,
+        after: Duration,
+        effect: Effect,
+        answered: BTreeMap<ReplicaId, Option<Refused>>,
+    ) -> Error {
+        let mut answers = self.connections.answers(answered.keys().copied().collect());
+        for (replica, refused) in answered {
+            if let Some(refused) = refused {
+                let reason = printable(&refused.to_string());
+                answers.refused.entry(reason).or_default().push(replica);
+            }
+        }
+        if answers.answered.len() < answers.needed {
+            return Error::NoQuorum { answers, effect };
+        }
+        Error::Timeout {
+            after,
+            answers,
+            effect,
         }
     }
 
@@ -332,21 +346,14 @@ impl Shared {
     }
 }
 
-fn error_of_outcome(outcome: Outcome) -> Error {
-    match outcome {
-        Outcome::Refused(Refused::SessionEnded) => Error::SessionEnded,
-        Outcome::Refused(Refused::Excluded) => Error::Excluded,
-        Outcome::Refused(refused @ (Refused::Malformed(_) | Refused::Forged(_))) => {
-            Error::Malformed(printable(&refused.to_string()))
-        }
-        // Other refusals are temporary, so they never end an operation.
-        Outcome::Refused(refused) => Error::Refused {
-            reason: printable(&refused.to_string()),
-        },
-        Outcome::Malformed(reason) => Error::Malformed(reason),
-        Outcome::Cancelled => Error::ClosedDuringOperation(Effect::None),
-        Outcome::Unknown => Error::ClosedDuringOperation(Effect::Possible),
-        other => unreachable!("{other:?} is not an outcome of this operation"),
+/// Returns the error for a permanent refusal. Temporary ones never end an operation.
+fn refusal_error(refused: &Refused) -> Error {
+    let reason = printable(&refused.to_string());
+    match refused {
+        Refused::SessionEnded => Error::SessionEnded,
+        Refused::Excluded => Error::Excluded,
+        Refused::Malformed(_) | Refused::Forged(_) => Error::Malformed(reason),
+        _ => Error::Refused { reason },
     }
 }
 

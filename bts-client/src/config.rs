@@ -107,21 +107,21 @@ impl Config {
         Ok(config)
     }
 
-    /// Sets a deadline for every operation, as [`Space::with_timeout`] does. `None` removes all deadlines, as
+    /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes all timeouts, as
     /// [`Space::without_timeout`] does.
     ///
     /// [`Space::with_timeout`]: crate::Space::with_timeout
     /// [`Space::without_timeout`]: crate::Space::without_timeout
     #[must_use]
-    pub fn with_timeout(mut self, deadline: Option<Duration>) -> Self {
-        self.timeout = deadline.map_or(Timeout::Never, Timeout::Total);
+    pub fn with_timeout(mut self, timeout: Option<Duration>) -> Self {
+        self.timeout = timeout.map_or(Timeout::Never, Timeout::Total);
         self
     }
 
     /// Sets how long [`Client::connect`](crate::Client::connect) may take.
     #[must_use]
-    pub fn with_connect_timeout(mut self, deadline: Duration) -> Self {
-        self.connect_timeout = deadline;
+    pub fn with_connect_timeout(mut self, timeout: Duration) -> Self {
+        self.connect_timeout = timeout;
         self
     }
 

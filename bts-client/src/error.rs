@@ -99,7 +99,7 @@ pub enum Error {
     /// Only other clients may change the current value of the key. The operation had no effect.
     #[error("only other clients may change {name}: wait until the value is deleted or expires")]
     WriteProtected { name: String },
-    /// The deadline passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
+    /// The timeout passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
     #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
     WaitedTooLong { name: String, after: Duration },
     /// Other clients won all attempts to write the key or log. The operation had no effect.
@@ -190,7 +190,7 @@ pub struct Forked {
 pub enum Effect {
     /// The operation had no effect, and will have none.
     None,
-    /// An `out` or a swap may still take effect. A take may still win a tuple, which the client then writes again.
+    /// An `out` or a swap may still take effect. A take may still win a tuple, which the client then puts back.
     Possible,
 }
 

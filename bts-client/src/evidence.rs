@@ -26,7 +26,6 @@ use bts_core::ids::PublicKey;
 pub use bts_link::cluster::Cluster;
 use data_encoding::HEXLOWER;
 
-use crate::call::Ended;
 use crate::client::Client;
 use crate::error::{Effect, Error};
 
@@ -80,12 +79,9 @@ impl Client {
             .filter_map(|it| it.report);
         let (reports, cluster): (Vec<_>, _) = (reports.collect(), self.cluster());
         if reports.is_empty() {
-            let (effect, answered) = (Effect::None, BTreeMap::new());
-            return Err(self.shared.error_of(Ended::Expired {
-                after: within,
-                effect,
-                answered,
-            }));
+            return Err(self
+                .shared
+                .timeout_error(within, Effect::None, BTreeMap::new()));
         }
         let all = reports.into_iter().flat_map(|report| report.evidence);
         let valid = all.filter_map(|evidence| VerifiedEvidence::verify(evidence, &cluster, 0).ok());

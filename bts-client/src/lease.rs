@@ -10,14 +10,13 @@ use bts_core::expiry::CLOCK_SKEW_MAX;
 use bts_core::ids::{ContentHash, EntryId};
 use bts_core::key;
 use bts_core::tuple::Tuple;
-use serde::Serialize;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use crate::clock::uptime;
+use crate::config::Timeout;
+use crate::driver::clock::uptime;
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::Space;
-use crate::tuple::to_tuple;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
@@ -29,7 +28,7 @@ const CLOCK_CHECK: Duration = Duration::from_millis(500);
 /// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another certificate
 /// can remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
 ///
-/// [`Space::with_lease_ttl`] changes the TTL. Dropping a lease releases it in the background, and
+/// [`Space::with_lease_ttl`](crate::Space::with_lease_ttl) changes the TTL. Dropping a lease releases it in the background, and
 /// [`Client::close`](crate::Client::close) waits for that.
 #[derive(Debug)]
 #[must_use = "dropping a lease releases it"]
@@ -92,19 +91,37 @@ impl Lease {
         }
     }
 
+    /// Writes a tuple that this client holds. Also returns its id.
+    pub(crate) async fn write(entries: &Entries, tuple: Tuple) -> Result<(EntryId, Self), Error> {
+        let ((entries, ttl), sent_at) = (for_leases(entries), uptime());
+        let (id, hash) = entries.write(entries.options.apply(tuple.clone())).await?;
+        let closing = entries.shared.closing.subscribe();
+        let held = Held {
+            entries,
+            ttl,
+            id: id.clone(),
+            hash,
+            tuple,
+            sent_at,
+            closing,
+        };
+        let lease = held.into_lease().await?.ok_or(Error::LeaseLost)?;
+        Ok((id, lease.without_token()))
+    }
+
     /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
     pub(crate) async fn acquire(
-        space: &Space,
+        entries: &Entries,
         id: EntryId,
         hash: ContentHash,
         tuple: Tuple,
     ) -> Result<Option<Self>, Error> {
-        let (holder, ttl) = for_leases(space);
+        let (holder, ttl) = for_leases(entries);
         // If the caller drops the future, the task drops the lease that it may still win.
-        let closing = space.shared.closing.subscribe();
-        let acquiring = space.shared.spawn(async move {
+        let closing = entries.shared.closing.subscribe();
+        let acquiring = entries.shared.spawn(async move {
             let mut held = Held {
-                space: holder,
+                entries: holder,
                 ttl,
                 id,
                 hash,
@@ -112,7 +129,7 @@ impl Lease {
                 sent_at: uptime(),
                 closing,
             };
-            let has_won = held.write_next(&held.space.clone()).await?;
+            let has_won = held.write_next(&held.entries.clone()).await?;
             match has_won {
                 true => held.into_lease().await,
                 false => Ok(None),
@@ -122,57 +139,18 @@ impl Lease {
     }
 }
 
-impl Space {
-    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`] and [`Lease::TTL_MAX`].
-    #[must_use]
-    pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
-        Self {
-            lease_ttl: Some(ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX)),
-            ..self.clone()
-        }
-    }
-
-    /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
-    /// Watches see each renewal as a swap.
-    pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
-        let tuple = to_tuple(&tuple)?;
-        if !self.encoding.leaves_unchanged(&tuple) {
-            return Err(Error::Malformed(
-                "a held tuple cannot have large values: keep it below 64 KiB".into(),
-            ));
-        }
-        Ok(self.hold_entry(tuple).await?.1)
-    }
-
-    /// Writes a tuple like [`hold`](Self::hold). Also returns its id.
-    pub(crate) async fn hold_entry(&self, tuple: Tuple) -> Result<(EntryId, Lease), Error> {
-        let ((space, ttl), sent_at) = (for_leases(self), uptime());
-        let (id, hash) = space.write(space.options.apply(tuple.clone())).await?;
-        let held = Held {
-            space,
-            ttl,
-            id: id.clone(),
-            hash,
-            tuple,
-            sent_at,
-            closing: self.shared.closing.subscribe(),
-        };
-        let lease = held.into_lease().await?.ok_or(Error::LeaseLost)?;
-        Ok((id, lease.without_token()))
-    }
-}
-
 /// Returns a handle for writing leases, and their TTL. Only this client may take the entries that the handle writes.
-fn for_leases(space: &Space) -> (Space, Duration) {
-    let ttl = space.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
-    let mut space = space.with_ttl(ttl);
-    space.options.access.take = Some(vec![space.shared.public_key()]);
-    (space, ttl)
+fn for_leases(entries: &Entries) -> (Entries, Duration) {
+    let ttl = entries.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
+    let mut entries = entries.clone();
+    entries.options.ttl = Some(ttl);
+    entries.options.access.take = Some(vec![entries.shared.public_key()]);
+    (entries, ttl)
 }
 
 /// The latest version of an entry that this client holds.
 struct Held {
-    space: Space,
+    entries: Entries,
     ttl: Duration,
     id: EntryId,
     hash: ContentHash,
@@ -187,7 +165,7 @@ impl Held {
     /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
     async fn into_lease(mut self) -> Result<Option<Lease>, Error> {
         let token = Some(self.id.version());
-        if self.until_renewal().is_zero() && !self.write_next(&self.space.clone()).await? {
+        if self.until_renewal().is_zero() && !self.write_next(&self.entries.clone()).await? {
             return Ok(None);
         }
         if uptime() >= self.held_until() {
@@ -197,7 +175,7 @@ impl Held {
         let (sender, held_until) = watch::channel(self.held_until());
         let (release, released) = oneshot::channel();
         let renewing = self
-            .space
+            .entries
             .clone()
             .shared
             .spawn(self.keep(sender, released))?;
@@ -231,7 +209,9 @@ impl Held {
                 .held_until()
                 .checked_sub(uptime())
                 .ok_or(Error::LeaseLost)?;
-            let renewed = self.write_next(&self.space.with_timeout(left)).await;
+            let renewed = self
+                .write_next(&self.entries.with_timeout(Timeout::Total(left)))
+                .await;
             if !matches!(renewed, Ok(true)) {
                 // The holder must learn of the loss first, because logging may block.
                 drop(held_until);
@@ -244,15 +224,15 @@ impl Held {
             held_until.send_replace(self.held_until());
         };
         let last = last.or_else(|| key::tombstone(&self.id, &self.tuple).map(Into::into));
-        let space = self.space.with_timeout(self.ttl);
-        let released = space.compare_and_swap(&self.id, self.hash, last).await?;
+        let entries = self.entries.with_timeout(Timeout::Total(self.ttl));
+        let released = entries.compare_and_swap(&self.id, self.hash, last).await?;
         released.map(drop).ok_or(Error::LeaseLost)
     }
 
-    /// Writes the next version, with the deadline of `space`. Returns false if the current version was replaced or removed.
-    async fn write_next(&mut self, space: &Space) -> Result<bool, Error> {
-        let (sent_at, next) = (uptime(), space.options.apply(self.tuple.clone()));
-        let Some(hash) = space
+    /// Writes the next version, with the timeout of `entries`. Returns false if the current version was replaced or removed.
+    async fn write_next(&mut self, entries: &Entries) -> Result<bool, Error> {
+        let (sent_at, next) = (uptime(), entries.options.apply(self.tuple.clone()));
+        let Some(hash) = entries
             .compare_and_swap(&self.id, self.hash, Some(next))
             .await?
         else {

@@ -25,40 +25,29 @@
 //! - [`Error`] names the replicas that did not answer, and says whether the operation may still take effect.
 //! - [`text`] parses and prints tuples, as the command `bts` does.
 //! - [`admin`] changes the replicas, clients and rights of a cluster. [`backup`] saves and restores its data.
-//! - [`history`] reads and writes histories of operations, for programs that check them.
 //!
 //! `docs/guide/` in the repository is a programming guide with more examples.
+
+// The modules form layers. Each uses only those before it:
+// `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`, `backup`.
 
 #![warn(missing_docs)]
 
 mod access;
 pub mod admin;
 pub mod backup;
-mod batch;
-mod call;
-mod cipher;
 mod client;
-mod clock;
 mod config;
-mod connection;
-mod convert;
 mod driver;
-mod encoding;
+mod entries;
 mod error;
 pub mod evidence;
-pub mod history;
-mod keyring;
 pub mod keys;
 mod large;
 mod lease;
-mod network;
-mod process;
-mod reference;
-mod replicas;
 pub mod seal;
 mod space;
 mod stream;
-mod take;
 pub mod tasks;
 pub mod template;
 pub mod text;
@@ -74,8 +63,8 @@ pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};
 pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};
 pub use lease::Lease;
-pub use space::{Mode, Plain, SIZE_LIMIT, Sealed, Space};
+pub use space::{Event, Mode, Plain, SIZE_LIMIT, Sealed, Space};
 pub use stream::ResultStream;
 pub use template::{Authored, Query, Template, TypedTemplate};
 pub use tuple::{Field, Tuple, from_tuple, to_tuple};
-pub use watch::{Event, WatchOptions};
+pub use watch::WatchOptions;

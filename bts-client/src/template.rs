@@ -39,7 +39,7 @@ pub trait Query {
     /// The type of the matches.
     type Found;
 
-    /// Returns the template.
+    /// Returns the template that replicas match tuples against.
     fn template(&self) -> Template;
 
     /// Converts a matching tuple to this type.
@@ -55,6 +55,20 @@ pub trait Query {
     /// space.out(("vote", "yes")).await?;
     /// let Authored { author, value } = space.rd(template!["vote", ?String].with_author()).await?;
     /// println!("{author} votes {}", value.1);
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// ```
+    /// use bts_client::{Query, template};
+    /// use std::collections::HashSet;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// space.out_all([("approve", 7), ("approve", 7)]).await?;
+    /// // Counts clients instead of tuples, so that nobody approves twice.
+    /// let approvals = space.rd_all(template!["approve", 7].with_author()).await?;
+    /// let voters: HashSet<_> = approvals.iter().map(|it| it.author).collect();
+    /// assert_eq!(voters.len(), 1);
     /// # Ok(()) }
     /// ```
     fn with_author(self) -> WithAuthor<Self>
@@ -322,7 +336,7 @@ pub trait Places {
     /// The type of the matches.
     type Found: DeserializeOwned;
 
-    /// Returns the template.
+    /// Returns the patterns of all fields as one template.
     fn template(self) -> Template;
 }
 

@@ -1,97 +1,28 @@
-//! Watches: streams of the tuples that clients write and take.
+//! The caller's side of a watch of entries.
+
+use std::sync::Arc;
 
 use bts_core::client::{Op, WatchEvent};
-use bts_core::ids::SpaceName;
 use bts_core::message::TupleChange;
 use bts_core::template::Template;
-use futures_util::stream;
 use tokio::sync::mpsc;
 
-use crate::call::Call;
-use crate::convert::read_tuple;
+use crate::client::Shared;
+use crate::driver::call::Call;
+use crate::entries::{Entries, unexpected};
 use crate::error::Error;
-use crate::space::{Mode, Space};
-use crate::stream::ResultStream;
-use crate::template::Query;
 
 /// The caller acknowledges events to the driver in batches of this size. A watch pauses if too many events are unacknowledged, so
 /// the size must be below that limit.
 const ACKNOWLEDGED_AT_ONCE: usize = 64;
 
-/// An event of [`Space::watch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event<T> {
-    /// A client wrote this tuple, by `out` or by a swap.
-    Written(T),
-    /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
-    Taken(T),
-    /// The watch may have left out events, for example because it fell too far behind. The watch continues.
-    Missed,
-}
-
 /// The events that a watch reports besides new tuples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// First report the tuples that already exist, as [`Event::Written`].
+    /// First report the tuples that already exist, as [`Event::Written`](crate::Event::Written).
     pub existing: bool,
-    /// Also report [`Event::Taken`].
+    /// Also report [`Event::Taken`](crate::Event::Taken).
     pub taken: bool,
-}
-
-impl<M: Mode> Space<M> {
-    /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
-    ///
-    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
-    /// out, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
-    /// stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the exact guarantees.
-    pub async fn watch<Q: Query + 'static>(
-        &self,
-        query: Q,
-    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
-        self.watch_with(query, WatchOptions::default()).await
-    }
-
-    /// Returns a stream like [`watch`](Self::watch) that also reports existing or taken tuples.
-    pub async fn watch_with<Q: Query + 'static>(
-        &self,
-        query: Q,
-        options: WatchOptions,
-    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
-        let (space, template) = (self.clone(), query.template());
-        let stored = self.encode_template(&template)?;
-        let watch = Watch::start(&self.raw(), self.name.clone(), stored, options).await?;
-        let state = (watch, space, template);
-        Ok(ResultStream::new(stream::unfold(
-            state,
-            |mut state| async {
-                let event = state.1.next_event::<Q>(&mut state.0, &state.2).await;
-                Some((event, state))
-            },
-        )))
-    }
-
-    async fn next_event<Q: Query>(
-        &self,
-        watch: &mut Watch,
-        template: &Template,
-    ) -> Result<Event<Q::Found>, Error> {
-        let Observed::Change(change) = watch.next().await? else {
-            return Ok(Event::Missed);
-        };
-        // The pieces of a large tuple are gone if the program reads the event late.
-        let Some(tuple) = self
-            .decode_tuple(change.tuple, change.author, template)
-            .await?
-        else {
-            return Ok(Event::Missed);
-        };
-        let event = if change.is_taken {
-            Event::Taken
-        } else {
-            Event::Written
-        };
-        read_tuple::<Q>(&tuple, change.author).map(event)
-    }
 }
 
 /// An event of a [`Watch`].
@@ -101,35 +32,33 @@ pub(crate) enum Observed {
     Missed,
 }
 
-/// The caller's side of a watch that has started.
+/// A watch that has started.
 #[derive(Debug)]
 pub(crate) struct Watch {
-    space: Space,
+    shared: Arc<Shared>,
     call: Call,
     events: mpsc::UnboundedReceiver<WatchEvent>,
     unacknowledged: usize,
 }
 
 impl Watch {
-    /// Starts a watch of the space `name`, with the client and the deadline of `space`.
     pub(crate) async fn start(
-        space: &Space,
-        name: SpaceName,
+        entries: &Entries,
         template: Template,
         options: WatchOptions,
     ) -> Result<Self, Error> {
         let op = Op::Watch {
-            space: name,
+            space: entries.name.clone(),
             template,
             with_existing: options.existing,
             with_taken: options.taken,
         };
         let (sender, events) = mpsc::unbounded_channel();
-        let call = space
+        let call = entries
             .shared
-            .call_with_events(op, space.timeout, Some(sender));
+            .call_with_events(op, entries.timeout, Some(sender));
         let mut watch = Self {
-            space: space.clone(),
+            shared: Arc::clone(&entries.shared),
             call,
             events,
             unacknowledged: 0,
@@ -157,7 +86,7 @@ impl Watch {
         let event = tokio::select! {
             biased;
             Some(event) = self.events.recv() => event,
-            ended = self.call.wait() => return Err(self.space.error(ended)),
+            ended = self.call.wait() => unexpected(&self.shared.result_of(ended)?),
         };
         self.unacknowledged += 1;
         if self.unacknowledged == ACKNOWLEDGED_AT_ONCE {

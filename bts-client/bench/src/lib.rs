@@ -8,6 +8,7 @@ mod environment;
 mod error;
 mod floors;
 mod histogram;
+pub mod history;
 mod load;
 mod machine;
 mod measure;

@@ -10,9 +10,7 @@ use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
-use bts_client::history::{
-    Argument, Entry, HistoryLine, Op, OperationLine, Outcome, PossibleEffect,
-};
+use crate::history::{Argument, Entry, HistoryLine, Op, OperationLine, Outcome, PossibleEffect};
 use bts_client::{EntryId, PublicKey, SpaceName, Tuple};
 use bts_core::ids::{Seq, Session};
 

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use bts_client::history::{Argument, Op};
+use crate::history::{Argument, Op};
 use bts_client::{Config, Error, Space, Template, Tuple};
 use tokio::sync::Notify;
 

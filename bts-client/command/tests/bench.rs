@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use bts_client::history::{HistoryLine, Op};
+use bts_bench::history::{HistoryLine, Op};
 use serde_json::Value;
 
 fn bench(arguments: &[&str]) -> Output {

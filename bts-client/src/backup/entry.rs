@@ -8,8 +8,8 @@ use bts_core::key;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::large::reference::bytes_of;
 use crate::lease::Lease;
-use crate::reference::bytes_of;
 use crate::tasks::{backup as tasks, now_ms};
 use crate::tuple::{Field, Tuple};
 

@@ -18,7 +18,7 @@ use tempfile::NamedTempFile;
 
 use super::entry::{Entry, without_bytes};
 use super::outcome::BackupError;
-use crate::reference::bytes_of;
+use crate::large::reference::bytes_of;
 use crate::tuple::Field;
 
 /// The first line. Its number changes with the format.

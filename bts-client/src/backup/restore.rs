@@ -16,12 +16,13 @@ use futures_util::TryStreamExt;
 use super::entry::{Entry, Fingerprint};
 use super::file::{Header, Reader};
 use super::outcome::{BackupError, Summary, name_for_users};
-use super::scan::{Scanned, raw_space, scan};
+use super::scan::{Scanned, scan};
 use super::sealed::{OldKey, SealedTuples, is_record, is_sealed_flag, looks_sealed};
 use super::write::{Target, Writes, cancel_earlier_writes};
 use crate::client::Client;
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::{Sealed, Space};
+use crate::space::{SIZE_LIMIT, Sealed, Space};
 use crate::tuple::{Field, Tuple};
 
 /// The space of the markers. Backups leave it out, like all spaces with this suffix.
@@ -168,7 +169,7 @@ impl Restore<'_> {
                 Ok(it) if it.is_held || is_sealed_flag(&it) || !self.is_wanted(&it) => Ok(()),
                 _ => Err(BackupError::NotEmpty(name_for_users(name).into())),
             };
-            scan(&raw_space(self.client, name), refuse).await?;
+            scan(&Entries::new(self.client, name.clone()), SIZE_LIMIT, refuse).await?;
         }
         Ok(true)
     }
@@ -181,7 +182,10 @@ impl Restore<'_> {
         summary: &mut Summary,
     ) -> Result<(), BackupError> {
         self.set_marker(name, BEGUN).await?;
-        let (raw, sealed) = (&raw_space(self.client, name), self.sealed.as_ref());
+        let (raw, sealed) = (
+            &Entries::new(self.client, name.clone()),
+            self.sealed.as_ref(),
+        );
         let mut existing = self.existing_tuples(raw).await?;
         let (mut writes, mut expired) = (Writes::new(Target { raw, sealed }), 0);
         while let Some(entry) = file.next()?.filter(|it| it.space == *name) {
@@ -207,7 +211,10 @@ impl Restore<'_> {
     }
 
     /// Counts the copies of each tuple in a space.
-    async fn existing_tuples(&self, raw: &Space) -> Result<HashMap<Fingerprint, u64>, BackupError> {
+    async fn existing_tuples(
+        &self,
+        raw: &Entries,
+    ) -> Result<HashMap<Fingerprint, u64>, BackupError> {
         let mut existing = HashMap::new();
         if raw.name.holds_keys() {
             return Ok(existing);
@@ -225,7 +232,7 @@ impl Restore<'_> {
             }
             Ok(())
         };
-        scan(&raw.with_size_limit(self.largest), count).await?;
+        scan(raw, self.largest, count).await?;
         Ok(existing)
     }
 
@@ -282,7 +289,7 @@ impl Restore<'_> {
     }
 
     /// Returns a marker and its space. The markers share one space if the rights allow it, because reports list only 1000 spaces.
-    fn marker(&self, name: &SpaceName, state: &str) -> (Space, Tuple) {
+    fn marker(&self, name: &SpaceName, state: &str) -> (Entries, Tuple) {
         let (cluster, me) = (self.client.cluster(), self.client.public_key());
         let policy = cluster.configuration().policy();
         let mut space = SpaceName::new(MARKERS).expect("a valid name");
@@ -292,7 +299,7 @@ impl Restore<'_> {
         let is_sealed = self.options.sealed != SealedTuples::Report;
         let backup = Field::Bytes(self.checksum.into());
         let fields = vec![state.into(), backup, name.as_str().into(), is_sealed.into()];
-        (raw_space(self.client, &space), Tuple(fields))
+        (Entries::new(self.client, space), Tuple(fields))
     }
 }
 

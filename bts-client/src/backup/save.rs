@@ -7,9 +7,10 @@ use bts_core::ids::SpaceName;
 
 use super::file::{Header, Writer};
 use super::outcome::{BackupError, Summary};
-use super::scan::{Scanned, raw_space, scan};
+use super::scan::{Scanned, scan};
 use super::space_sizes::SpaceSizes;
 use crate::client::Client;
+use crate::entries::Entries;
 use crate::tasks::now_ms;
 
 const PARTIAL: &str = "the replicas have not listed all spaces, because this client may not read some, or because there are 1000 or more: \
@@ -50,7 +51,7 @@ pub async fn save(
             }
             Ok(())
         };
-        match scan(&raw_space(client, &name).with_size_limit(size_limit), sink).await {
+        match scan(&Entries::new(client, name.clone()), size_limit, sink).await {
             Ok(count) => listed.extend([(name, count)]),
             Err(error) => summary.tolerate(client, &name, error)?,
         }

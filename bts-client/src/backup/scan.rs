@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_core::client::{KeyVersion, Op, Outcome};
+use bts_core::client::KeyVersion;
 use bts_core::codec;
 use bts_core::content::NewTuple;
-use bts_core::ids::{EntryId, PublicKey, SpaceName};
+use bts_core::ids::{EntryId, PublicKey};
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{FoundEntry, TupleChange};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -18,12 +18,11 @@ use sha2::{Digest, Sha256};
 
 use super::entry::{Entry, EntryKind};
 use super::outcome::BackupError;
-use crate::call::Ended;
-use crate::client::Client;
 use crate::config::Timeout;
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::reference::{Reference, is_reference};
-use crate::space::Space;
+use crate::large;
+use crate::large::reference::{Reference, is_reference};
 use crate::tasks::backup as tasks;
 use crate::template::{Pattern, Template};
 use crate::watch::{Observed, Watch, WatchOptions};
@@ -40,15 +39,10 @@ const KEY_FIELDS: usize = 3;
 /// An entry, or the reason why it cannot be read.
 pub(super) type Scanned = Result<Entry, String>;
 
-/// Returns a raw handle for a space that replicas store.
-pub(super) fn raw_space(client: &Client, name: &SpaceName) -> Space {
-    let space = client.space(name.as_str()).expect("the name was checked");
-    space.raw()
-}
-
 /// Passes each entry to `sink`. Returns the number of entries, including deleted keys.
 pub(super) async fn scan(
-    space: &Space,
+    space: &Entries,
+    size_limit: u64,
     mut sink: impl FnMut(Scanned) -> Result<(), BackupError>,
 ) -> Result<u64, BackupError> {
     if space.name.holds_keys() {
@@ -56,6 +50,7 @@ pub(super) async fn scan(
     }
     let mut visitor = Visitor {
         space,
+        size_limit,
         seen: HashSet::new(),
         uploads: HashSet::new(),
     };
@@ -87,14 +82,6 @@ pub(super) async fn scan(
     Ok(visitor.seen.len() as u64)
 }
 
-/// Reads the present version of a key.
-pub(super) async fn get(space: &Space, id: EntryId) -> Result<KeyVersion, Error> {
-    match space.run(Op::Get { id }).await {
-        Ended::Outcome(Outcome::Current(current)) => Ok(current),
-        ended => Err(space.error(ended)),
-    }
-}
-
 /// Returns the entry in a version of a key, unless the version has no value.
 pub(super) fn entry_of(version: &KeyVersion) -> Option<Entry> {
     version.value()?;
@@ -104,7 +91,7 @@ pub(super) fn entry_of(version: &KeyVersion) -> Option<Entry> {
 
 /// Reads the keys in the order of their ids, which puts the values of each log in order.
 async fn scan_keys(
-    space: &Space,
+    space: &Entries,
     mut sink: impl FnMut(Scanned) -> Result<(), BackupError>,
 ) -> Result<u64, BackupError> {
     let (mut ids, mut changed) = (BTreeSet::new(), BTreeSet::new());
@@ -120,7 +107,7 @@ async fn scan_keys(
     ids.append(&mut changed);
     let ids = without_gaps(ids);
     let count = ids.len() as u64;
-    let versions = stream::iter(ids).map(|id| get(space, id));
+    let versions = stream::iter(ids).map(|id| space.get(id));
     let mut versions = versions.buffered(CONCURRENT_READS);
     while let Some(version) = versions.try_next().await? {
         entry_of(&version).map(Ok).map_or(Ok(()), &mut sink)?;
@@ -145,17 +132,17 @@ fn without_gaps(ids: BTreeSet<EntryId>) -> Vec<EntryId> {
 
 /// Runs a listing, and passes the tuples of this length that clients write meanwhile to `note`.
 async fn while_watching(
-    space: &Space,
+    space: &Entries,
     length: usize,
     mut note: impl FnMut(TupleChange),
     listing: impl Future<Output = Result<(), BackupError>>,
 ) -> Result<(), BackupError> {
-    let mut without_wait_limit = space.clone();
-    if let Timeout::Total(limit) = space.timeout {
-        without_wait_limit.timeout = Timeout::ExceptWaiting(limit);
-    }
-    let (name, options) = (space.name.clone(), WatchOptions::default());
-    let mut watch = Watch::start(&without_wait_limit, name, any(length), options).await?;
+    let timeout = match space.timeout {
+        Timeout::Total(limit) => Timeout::ExceptWaiting(limit),
+        other => other,
+    };
+    let patient = space.with_timeout(timeout);
+    let mut watch = Watch::start(&patient, any(length), WatchOptions::default()).await?;
     let mut listing = pin!(async {
         listing.await?;
         space.shared.sleep(WATCH_LAG).await;
@@ -173,7 +160,8 @@ async fn while_watching(
 
 /// Turns the tuples that replicas store into entries.
 struct Visitor<'a> {
-    space: &'a Space,
+    space: &'a Entries,
+    size_limit: u64,
     /// The entries that were visited. A listing may return two versions of one entry.
     seen: HashSet<[u8; 16]>,
     /// The large values that were read: the first and the last author of the tuple, and the author and the name of the pieces.
@@ -219,7 +207,7 @@ impl Visitor<'_> {
                 return Ok(Err("it repeats a reference to a large value".into()));
             }
         }
-        self.space.download(fields).await
+        large::download(self.space, fields, self.size_limit).await
     }
 }
 
@@ -234,6 +222,7 @@ fn short_hash(id: &EntryId) -> [u8; 16] {
 
 #[cfg(test)]
 mod tests {
+    use bts_core::ids::SpaceName;
     use bts_core::key;
 
     use super::*;

@@ -12,12 +12,11 @@ use ed25519_dalek::pkcs8::DecodePrivateKey;
 use super::entry::{Entry, EntryKind};
 use super::file::{Header, failed};
 use super::outcome::BackupError;
-use super::scan::raw_space;
-use crate::cipher::has_envelope;
 use crate::client::Client;
 use crate::error::{Error, SealingKeyError};
-use crate::keyring::Keyring;
-use crate::reference::bytes_of;
+use crate::large::reference::bytes_of;
+use crate::seal::cipher::has_envelope;
+use crate::seal::keyring::Keyring;
 use crate::seal::{KEY_LOG, MARK};
 use crate::space::{Sealed, Space};
 
@@ -116,7 +115,8 @@ impl OldKey {
         client: &Client,
         header: &Header,
     ) -> Result<(Space<Sealed>, String), Error> {
-        let (space, me) = (raw_space(client, &self.keyring.space), client.public_key());
+        let space = client.space(self.keyring.space.as_str());
+        let (space, me) = (space.expect("the name was checked"), client.public_key());
         let old_members = self.keyring.members().into_iter().map(|key| {
             let named = header.names.iter().find(|(_, named)| **named == key);
             named.map_or_else(|| bts_link::hex(&key.0), |(name, _)| name.clone())
@@ -127,7 +127,7 @@ impl OldKey {
         match space.load_sealing_key(founder).await {
             Err(Error::SealingKey(SealingKeyError::NotCreated { .. })) => {}
             key => {
-                let note = "the tuples are sealed with the present key of the same founder";
+                let note = "the tuples are sealed with the current key of the same founder";
                 return Ok((space.sealed(&key?), note.into()));
             }
         }

@@ -12,9 +12,10 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::entry::{Entry, EntryKind};
 use super::outcome::Summary;
-use super::scan::{entry_of, get};
+use super::scan::entry_of;
+use crate::entries::{Entries, placeholder};
 use crate::error::Error;
-use crate::large::placeholder;
+use crate::large;
 use crate::space::{Sealed, Space};
 
 /// Number of entries that the client writes at the same time.
@@ -23,7 +24,7 @@ const CONCURRENT: usize = 32;
 /// The space to write into.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
-    pub(super) raw: &'a Space,
+    pub(super) raw: &'a Entries,
     /// The handle that seals the tuples, if they need that.
     pub(super) sealed: Option<&'a Space<Sealed>>,
 }
@@ -97,7 +98,7 @@ impl<'a> Writes<'a> {
 }
 
 /// Removes the placeholders of this client. Afterwards, no write of an interrupted restore can take effect in the space.
-pub(super) async fn cancel_earlier_writes(space: &Space) -> Result<(), Error> {
+pub(super) async fn cancel_earlier_writes(space: &Entries) -> Result<(), Error> {
     let mut placeholders = pin!(space.list_with_placeholders(placeholder().into()));
     while let Some(found) = placeholders.try_next().await? {
         if found.author == space.shared.public_key() {
@@ -121,20 +122,20 @@ impl Target<'_> {
     }
 
     async fn write_tuple(self, entry: Entry) -> Result<Written, Error> {
-        let (large, readers) = (entry.large.clone(), entry.read.clone());
+        let (positions, readers) = (entry.large.clone(), entry.read.clone());
         let mut new = entry.into_content();
         if let Some(sealed) = self.sealed {
             let (new, uploads) = sealed.encode(new).await?;
-            sealed.write_by_swap(new, uploads).await?;
+            large::write_by_swap(&sealed.entries, new, uploads).await?;
             return Ok(Written::New(EntryKind::Tuple));
         }
         // The same fields go into pieces as before. So a task keeps the room for its notes.
         let mut uploads = Vec::new();
-        for position in large {
+        for position in positions {
             let field = &mut new.tuple.0[position];
-            uploads.push(self.raw.upload(field, readers.clone()).await?);
+            uploads.push(large::upload(self.raw, field, readers.clone()).await?);
         }
-        self.raw.write_by_swap(new, uploads).await?;
+        large::write_by_swap(self.raw, new, uploads).await?;
         Ok(Written::New(EntryKind::Tuple))
     }
 
@@ -147,7 +148,7 @@ impl Target<'_> {
         let (kind, fingerprint) = (entry.kind, entry.fingerprint());
         let mut new = Some(entry.into_content());
         loop {
-            let current = get(self.raw, id.clone()).await?;
+            let current = self.raw.get(id.clone()).await?;
             let existing = entry_of(&current);
             if existing.as_ref().map(Entry::fingerprint) == Some(fingerprint) {
                 return Ok(Written::Equal);

@@ -10,7 +10,7 @@ use bts_core::message::ClientRequest;
 use bts_link::Identity;
 use bts_link::traces::{Side, Span, Tracer, span_name};
 
-use crate::call::Ended;
+use super::call::Ended;
 
 /// Maximum number of spans of one operation.
 const REQUESTS_MAX: usize = 32;
@@ -90,7 +90,7 @@ fn name_of(op: &Op) -> Option<&'static str> {
     let is_swap = matches!(
         op,
         Op::Take {
-            with: Some(TakeCallback::Swap(_)),
+            with: TakeCallback::Swap(_),
             ..
         }
     );

@@ -6,8 +6,8 @@ use bts_core::client::{Handle, Input};
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
+use super::call::Ended;
 use super::{Driver, QuorumWaiter};
-use crate::call::Ended;
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
 

@@ -3,11 +3,10 @@
 use super::counter::Counter;
 use super::group::KeyGroup;
 use super::key::Key;
-use crate::access::WriteOptions;
+use crate::entries::Entries;
 use crate::error::{Effect, Error};
-use crate::space::Space;
 
-/// A point at which a number of processes wait for each other, returned by [`Space::barrier`]. A barrier is reusable.
+/// A point at which a number of processes wait for each other, returned by [`Space::barrier`](crate::Space::barrier). A barrier is reusable.
 #[derive(Clone, Debug)]
 pub struct Barrier {
     keys: KeyGroup,
@@ -15,24 +14,18 @@ pub struct Barrier {
     parties: u64,
 }
 
-impl Space {
-    /// Returns the barrier with this name. All processes must pass the same number of parties. 0 counts as 1.
-    pub fn barrier(&self, name: &str, parties: u32) -> Barrier {
+impl Barrier {
+    pub(crate) fn new(entries: &Entries, name: &str, parties: u32) -> Self {
         // The count must not expire, and all parties must be able to change it.
-        let space = Self {
-            options: WriteOptions::default(),
-            ..self.clone()
-        };
-        let keys = KeyGroup::new(&space, "barrier", name);
-        Barrier {
+        let entries = entries.unrestricted(entries.name.clone());
+        let keys = KeyGroup::new(&entries, "barrier", name);
+        Self {
             arrivals: Counter(Key(keys.clone())),
             keys,
             parties: parties.max(1).into(),
         }
     }
-}
 
-impl Barrier {
     /// Waits until all parties have arrived. Returns the number of the round, which starts at 0.
     ///
     /// If the wait fails, the client withdraws its arrival, so that the caller can try again. If the withdrawal fails too, the

@@ -1,22 +1,19 @@
 //! Counters: keys whose values are integers.
 
 use super::key::Key;
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::Space;
 
-/// An integer that clients change atomically, returned by [`Space::counter`]. It starts at 0.
+/// An integer that clients change atomically, returned by [`Space::counter`](crate::Space::counter). It starts at 0.
 #[derive(Clone, Debug)]
 pub struct Counter(pub(super) Key);
 
-impl Space {
-    /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or reset the counter.
-    pub fn counter(&self, name: &str) -> Counter {
-        Counter(self.key(name))
-    }
-}
-
 impl Counter {
-    /// Returns the count.
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self(Key::new(entries, name))
+    }
+
+    /// Returns the count, which is 0 if the key has no value.
     pub async fn get(&self) -> Result<i64, Error> {
         Ok(self.0.get().await?.value.unwrap_or(0))
     }

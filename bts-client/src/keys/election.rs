@@ -9,23 +9,20 @@ use serde::de::DeserializeOwned;
 
 use super::group::KeyGroup;
 use super::key::Key;
+use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::space::Space;
 use crate::stream::ResultStream;
 
-/// An election with at most one leader at a time, returned by [`Space::election`].
+/// An election with at most one leader at a time, returned by [`Space::election`](crate::Space::election).
 #[derive(Clone, Debug)]
 pub struct Election(Key);
 
-impl Space {
-    /// Returns a handle to an election. Sends nothing: the election exists once a client uses it.
-    pub fn election(&self, name: &str) -> Election {
-        Election(Key(KeyGroup::new(self, "election", name)))
-    }
-}
-
 impl Election {
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self(Key(KeyGroup::new(entries, "election", name)))
+    }
+
     /// Waits until this process is the leader, and publishes a value, such as its address. Release the lease to resign.
     pub async fn campaign(&self, value: impl Serialize) -> Result<Lease, Error> {
         self.0.hold(value).await

@@ -4,18 +4,17 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bts_core::client::{KeyVersion, Op, Outcome};
+use bts_core::client::KeyVersion;
 use bts_core::content::NewTuple;
-use bts_core::ids::{EntryId, PublicKey};
+use bts_core::ids::EntryId;
 use bts_core::key;
 use bts_core::tuple::{Field, Tuple};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::call::Ended;
+use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::space::Space;
 use crate::template::Authored;
 use crate::value::{from_field, to_field};
 use crate::watch::{Observed, Watch, WatchOptions};
@@ -25,7 +24,7 @@ const WINDOW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
 pub(super) struct KeyGroup {
-    pub(super) space: Space,
+    pub(super) entries: Entries,
     /// The kind of primitive and the name that the user chose, such as `lock/deploy`.
     name: Arc<str>,
     /// The contention window of [`Backoff`], and when the last attempt began.
@@ -33,20 +32,20 @@ pub(super) struct KeyGroup {
 }
 
 impl KeyGroup {
-    pub(super) fn new(space: &Space, kind: &str, name: &str) -> Self {
+    pub(super) fn new(entries: &Entries, kind: &str, name: &str) -> Self {
         Self {
-            space: space.clone(),
+            entries: entries.clone(),
             name: format!("{kind}/{name}").into(),
             contention: Arc::new(Mutex::new((Duration::ZERO, Instant::now()))),
         }
     }
 
     pub(super) fn id(&self, index: u64) -> EntryId {
-        key::id(&self.space.name, &self.name, index)
+        key::id(&self.entries.name, &self.name, index)
     }
 
     pub(super) fn log_id(&self, index: u64) -> EntryId {
-        key::log_id(&self.space.name, &self.name, index)
+        key::log_id(&self.entries.name, &self.name, index)
     }
 
     pub(super) fn tuple(&self, value: Option<Field>) -> Tuple {
@@ -54,17 +53,14 @@ impl KeyGroup {
     }
 
     pub(super) async fn get(&self, id: EntryId) -> Result<KeyVersion, Error> {
-        match self.space.run(Op::Get { id }).await {
-            Ended::Outcome(Outcome::Current(current)) => Ok(current),
-            ended => Err(self.space.error(ended)),
-        }
+        self.entries.get(id).await
     }
 
     /// Replaces a version. Returns false if another client was faster.
     pub(super) async fn replace(&self, current: &KeyVersion, new: NewTuple) -> Result<bool, Error> {
         self.check_writable(current)?;
         let replaced = self
-            .space
+            .entries
             .compare_and_swap(&current.id, current.hash, Some(new));
         Ok(replaced.await?.is_some())
     }
@@ -83,7 +79,7 @@ impl KeyGroup {
                 self.check_writable(&current)?;
                 let tuple = self.tuple(Some(value.clone()));
                 if let Some(lease) =
-                    Lease::acquire(&self.space, current.id, current.hash, tuple).await?
+                    Lease::acquire(&self.entries, current.id, current.hash, tuple).await?
                 {
                     return Ok(Some(lease));
                 }
@@ -110,8 +106,8 @@ impl KeyGroup {
     }
 
     pub(super) async fn watch(&self) -> Result<Watch, Error> {
-        let (space, template) = (self.space.name.keys(), key::template(&self.name));
-        Watch::start(&self.space, space, template, WatchOptions::default()).await
+        let keys = self.entries.unrestricted(self.entries.name.keys());
+        Watch::start(&keys, key::template(&self.name), WatchOptions::default()).await
     }
 
     pub(super) fn changes(&self) -> Changes {
@@ -175,7 +171,7 @@ impl KeyGroup {
 
     /// Fails if the replicas would refuse to replace this version. Unlike their refusal, this error names the key.
     fn check_writable(&self, current: &KeyVersion) -> Result<(), Error> {
-        let me = PublicKey(self.space.shared.config.identity().key);
+        let me = self.entries.shared.public_key();
         let attributes = current
             .content
             .as_ref()
@@ -251,8 +247,8 @@ pub(super) struct Backoff<'a> {
 impl Backoff<'_> {
     /// Pauses after a lost attempt. Fails if the time for the operation is over.
     pub(super) async fn pause(&mut self) -> Result<(), Error> {
-        let space = &self.keys.space;
-        if let Some(after) = space
+        let entries = &self.keys.entries;
+        if let Some(after) = entries
             .timeout
             .duration()
             .filter(|it| self.began.elapsed() >= *it)
@@ -281,7 +277,7 @@ impl Backoff<'_> {
 
     async fn sleep(&mut self, pause: Duration) {
         if !pause.is_zero() {
-            self.keys.space.shared.sleep(pause).await;
+            self.keys.entries.shared.sleep(pause).await;
         }
         self.attempt_began = Instant::now();
         self.keys.contention().1 = self.attempt_began;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::KeyVersion;
@@ -13,9 +14,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::group::KeyGroup;
+use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::space::Space;
 use crate::stream::ResultStream;
 use crate::template::Authored;
 use crate::watch::{Observed, Watch};
@@ -23,7 +24,7 @@ use crate::watch::{Observed, Watch};
 /// How long a watch waits for a missing version after a later one has arrived.
 const REORDER_WAIT: Duration = Duration::from_secs(2);
 
-/// A named value, returned by [`Space::key`]. All operations are linearizable.
+/// A named value, returned by [`Space::key`](crate::Space::key). All operations are linearizable.
 #[derive(Clone, Debug)]
 pub struct Key(pub(super) KeyGroup);
 
@@ -47,14 +48,11 @@ pub struct KeyChange<T> {
     pub missed: u64,
 }
 
-impl Space {
-    /// Returns the key with this name. Keys are separate from tuples: no template matches them.
-    pub fn key(&self, name: &str) -> Key {
-        Key(KeyGroup::new(self, "key", name))
-    }
-}
-
 impl Key {
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self(KeyGroup::new(entries, "key", name))
+    }
+
     /// Returns the value and the version.
     pub async fn get<T: DeserializeOwned>(&self) -> Result<Versioned<T>, Error> {
         let Versioned { value, version } = self.get_with_author().await?;
@@ -73,7 +71,7 @@ impl Key {
         })
     }
 
-    /// Sets the value, and returns the new version. The value expires if the space has a [TTL](Space::with_ttl).
+    /// Sets the value, and returns the new version. The value expires if the space has a [TTL](crate::Space::with_ttl).
     pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
         let value = self.0.encode(&value)?;
         self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
@@ -126,6 +124,20 @@ impl Key {
     }
 
     /// Returns a stream of versions in order, starting with the current one. [`KeyChange::missed`] counts skipped versions.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let owner = space.key("owner");
+    /// let mut versions = owner.watch::<String>().await?;
+    /// owner.set("alice").await?;
+    /// while let Some(next) = versions.next().await.transpose()? {
+    ///     if next.value.is_some() {
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
         let watch = self.0.watch().await?;
         let current = self.current().await?;
@@ -176,7 +188,7 @@ impl Key {
     }
 
     pub(super) fn content(&self, value: Field) -> NewTuple {
-        self.0.space.options.apply(self.0.tuple(Some(value)))
+        self.0.entries.options.apply(self.0.tuple(Some(value)))
     }
 
     async fn current(&self) -> Result<KeyVersion, Error> {
@@ -194,9 +206,9 @@ struct Versions {
 
 impl Versions {
     async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
-        let space = self.key.0.space.clone();
+        let shared = Arc::clone(&self.key.0.entries.shared);
         // The timer starts when `select!` first polls it.
-        let mut overdue = pin!(space.shared.sleep(REORDER_WAIT));
+        let mut overdue = pin!(shared.sleep(REORDER_WAIT));
         while !self.arrived.contains_key(&self.next) {
             tokio::select! {
                 event = self.watch.next() => self.on_event(event?).await?,

@@ -9,9 +9,9 @@ use bts_core::tuple::Field;
 use futures_util::future::try_join_all;
 
 use super::group::{Changes, KeyGroup};
+use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::space::Space;
 
 /// The indexes of a lock's keys. Readers and holders of permits use the first free one from `SHARED` on.
 const TURNSTILE: u64 = 0;
@@ -20,49 +20,37 @@ const SHARED: u64 = 2;
 /// Maximum number of readers' keys that a writer reads at the same time.
 const READS_AT_ONCE: u64 = 64;
 
-/// A lock with one holder at a time, returned by [`Space::mutex`].
+/// A lock with one holder at a time, returned by [`Space::mutex`](crate::Space::mutex).
 #[derive(Clone, Debug)]
 pub struct Mutex(RwLock);
 
-/// A lock for one writer or any number of readers, returned by [`Space::rw_lock`].
+/// A lock for one writer or any number of readers, returned by [`Space::rw_lock`](crate::Space::rw_lock).
 #[derive(Clone, Debug)]
 pub struct RwLock(KeyGroup);
 
-/// A lock with a limited number of holders, returned by [`Space::semaphore`].
+/// A lock with a limited number of holders, returned by [`Space::semaphore`](crate::Space::semaphore).
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     keys: KeyGroup,
     permits: u32,
 }
 
-impl Space {
-    /// Returns the mutex with this name. It is the write lock of the [`rw_lock`](Self::rw_lock) with the same name.
-    pub fn mutex(&self, name: &str) -> Mutex {
-        Mutex(self.rw_lock(name))
-    }
-
-    /// Returns the read-write lock with this name.
-    pub fn rw_lock(&self, name: &str) -> RwLock {
-        RwLock(KeyGroup::new(self, "lock", name))
-    }
-
-    /// Returns the semaphore with this name. All processes must pass the same number of permits.
-    pub fn semaphore(&self, name: &str, permits: u32) -> Semaphore {
-        Semaphore {
-            keys: KeyGroup::new(self, "semaphore", name),
-            permits,
-        }
-    }
-}
-
 impl Mutex {
-    /// Waits for the lock. [`Space::with_timeout`] limits the wait.
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self(RwLock::new(entries, name))
+    }
+
+    /// Waits for the lock. [`Space::with_timeout`](crate::Space::with_timeout) limits the wait.
     pub async fn lock(&self) -> Result<Lease, Error> {
         self.0.write().await
     }
 }
 
 impl RwLock {
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self(KeyGroup::new(entries, "lock", name))
+    }
+
     /// Waits until no writer holds the lock, and shares it with other readers.
     pub async fn read(&self) -> Result<Lease, Error> {
         let (keys, mut changes) = (&self.0, self.0.changes());
@@ -94,6 +82,13 @@ impl RwLock {
 }
 
 impl Semaphore {
+    pub(crate) fn new(entries: &Entries, name: &str, permits: u32) -> Self {
+        Self {
+            keys: KeyGroup::new(entries, "semaphore", name),
+            permits,
+        }
+    }
+
     /// Waits for a permit.
     pub async fn acquire(&self) -> Result<Lease, Error> {
         let permits = SHARED..SHARED + u64::from(self.permits);
@@ -149,5 +144,5 @@ async fn wait_for_readers(keys: &KeyGroup, changes: &mut Changes) -> Result<(), 
 
 /// Returns the value of a held key: the name of the client, for operators who look for the holder.
 fn holder(keys: &KeyGroup) -> Field {
-    keys.space.identity().into()
+    keys.entries.shared.name().into()
 }

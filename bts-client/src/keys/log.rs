@@ -10,8 +10,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::group::{Changes, KeyGroup};
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::Space;
 use crate::stream::ResultStream;
 use crate::template::Authored;
 
@@ -21,7 +21,7 @@ const READ_AHEAD: usize = 32;
 /// searched again after each lost index, it would never catch up with them.
 const INDEXES_PER_ATTEMPT: u64 = 4;
 
-/// A list of values that only grows, returned by [`Space::log`]. Its indexes start at 0 and have no gaps. Nobody can change or
+/// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps. Nobody can change or
 /// remove a value, and all readers see the same order.
 #[derive(Clone, Debug)]
 pub struct Log {
@@ -30,17 +30,14 @@ pub struct Log {
     known_len: Arc<AtomicU64>,
 }
 
-impl Space {
-    /// Returns the log with this name. Keep the handle: it remembers where the log ends.
-    pub fn log(&self, name: &str) -> Log {
-        Log {
-            keys: KeyGroup::new(self, "log", name),
+impl Log {
+    pub(crate) fn new(entries: &Entries, name: &str) -> Self {
+        Self {
+            keys: KeyGroup::new(entries, "log", name),
             known_len: Arc::default(),
         }
     }
-}
 
-impl Log {
     /// Appends a value, and returns its index. Any number of clients may append at the same time.
     pub async fn append(&self, value: impl Serialize) -> Result<u64, Error> {
         let tuple = self.keys.tuple(Some(self.keys.encode(&value)?));

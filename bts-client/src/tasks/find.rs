@@ -4,6 +4,11 @@ use super::task_tuple::{Row, State};
 use crate::template;
 use crate::template::TypedTemplate;
 
+#[rustfmt::skip]
+pub(crate) fn in_queue(queue: &str) -> TypedTemplate<Row> {
+    template![?String, queue, ?String, ?i64, ?String, ?u64, ?String, _, _, ?String]
+}
+
 /// Finds tasks of a kind: all that are unfinished, all that have a result, or all that have failed.
 #[rustfmt::skip]
 pub(crate) fn of_kind(kind: &str, queue: &str) -> TypedTemplate<Row> {

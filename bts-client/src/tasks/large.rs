@@ -4,8 +4,8 @@ use super::find;
 use super::queue::Queue;
 use super::task_tuple::TaskTuple;
 use crate::error::Error;
-use crate::large::{Attached, Upload};
-use crate::reference::is_reference;
+use crate::large::reference::is_reference;
+use crate::large::{self, Attached, Upload};
 use crate::template::Query;
 use crate::tuple::{Field, to_tuple};
 
@@ -16,8 +16,8 @@ impl Queue {
         if !task.has_room_for_notes() || is_reference(&task.input) {
             uploads.push(self.upload(&mut task.input).await?);
         }
-        let new = self.space.options.apply(to_tuple(&task.to_row())?);
-        self.space.write_with_uploads(new, uploads).await?;
+        let new = self.space.entries.options.apply(to_tuple(&task.to_row())?);
+        large::write(&self.space.entries, new, uploads).await?;
         Ok(task)
     }
 
@@ -32,8 +32,8 @@ impl Queue {
         }
         let upload = self.upload(result).await?;
         let template = find::with_id(&task.id, &self.name).template();
-        match self.space.find(template, false).await? {
-            Some(entry) if entry.author == self.space.shared.public_key() => {
+        match self.space.entries.find(template, false).await? {
+            Some(entry) if entry.author == self.space.entries.shared.public_key() => {
                 upload.attach(entry.id.at(u64::MAX)).await.map(Some)
             }
             Some(_) => Err(Error::BadValue {
@@ -46,8 +46,7 @@ impl Queue {
     }
 
     async fn upload(&self, field: &mut Field) -> Result<Upload, Error> {
-        self.space
-            .upload(field, self.space.options.access.read.clone())
-            .await
+        let entries = &self.space.entries;
+        large::upload(entries, field, entries.options.access.read.clone()).await
     }
 }

@@ -10,6 +10,7 @@ use super::queue::Queue;
 use super::task_tuple::{FAILED, KINDS, RESULT, Row, State, TaskTuple};
 use super::work::until_done;
 use crate::error::Error;
+use crate::template::{Query, Template};
 use crate::tuple::{Field, Tuple, from_tuple};
 
 /// Maximum number of attempts to cancel a task that keeps changing.
@@ -61,6 +62,14 @@ impl TaskInfo {
         let row: Row = from_tuple(tuple.clone()).ok()?;
         let row = KINDS.contains(&row.0.as_str()).then_some(row)?;
         TaskTuple::from_row(row).map(Self::new)
+    }
+
+    /// Returns the template that matches the tuples of all tasks in a queue, or only that of the task with this `id`.
+    pub fn template(queue: &str, id: Option<&str>) -> Template {
+        match id {
+            Some(id) => find::with_id(id, queue).template(),
+            None => find::in_queue(queue).template(),
+        }
     }
 
     fn new(tuple: TaskTuple) -> Self {

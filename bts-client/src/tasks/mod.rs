@@ -96,7 +96,7 @@ const ATTEMPTS: u32 = 3;
 /// Text, numbers and bytes are stored as such, everything else as JSON. Tasks and results may have any size.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
-    /// The queue for workers and readers. It has no deadline, because a claim may still take effect after a timeout.
+    /// The queue for workers and readers. It has no timeout, because a claim may still take effect after a timeout.
     queue: Queue,
     space: Space,
     heartbeat_timeout: Duration,
@@ -175,14 +175,14 @@ impl<T, R> Tasks<T, R> {
         &self.queue.name
     }
 
-    /// Returns the queue with the deadline of the space, for operations that claim no task.
+    /// Returns the queue with the timeout of the space, for operations that claim no task.
     fn queue_with_timeout(&self) -> Queue {
         Queue::new(&self.space, self.name())
     }
 
     /// Creates a holder with a unique name.
     fn new_holder(&self) -> Holder {
-        let identity = self.space.identity();
+        let identity = self.space.entries.shared.name();
         let random = rand::random::<u32>();
         Holder {
             name: format!(

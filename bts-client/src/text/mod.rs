@@ -86,10 +86,6 @@ pub fn parse_replacement(text: &str) -> Result<SwapTuple, ParseError> {
     Ok(SwapTuple::new(places(text, Role::SwapTuple)?))
 }
 
-pub(crate) fn from_hex(digits: &str) -> Option<Vec<u8>> {
-    parse::from_hex(digits).ok()
-}
-
 fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
     if text.trim_start().starts_with('[') {
         json::places(text, role)

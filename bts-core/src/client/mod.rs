@@ -51,6 +51,8 @@ pub struct Handle(pub u64);
 pub enum Input {
     /// The application begins an operation.
     Invoke(Handle, Op),
+    /// The driver begins an operation for whose outcome nobody waits.
+    Background(Op),
     /// The application cancels an operation. The operation still ends with an outcome.
     Cancel(Handle),
     /// The application has consumed this many further events of a watch.
@@ -151,6 +153,7 @@ impl Client {
     pub fn accept(&mut self, now: Time, input: Input, out: &mut Outputs) {
         match input {
             Input::Invoke(handle, op) => self.on_invoke(now, handle, op, out),
+            Input::Background(op) => self.begin(now, None, op, out),
             Input::Cancel(handle) => self.on_cancel(now, handle, out),
             Input::Consumed(handle, events) => self.on_consumed(now, handle, events, out),
             Input::Connected(replica) => self.on_connected(replica, out),

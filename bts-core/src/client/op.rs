@@ -24,6 +24,13 @@ pub enum TakeCallback {
     Swap(Replace),
 }
 
+impl TakeCallback {
+    /// Returns the callback that accepts every tuple.
+    pub fn any() -> Self {
+        Self::Check(Box::new(|_| true))
+    }
+}
+
 impl fmt::Debug for TakeCallback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -48,7 +55,7 @@ pub enum Op {
         template: Template,
         wait: bool,
         /// The function that sees the tuple first.
-        with: Option<TakeCallback>,
+        with: TakeCallback,
     },
     /// Lists the next part of the matching tuples. The parts together are not a snapshot.
     List {
@@ -65,7 +72,7 @@ pub enum Op {
         /// Whether the client's own session ends too.
         own: bool,
     },
-    /// Reads the present version of a key.
+    /// Reads the current version of a key.
     Get { id: EntryId },
     /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is gone.
     CompareAndSwap {
@@ -85,7 +92,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the operation that writes a taken tuple again, because its caller no longer waits for it.
+    /// Returns the operation that puts a taken tuple back, because its caller no longer waits for it.
     pub fn put_back(taken: FoundEntry) -> Self {
         let (space, tuple, attributes) = (taken.id.space().clone(), taken.tuple, taken.attributes);
         let new = NewTuple { tuple, attributes };
@@ -173,7 +180,7 @@ pub enum Outcome {
     /// The operation was cancelled before it had an effect that others can see.
     Cancelled,
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
-    /// client finishes an `in` or `inp` in the background, and writes the tuple again if it has won.
+    /// client finishes an `in` or `inp` in the background, and puts the tuple back if it has won.
     Unknown,
 }
 

@@ -169,7 +169,7 @@ impl Harness {
             space: space(),
             template: any(),
             wait,
-            with: with.map(TakeCallback::Swap),
+            with: with.map_or_else(TakeCallback::any, TakeCallback::Swap),
         })
     }
 

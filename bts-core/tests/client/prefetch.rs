@@ -1,7 +1,7 @@
 //! Tests of candidate prefetch (R-4.3c). A client that takes in a loop asks for its next candidates during each take. So the next
 //! take can begin with its Take. Candidates are used only for takes, and only for as long as a reservation lasts.
 
-use bts_core::client::{Op, Outcome};
+use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::ids::RequestId;
 use bts_core::message::{ClientBody, ReadMode, ReadRequest, Refused, ReplyBody};
 use bts_core::template::Template;
@@ -61,7 +61,7 @@ fn take_r43c_candidates_are_kept_per_template() {
             space: space(),
             template: Template::from(tuple(queue)),
             wait: false,
-            with: None,
+            with: TakeCallback::any(),
         });
     };
     for queue in 0..200 {

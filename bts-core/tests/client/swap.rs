@@ -65,9 +65,7 @@ fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
         space: space(),
         template: any(),
         wait: false,
-        with: Some(TakeCallback::Swap(Box::new(move |_| {
-            Some(replacement.clone())
-        }))),
+        with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
     });
     let (request, _) = harness.read_request();
     let entry = harness.entry(1);
@@ -123,7 +121,7 @@ fn take_declined_takes_nothing() {
         space: space(),
         template: any(),
         wait: true,
-        with: Some(TakeCallback::Check(Box::new(|_| false))),
+        with: TakeCallback::Check(Box::new(|_| false)),
     });
     let entry = harness.entry(1);
     for _ in 0..2 {

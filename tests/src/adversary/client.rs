@@ -21,7 +21,7 @@ use super::keys;
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
 use crate::kit::constants::{shared, trusted};
-use crate::kit::machine::ClientMachine;
+use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{self, anything};
@@ -386,16 +386,9 @@ impl MaliciousClient {
 
 impl ClientMachine for MaliciousClient {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        match input {
-            Input::Connected(replica) => {
-                self.connected.insert(replica);
-            }
-            Input::Disconnected(replica) => {
-                self.connected.remove(&replica);
-            }
-            Input::Reply(_, reply) => self.adversaries.learn(&Message::Reply(reply)),
-            Input::Tick | Input::Invoke(..) | Input::Cancel(_) | Input::Consumed(..) => {}
-            Input::Reconfigured(_) => self.connected.clear(),
+        track_connections(&mut self.connected, &input);
+        if let Input::Reply(_, reply) = input {
+            self.adversaries.learn(&Message::Reply(reply));
         }
         if self.budget == 0 || now < self.next {
             return;

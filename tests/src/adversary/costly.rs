@@ -15,7 +15,7 @@ use bts_core::tuple::FieldType;
 
 use super::forge::{ClientForge, write_back};
 use crate::kit::constants::shared;
-use crate::kit::machine::ClientMachine;
+use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{anything, tuple};
 
@@ -116,16 +116,7 @@ impl Costly {
 
 impl ClientMachine for Costly {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        match input {
-            Input::Connected(replica) => _ = self.connected.insert(replica),
-            Input::Disconnected(replica) => _ = self.connected.remove(&replica),
-            Input::Reply(..)
-            | Input::Tick
-            | Input::Invoke(..)
-            | Input::Cancel(_)
-            | Input::Consumed(..) => {}
-            Input::Reconfigured(_) => self.connected.clear(),
-        }
+        track_connections(&mut self.connected, &input);
         if self.left == 0 || now < self.next || self.connected.is_empty() {
             return;
         }

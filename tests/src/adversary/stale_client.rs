@@ -17,7 +17,7 @@ use bts_core::time::{Span, Time};
 
 use super::false_snapshots::takes_of;
 use super::forge::{first_statement, write_back};
-use crate::kit::machine::ClientMachine;
+use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::rng::Rng;
 
 /// Maximum number of requests.
@@ -102,16 +102,7 @@ fn forged_decision(take: &SignedBytes, configuration: &Configuration) -> Option<
 
 impl ClientMachine for StaleClient {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        match input {
-            Input::Connected(replica) => _ = self.connected.insert(replica),
-            Input::Disconnected(replica) => _ = self.connected.remove(&replica),
-            Input::Reply(..)
-            | Input::Tick
-            | Input::Invoke(..)
-            | Input::Cancel(_)
-            | Input::Consumed(..) => {}
-            Input::Reconfigured(_) => self.connected.clear(),
-        }
+        track_connections(&mut self.connected, &input);
         if now < self.next || self.connected.is_empty() {
             return;
         }

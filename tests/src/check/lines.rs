@@ -1,9 +1,9 @@
-//! Reads and writes files of histories, with one operation per line as in `bts_client::history`. A file contains any number of
+//! Reads and writes files of histories, with one operation per line as in `bts_bench::history`. A file contains any number of
 //! histories, each after a line with its name.
 
 use std::fmt::Write;
 
-use bts_client::history::{
+use bts_bench::history::{
     Argument, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, PossibleEffect,
 };
 use bts_core::ids::SpaceName;

@@ -40,9 +40,7 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
         space: space(),
         template: template("old *"),
         wait: false,
-        with: Some(TakeCallback::Swap(Box::new(move |_| {
-            Some(replacement.clone())
-        }))),
+        with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
     }
 }
 

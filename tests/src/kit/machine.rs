@@ -1,10 +1,11 @@
 //! The interfaces through which the simulator runs replicas and clients: the real state machines of bts-core, or faulty ones. A
 //! real process can run the faulty replicas too.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientRef, ContentHash, EntryId};
+use bts_core::ids::{ClientRef, ContentHash, EntryId, ReplicaId};
 use bts_core::replica::Replica;
 use bts_core::time::Time;
 use bts_replica::StateMachine;
@@ -53,5 +54,15 @@ impl ClientMachine for Client {
 
     fn is_idle(&self) -> bool {
         Self::is_idle(self)
+    }
+}
+
+/// Updates the set of replicas to which a malicious client is connected.
+pub fn track_connections(connected: &mut BTreeSet<ReplicaId>, input: &client::Input) {
+    match input {
+        client::Input::Connected(replica) => _ = connected.insert(*replica),
+        client::Input::Disconnected(replica) => _ = connected.remove(replica),
+        client::Input::Reconfigured(_) => connected.clear(),
+        _ => {}
     }
 }

@@ -303,7 +303,7 @@ pub fn take(template: Template, wait: bool) -> Op {
         space: space(),
         template,
         wait,
-        with: None,
+        with: TakeCallback::any(),
     }
 }
 
@@ -314,9 +314,7 @@ pub fn swap(template: Template, wait: bool, replacement: Tuple) -> Op {
         space: space(),
         template,
         wait,
-        with: Some(TakeCallback::Swap(Box::new(move |_| {
-            Some(replacement.clone())
-        }))),
+        with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
     }
 }
 

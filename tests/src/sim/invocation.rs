@@ -151,14 +151,14 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
             with,
         } => {
             let call = match &with {
-                Some(TakeCallback::Swap(_)) => Call::Swap(template.clone()),
-                Some(TakeCallback::Check(_)) | None => Call::Take(template.clone()),
+                TakeCallback::Swap(_) => Call::Swap(template.clone()),
+                TakeCallback::Check(_) => Call::Take(template.clone()),
             };
             let op = Op::Take {
                 space: space.clone(),
                 template,
                 wait,
-                with: with.map(|with| overheard(with, offers)),
+                with: overheard(with, offers),
             };
             (space, call, wait, op)
         }

@@ -10,7 +10,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bts_core::client::{Handle, Op, Outcome};
+use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::ids::{Session, SpaceName};
 
 use super::coverage::Coverage;
@@ -295,7 +295,7 @@ impl Run {
                     space: space.clone(),
                     template: tuples::anything(self.swarm.workload.fields),
                     wait: false,
-                    with: None,
+                    with: TakeCallback::any(),
                 };
                 let handle = self.world.invoke(client, take);
                 self.demand("the final client takes what is left", move |world| {

@@ -137,7 +137,10 @@ impl Workload {
                 space,
                 template,
                 wait,
-                with: (drawn - read - list < swap).then(|| self.swap(rng, number)),
+                with: match drawn - read - list < swap {
+                    true => self.swap(rng, number),
+                    false => TakeCallback::any(),
+                },
             },
         }
     }
@@ -167,7 +170,7 @@ impl Workload {
             space,
             template,
             wait: false,
-            with: Some(with),
+            with: with,
         }
     }
 

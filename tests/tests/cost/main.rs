@@ -57,12 +57,12 @@ fn rdp(template: Template) -> Op {
 }
 
 fn take(template: Template, wait: bool) -> Op {
-    let (space, with) = (space(), None);
+    let space = space();
     Op::Take {
         space,
         template,
         wait,
-        with,
+        with: TakeCallback::any(),
     }
 }
 
@@ -71,9 +71,7 @@ fn swapp(number: u64) -> Op {
         space: space(),
         template: any(),
         wait: false,
-        with: Some(TakeCallback::Swap(Box::new(move |_| {
-            Some(tuple(number).into())
-        }))),
+        with: TakeCallback::Swap(Box::new(move |_| Some(tuple(number).into()))),
     }
 }
 

@@ -46,7 +46,7 @@ Exit codes:
      connected sessions
   5  no quorum: too few replicas answer
   6  another failure
-  130  interrupted; a tuple that was being taken is written again
+  130  interrupted; a tuple that was being taken is put back
   lock, semaphore, hold and elect return their program's exit code, or 6 if the
   lease is lost"#;
 
@@ -66,8 +66,8 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
-    /// Timeout of each operation in seconds, or `none`. Also limits the wait for a match. By default, the timeout from the
-    /// settings applies, and the wait for a match is unlimited
+    /// Time limit for each operation, including the wait for a match: seconds, or `none`. Default: the limit in the settings,
+    /// which excludes that wait
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the key that the client FOUNDER has created (see `bts seal`)

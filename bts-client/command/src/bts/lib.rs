@@ -130,7 +130,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
                 Err(Failure::new(Exit::Interrupted, "interrupted"))
             }
         };
-        // Finishes interrupted operations. If one of them has taken a tuple, the client writes it again.
+        // Finishes interrupted operations. If one of them has taken a tuple, the client puts it back.
         client.close().await;
         done
     })

@@ -19,7 +19,7 @@ use crate::template::Template;
 
 pub(in crate::client) struct Take {
     reading: Reading,
-    with: Option<TakeCallback>,
+    with: TakeCallback,
     stage: Stage,
     refused: BTreeMap<EntryId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
@@ -53,7 +53,7 @@ impl Take {
         space: SpaceName,
         template: Template,
         wait: bool,
-        with: Option<TakeCallback>,
+        with: TakeCallback,
     ) -> Self {
         let mode = if wait { ReadMode::In } else { ReadMode::Inp };
         let (reading, prefetch) = TakePrefetch::begin_reading(step, space, template, mode);
@@ -154,7 +154,7 @@ impl Take {
     }
 
     fn is_swap(&self) -> bool {
-        matches!(self.with, Some(TakeCallback::Swap(_)))
+        matches!(self.with, TakeCallback::Swap(_))
     }
 
     fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<FoundEntry> {
@@ -177,9 +177,8 @@ impl Take {
             return Some(Outcome::Refused(refused.clone()));
         }
         let accepted = match &mut self.with {
-            None => Some(None),
-            Some(TakeCallback::Check(accepts)) => accepts(&choice).then_some(None),
-            Some(TakeCallback::Swap(swap)) => swap(&choice).map(Some),
+            TakeCallback::Check(accepts) => accepts(&choice).then_some(None),
+            TakeCallback::Swap(swap) => swap(&choice).map(Some),
         };
         match accepted {
             Some(replacement) => self.begin_take(step, choice, replacement),

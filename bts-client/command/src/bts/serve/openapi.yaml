@@ -37,7 +37,7 @@ paths:
     post:
       operationId: take
       summary: Take a matching tuple, waiting for one
-      description: If the caller disconnects before the answer is sent, the tuple stays or is written again. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
+      description: If the caller disconnects before the answer is sent, the tuple stays or is put back. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
       requestBody: { $ref: '#/components/requestBodies/Find' }
       responses:
         '200': { $ref: '#/components/responses/Found' }

@@ -43,9 +43,8 @@ pub(crate) enum Command {
     /// Several readers share the results. After a crash, a result may be printed again, with the same id. Ends when the queue is
     /// closed and empty.
     ///
-    /// Printed results are removed from the queue. If the reader of a pipe ends, as `head` does, this command ends too. On Linux,
-    /// it waits until each line was read, so unread results stay in the queue. Use --count on other systems, and if another
-    /// program is between `bts` and `head` in the pipeline.
+    /// Printed results are removed from the queue. On Linux, `bts` removes a result only after the next program in the pipe has
+    /// read it, so `| head` loses nothing. Use --count on other systems, and if another program is between `bts` and `head`.
     Results {
         queue: String,
         /// End after this number of results

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bts_client::tasks::{TaskError, TaskInfo, TaskState, Tasks};
-use bts_client::{Client, Config, Space, Template, Tuple, template};
+use bts_client::{Client, Config, Space, Template, Tuple};
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -112,7 +112,7 @@ async fn produce(
         let listed = list(space).await?;
         // A listing can miss a task that a worker is swapping, but `rdp` cannot.
         for id in outstanding.clone() {
-            let with_id = template![_, QUEUE, _, _, id.as_str(), _, _, _, _, _].untyped();
+            let with_id = TaskInfo::template(QUEUE, Some(&id));
             if listed.iter().all(|(task, _)| task.id != id) && space.rdp(with_id).await?.is_none() {
                 outstanding.remove(&id);
                 counter.send_modify(|it| it.lost += 1);
@@ -138,10 +138,7 @@ async fn produce(
 
 /// Lists the tasks of the demo with their tuples, the oldest first.
 async fn list(space: &Space) -> Result<Vec<(TaskInfo, Tuple)>, TaskError> {
-    let tuples = space
-        .raw()
-        .rd_all(template![_, QUEUE, _, _, _, _, _, _, _, _].untyped())
-        .await?;
+    let tuples = space.raw().rd_all(TaskInfo::template(QUEUE, None)).await?;
     let with_task = |tuple| Some((TaskInfo::from_tuple(&tuple)?, tuple));
     let mut tasks: Vec<_> = tuples.into_iter().filter_map(with_task).collect();
     tasks.sort_unstable_by(|one, other| one.0.id.cmp(&other.0.id));

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use bts_core::verified::VerifiedRoots;
 
-use crate::network::Threads;
+use super::network::Threads;
 
 /// The state that the clients of one process share.
 #[derive(Debug)]

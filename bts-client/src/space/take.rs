@@ -7,43 +7,42 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bts_core::client::{Op, Outcome, TakeCallback};
+use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
 use bts_core::message::FoundEntry;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use crate::call::Ended;
+use super::convert::{Declined, read_tuple};
+use super::{Mode, Space};
 use crate::config::Timeout;
-use crate::convert::{Declined, read_tuple};
+use crate::entries::TakeOutcome;
 use crate::error::{Effect, Error};
-use crate::large::large_bytes;
-use crate::space::{Mode, Space};
+use crate::large::{self, large_bytes};
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
 
 const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing follows them";
 
-/// A tuple that was taken. Dropping it writes the tuple again.
-pub(crate) struct Taken<M: Mode> {
+/// A tuple that was taken. Dropping it puts the tuple back.
+pub(super) struct Taken<M: Mode> {
     space: Space<M>,
     found: Option<FoundEntry>,
     /// Makes a closing client wait.
     undelivered: watch::Receiver<()>,
 }
 
-/// The result of one operation of the driver.
-enum Attempt {
-    /// Nothing matches.
-    Absent,
-    /// The driver has taken or replaced this tuple.
-    Won(FoundEntry),
-    /// The decoded form of a tuple that the callback has declined.
-    Left(FoundEntry),
+/// The attempts of one take or swap. The next attempt is needed if another client takes a declined tuple first.
+struct Attempts<'a, M: Mode> {
+    space: &'a Space<M>,
+    template: Template,
+    wait: bool,
+    /// When the first attempt began.
+    began: Option<Instant>,
 }
 
 impl<M: Mode> Space<M> {
-    /// Takes a matching tuple, and passes it to `consume`. If that fails, writes the tuple again, with its access lists and TTL.
+    /// Takes a matching tuple, and passes it to `consume`. If that fails, puts the tuple back, with its access lists and TTL.
     /// Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
@@ -72,23 +71,22 @@ impl<M: Mode> Space<M> {
         wait: bool,
         mut with: impl FnMut(Q::Found) -> Result<P, E>,
     ) -> Result<Option<Result<Q::Found, E>>, Error> {
-        let (template, began) = (query.template(), Instant::now());
+        let mut attempts = self.attempts(query.template(), wait);
         let decline = |_| TakeCallback::Check(Box::new(|_| false));
-        while let Attempt::Left(old) = self.attempt(&template, wait, decline, began).await? {
+        while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
             let new = match with(read_tuple::<Q>(&old.tuple, old.author)?) {
-                Ok(new) => self.options.apply(to_tuple(&new)?),
+                Ok(new) => self.entries.options.apply(to_tuple(&new)?),
                 Err(error) => return Ok(Some(Err(error))),
             };
             if Box::pin(self.swap_version(&old, new)).await? {
                 return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author)?)));
             }
-            self.check_deadline(began, wait)?;
         }
         Ok(None)
     }
 
     /// Takes a tuple that can be converted to the caller's type.
-    pub(crate) async fn take_one<Q: Query>(
+    pub(super) async fn take_one<Q: Query>(
         &self,
         template: Template,
         wait: bool,
@@ -103,12 +101,12 @@ impl<M: Mode> Space<M> {
                 declined.guard(check).is_some()
             }))
         };
-        let began = Instant::now();
+        let mut attempts = self.attempts(template, wait);
         loop {
-            let taken = match self.attempt(&template, wait, callback, began).await? {
-                Attempt::Absent => return Ok(None),
-                Attempt::Won(found) => Some(Taken::new(self.clone(), found)),
-                Attempt::Left(found) => {
+            let taken = match attempts.next(callback).await? {
+                TakeOutcome::Absent => return Ok(None),
+                TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found)),
+                TakeOutcome::Declined(found) => {
                     read_tuple::<Q>(&found.tuple, found.author)?;
                     Box::pin(self.take_version(found)).await?
                 }
@@ -116,12 +114,11 @@ impl<M: Mode> Space<M> {
             if taken.is_some() {
                 return Ok(taken);
             }
-            self.check_deadline(began, wait)?;
         }
     }
 
     /// Replaces a tuple by the one that `with` returns. Returns the old tuple.
-    pub(crate) async fn swap_one<Q, P, F>(
+    pub(super) async fn swap_one<Q, P, F>(
         &self,
         template: Template,
         wait: bool,
@@ -132,7 +129,7 @@ impl<M: Mode> Space<M> {
         P: Serialize,
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
-        let (with, options) = (Arc::new(Mutex::new(with)), self.options.clone());
+        let (with, options) = (Arc::new(Mutex::new(with)), self.entries.options.clone());
         let replace = move |found: &FoundEntry| -> Result<NewTuple, Error> {
             let old = read_tuple::<Q>(&found.tuple, found.author)?;
             let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
@@ -148,85 +145,52 @@ impl<M: Mode> Space<M> {
                 })
             }))
         };
-        let began = Instant::now();
+        let mut attempts = self.attempts(template, wait);
         loop {
-            match self.attempt(&template, wait, callback, began).await? {
-                Attempt::Absent => return Ok(None),
-                Attempt::Won(old) => return Ok(Some(old)),
-                Attempt::Left(old) => {
+            match attempts.next(callback).await? {
+                TakeOutcome::Absent => return Ok(None),
+                TakeOutcome::Won(old) => return Ok(Some(old)),
+                TakeOutcome::Declined(old) => {
                     if Box::pin(self.swap_version(&old, replace(&old)?)).await? {
                         return Ok(Some(old));
                     }
-                    self.check_deadline(began, wait)?;
                 }
             }
         }
     }
 
-    async fn attempt(
-        &self,
-        template: &Template,
-        wait: bool,
-        callback: impl Fn(Declined) -> TakeCallback,
-        began: Instant,
-    ) -> Result<Attempt, Error> {
-        loop {
-            let declined = Declined::default();
-            let op = Op::Take {
-                space: self.name.clone(),
-                template: self.encode_template(template)?,
-                wait,
-                with: Some(callback(declined.clone())),
-            };
-            let ended = self.run(op).await;
-            declined.check_panic();
-            match ended {
-                Ended::Outcome(Outcome::None) => return Ok(Attempt::Absent),
-                Ended::Outcome(Outcome::Taken(found) | Outcome::Swapped(found)) => {
-                    return Ok(Attempt::Won(found));
-                }
-                Ended::Outcome(Outcome::Declined(found)) => {
-                    declined.check()?;
-                    if let Some(found) = Box::pin(self.decode(found, template)).await? {
-                        return Ok(Attempt::Left(found));
-                    }
-                    self.check_deadline(began, wait)?;
-                }
-                ended => return Err(self.error(ended)),
-            }
-        }
-    }
-
-    /// Fails if an operation that has lost a tuple to another client has no time left for a further attempt.
-    fn check_deadline(&self, began: Instant, wait: bool) -> Result<(), Error> {
-        let after = match self.timeout {
-            Timeout::Total(after) => after,
-            Timeout::ExceptWaiting(after) if !wait => after,
-            Timeout::ExceptWaiting(_) | Timeout::Never => return Ok(()),
-        };
-        let name = format!("the matching tuples in {}", self.name);
-        match began.elapsed() < after {
-            true => Ok(()),
-            false => Err(Error::Contended { name, after }),
+    fn attempts(&self, template: Template, wait: bool) -> Attempts<'_, M> {
+        Attempts {
+            space: self,
+            template,
+            wait,
+            began: None,
         }
     }
 
     /// Replaces one version. Returns `false` if another client was faster.
     async fn swap_version(&self, old: &FoundEntry, new: NewTuple) -> Result<bool, Error> {
         let (new, uploads) = self.encode(new).await?;
-        self.publish((&old.id, old.hash), new, uploads, old.id.next())
-            .await
+        large::swap(
+            &self.entries,
+            (&old.id, old.hash),
+            new,
+            uploads,
+            old.id.next(),
+        )
+        .await
     }
 
-    /// Takes one version. Returns `None` if another client was faster. If the caller stops waiting and the take still wins, its
-    /// tuple is written again.
+    /// Takes one version. Returns `None` if another client was faster. If the caller stops waiting and the take still wins, the
+    /// client puts the tuple back.
     async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
         // A former member can open an old tuple, but could not put it back.
         self.check_member().await?;
         let space = self.clone();
         self.finish_in_background(async move {
             let won = space
-                .without_timeout()
+                .entries
+                .with_timeout(Timeout::Never)
                 .compare_and_swap(&found.id, found.hash, None)
                 .await?;
             Ok(won.map(|_| Taken::new(space, found)))
@@ -234,31 +198,69 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Runs a step that must not be interrupted, and waits for its result until the deadline. The step continues if the caller
+    /// Runs a step that must not be interrupted, and waits for its result until the timeout. The step continues if the caller
     /// stops waiting, and a closing client waits for it.
     async fn finish_in_background<T: Send + 'static>(
         &self,
         step: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        let undelivered = self.shared.undelivered.subscribe();
-        let running = self.shared.spawn(async move {
+        let shared = &self.entries.shared;
+        let undelivered = shared.undelivered.subscribe();
+        let running = shared.spawn(async move {
             let result = step.await;
             drop(undelivered);
             result
         })?;
-        let after = self.timeout.duration().unwrap_or(Duration::MAX);
-        let waiting = self
-            .shared
-            .spawn(async move { tokio::time::timeout(after, running).await })?;
+        let after = self.entries.timeout.duration().unwrap_or(Duration::MAX);
+        let waiting = shared.spawn(async move { tokio::time::timeout(after, running).await })?;
         let effect = Effect::Possible;
         match waiting.await {
             Ok(Ok(Ok(result))) => result,
-            Ok(Err(_)) => Err(self.error(Ended::Expired {
-                after,
-                effect,
-                answered: [].into(),
-            })),
+            Ok(Err(_)) => Err(shared.timeout_error(after, effect, [].into())),
             Ok(Ok(Err(_))) | Err(_) => Err(Error::ClosedDuringOperation(effect)),
+        }
+    }
+}
+
+impl<M: Mode> Attempts<'_, M> {
+    /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded form.
+    async fn next(
+        &mut self,
+        callback: impl Fn(Declined) -> TakeCallback,
+    ) -> Result<TakeOutcome, Error> {
+        loop {
+            self.check_timeout()?;
+            let (space, declined) = (self.space, Declined::default());
+            let stored = space.encode_template(&self.template)?;
+            let with = callback(declined.clone());
+            let outcome = space.entries.take(stored, self.wait, with).await;
+            declined.check_panic();
+            let found = match outcome? {
+                TakeOutcome::Declined(found) => found,
+                done => return Ok(done),
+            };
+            declined.check()?;
+            if let Some(found) = Box::pin(space.decode(found, &self.template)).await? {
+                return Ok(TakeOutcome::Declined(found));
+            }
+        }
+    }
+
+    /// Fails if earlier attempts have used up the time.
+    fn check_timeout(&mut self) -> Result<(), Error> {
+        let Some(began) = self.began else {
+            self.began = Some(Instant::now());
+            return Ok(());
+        };
+        let after = match self.space.entries.timeout {
+            Timeout::Total(after) => after,
+            Timeout::ExceptWaiting(after) if !self.wait => after,
+            Timeout::ExceptWaiting(_) | Timeout::Never => return Ok(()),
+        };
+        let name = format!("the matching tuples in {}", self.space.name());
+        match began.elapsed() < after {
+            true => Ok(()),
+            false => Err(Error::Contended { name, after }),
         }
     }
 }
@@ -266,7 +268,7 @@ impl<M: Mode> Space<M> {
 impl<M: Mode> Taken<M> {
     fn new(space: Space<M>, found: FoundEntry) -> Self {
         Self {
-            undelivered: space.shared.undelivered.subscribe(),
+            undelivered: space.entries.shared.undelivered.subscribe(),
             space,
             found: Some(found),
         }
@@ -277,16 +279,16 @@ impl<M: Mode> Taken<M> {
     }
 
     /// Returns the size of the tuple if it is large, and otherwise 0.
-    pub(crate) fn large_bytes(&self) -> u64 {
+    pub(super) fn large_bytes(&self) -> u64 {
         large_bytes(&self.found().tuple)
     }
 
     /// Returns the tuple, which then stays taken.
-    pub(crate) fn keep(mut self) -> FoundEntry {
+    pub(super) fn keep(mut self) -> FoundEntry {
         self.found.take().expect(PRESENT)
     }
 
-    /// Returns a future that writes the tuple again, without a deadline.
+    /// Returns a future that puts the tuple back, without a timeout.
     fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
         let FoundEntry {
             tuple, attributes, ..
@@ -307,7 +309,7 @@ impl<M: Mode> Drop for Taken<M> {
         }
         let writing = self.put_back();
         // `spawn` fails in a forked process, whose parent still owns the tuple.
-        let _ = self.space.shared.spawn(async move {
+        let _ = self.space.entries.shared.spawn(async move {
             if let Err(error) = writing.await {
                 tracing::warn!(%error, "cannot put back the tuple of a cancelled take");
             }

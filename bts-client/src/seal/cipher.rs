@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
 use crate::error::Error;
-use crate::reference::bytes_of;
+use crate::large::reference::bytes_of;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, FieldType, Tuple, type_name};
 

@@ -2,6 +2,12 @@
 //! executes the outputs. It runs on a thread of the library. So callers can use any async runtime, and a busy program does not
 //! delay the protocol.
 
+pub(crate) mod call;
+pub(crate) mod clock;
+pub(crate) mod connection;
+mod network;
+pub(crate) mod process;
+pub(crate) mod replicas;
 mod spans;
 mod timeouts;
 
@@ -22,12 +28,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::call::{Command, Ended, Invocation, WatchEvents};
-use crate::clock::Clock;
 use crate::config::Timeout;
-use crate::connection::{Connections, Event, bind};
 use crate::error::{ConnectError, Effect};
-use crate::replicas::ConnectionTable;
+use call::{Command, Ended, Invocation, WatchEvents};
+use clock::Clock;
+use connection::{Connections, Event, bind};
+use replicas::ConnectionTable;
 use spans::Spans;
 
 /// Maximum number of commands, and of events, that are handled before the outputs are sent.
@@ -94,9 +100,6 @@ pub(crate) struct Driver {
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
     /// Whether the client has told the replicas that its session ends.
     ending: bool,
-    /// Operations that the driver itself started, and the handle of the next one.
-    own: BTreeSet<Handle>,
-    next_own: u64,
     spans: Option<Spans>,
 }
 
@@ -127,8 +130,6 @@ impl Driver {
             quorum_waiters: Vec::new(),
             closing: None,
             ending: false,
-            own: BTreeSet::new(),
-            next_own: u64::MAX,
         })
     }
 
@@ -181,13 +182,13 @@ impl Driver {
         match command {
             Command::Invoke(invocation) => self.invoke(invocation),
             Command::Cancel(handle) => {
-                // If the operation has already taken a tuple, this writes the tuple again.
+                // If the operation has already taken a tuple, this puts the tuple back.
                 self.deliver();
                 self.forget(handle, &Ended::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
-            Command::PutBack(out) => self.invoke_own(out),
+            Command::PutBack(out) => self.input(Input::Background(out)),
             Command::Ready(within, waiter) => {
                 self.quorum_waiters
                     .push((self.deadline_after(within), waiter));
@@ -312,7 +313,7 @@ impl Driver {
     fn end_session(&mut self) {
         let now = self.now();
         let is_wanted = !self.ending && self.machine.has_sent_take();
-        if !is_wanted || !self.is_idle() || !self.has_quorum() {
+        if !is_wanted || !self.machine.is_idle() || !self.has_quorum() {
             return;
         }
         let at_most = self.deadline_after(END_TIMEOUT);
@@ -321,15 +322,7 @@ impl Driver {
         };
         *until = at_most.min(*until);
         self.ending = true;
-        self.invoke_own(Op::End { own: true });
-    }
-
-    /// Starts an operation of the driver itself. Nobody waits for its outcome.
-    fn invoke_own(&mut self, op: Op) {
-        let handle = Handle(self.next_own);
-        self.next_own -= 1;
-        self.own.insert(handle);
-        self.input(Input::Invoke(handle, op));
+        self.input(Input::Background(Op::End { own: true }));
     }
 
     fn input(&mut self, input: Input) {
@@ -348,7 +341,6 @@ impl Driver {
         // Putting back the tuple of a dropped take can add outcomes.
         while !self.outputs.done.is_empty() {
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
-                self.own.remove(&handle);
                 self.answer(handle, Ended::Outcome(outcome));
             }
         }
@@ -402,7 +394,7 @@ impl Driver {
             return;
         };
         if let Err(Ended::Outcome(Outcome::Taken(found))) = waiting.answer.send(ended) {
-            self.invoke_own(Op::put_back(found));
+            self.input(Input::Background(Op::put_back(found)));
         }
     }
 
@@ -418,13 +410,9 @@ impl Driver {
         Some(waiting)
     }
 
-    fn is_idle(&self) -> bool {
-        self.own.is_empty() && self.machine.is_idle()
-    }
-
     fn is_finished(&self) -> bool {
         let closing = self.closing.as_ref();
-        closing.is_some_and(|(until, _)| self.is_idle() || *until <= self.now())
+        closing.is_some_and(|(until, _)| self.machine.is_idle() || *until <= self.now())
     }
 
     /// Closes the client after the replicas have received all messages. Each replica then ends its side of the connection.

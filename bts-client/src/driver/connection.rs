@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::replicas::ConnectionTable;
 use crate::error::LinkState;
-use crate::replicas::ConnectionTable;
 
 /// Maximum number of reply batches that wait for the driver, from all replicas together.
 const EVENTS_MAX: usize = 64;

@@ -2,9 +2,9 @@
 //! other programs.
 //!
 //! ```
-//! use bts_client::history::HistoryLine;
+//! use bts_bench::history::HistoryLine;
 //!
-//! # fn main() -> Result<(), bts_client::history::InvalidLine> {
+//! # fn main() -> Result<(), bts_bench::history::InvalidLine> {
 //! let text = r#"{"client":"c1","session":1,"space":"jobs","op":"inp","arg":["a",{"type":"uint"}],"puts":null,"start_ns":5,"end_ns":9,"outcome":"none","tuple":null,"id":null,"new_ids":[]}"#;
 //! let HistoryLine::Operation(line) = HistoryLine::parse(text)? else {
 //!     panic!("a line of an operation");
@@ -26,8 +26,8 @@ use bts_core::ids::EntryId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::template::Template;
-use crate::tuple::Tuple;
+use bts_client::template::Template;
+use bts_client::tuple::Tuple;
 
 pub use id::{BadId, parse_id, show_id};
 
@@ -150,7 +150,7 @@ pub enum InvalidLine {
     #[error("{member}: {source}")]
     Text {
         member: &'static str,
-        source: crate::text::ParseError,
+        source: bts_client::text::ParseError,
     },
     /// The id of an entry is invalid.
     #[error(transparent)]
@@ -179,9 +179,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::template::Pattern;
-    use crate::tuple::FieldType;
-    use crate::tuple::tests::any_field;
+    use bts_client::template::Pattern;
+    use bts_client::tuple::{Field, FieldType};
 
     fn any_id() -> impl Strategy<Value = EntryId> {
         let entry = (any::<[u8; 32]>(), any::<u64>(), any::<u64>());
@@ -190,6 +189,14 @@ mod tests {
             let space = SpaceName::new("jobs").expect("a good name");
             EntryId::written(space, PublicKey(key), Session(session), Seq(seq)).at(version)
         })
+    }
+
+    /// The tests of `bts_client::text` cover the other types.
+    fn any_field() -> impl Strategy<Value = Field> {
+        prop_oneof![
+            any::<u64>().prop_map(|bits| Field::from(f64::from_bits(bits))),
+            any::<String>().prop_map(Field::Text),
+        ]
     }
 
     fn any_tuple() -> impl Strategy<Value = Tuple> {

@@ -4,19 +4,17 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bts_core::client::{Op, Outcome};
 use bts_core::ids::EntryId;
 use bts_core::message::FoundEntry;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::call::Ended;
-use crate::convert::read;
+use super::convert::read;
+use super::{Mode, Space};
 use crate::error::Error;
-use crate::large::{large_bytes, placeholder};
-use crate::reference::referenced_bytes;
-use crate::space::{Mode, Space};
+use crate::large::large_bytes;
+use crate::large::reference::referenced_bytes;
 use crate::stream::ResultStream;
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
@@ -47,7 +45,7 @@ impl<M: Mode> Space<M> {
     ) -> Result<Vec<EntryId>, Error> {
         let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
         for tuple in tuples {
-            writing.push_back(self.encode_and_write(self.options.apply(to_tuple(&tuple)?)));
+            writing.push_back(self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?)));
             if writing.len() == CONCURRENT_WRITES {
                 ids.extend(writing.try_next().await?);
             }
@@ -111,7 +109,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Reads the same tuples as [`rd_all`](Self::rd_all), but keeps only a few hundred of them in memory. The client requests
-    /// further tuples while the program reads the stream. The deadline applies to each request.
+    /// further tuples while the program reads the stream. The timeout applies to each request.
     ///
     /// ```
     /// use bts_client::template;
@@ -136,7 +134,7 @@ impl<M: Mode> Space<M> {
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, including those that this client cannot convert or decode.
     /// Faulty replicas cannot change the result, because the client checks each tuple. So the time grows with the count.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
-        let mut all = pin!(self.list(self.encode_template(&query.template())?));
+        let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
         let mut count = 0;
         while all.try_next().await?.is_some() {
             count += 1;
@@ -148,7 +146,7 @@ impl<M: Mode> Space<M> {
     /// the size limit. This reads all matching tuples.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         let (template, mut removed) = (query.template(), 0);
-        let mut all = pin!(self.list(self.encode_template(&template)?));
+        let mut all = pin!(self.entries.list(self.encode_template(&template)?));
         while let Some(found) = all.try_next().await? {
             let (id, hash) = (found.id.clone(), found.hash);
             if referenced_bytes(found.tuple.fields()) > self.size_limit {
@@ -158,7 +156,12 @@ impl<M: Mode> Space<M> {
                 Ok(_) | Err(Error::BadValue { .. }) => {}
                 Err(Error::Unreadable { .. }) => {
                     self.check_member().await?;
-                    removed += u64::from(self.compare_and_swap(&id, hash, None).await?.is_some());
+                    removed += u64::from(
+                        self.entries
+                            .compare_and_swap(&id, hash, None)
+                            .await?
+                            .is_some(),
+                    );
                 }
                 Err(error) => return Err(error),
             }
@@ -166,45 +169,8 @@ impl<M: Mode> Space<M> {
         Ok(removed)
     }
 
-    /// Lists tuples as replicas store them, except for placeholders.
-    pub(crate) fn list(
-        &self,
-        template: Template,
-    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
-        let placeholder = placeholder();
-        self.list_with_placeholders(template)
-            .try_filter(move |found| ready(found.tuple != placeholder))
-    }
-
-    pub(crate) fn list_with_placeholders(
-        &self,
-        template: Template,
-    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
-        let space = self.clone();
-        let parts = stream::try_unfold(Some(None), move |next| {
-            let (space, template) = (space.clone(), template.clone());
-            async move {
-                let Some(after) = next else {
-                    return Ok(None);
-                };
-                let op = Op::List {
-                    space: space.name.clone(),
-                    template,
-                    after,
-                };
-                match space.run(op).await {
-                    Ended::Outcome(Outcome::Listed(part, end)) => {
-                        Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
-                    }
-                    ended => Err(space.error(ended)),
-                }
-            }
-        });
-        parts.try_flatten()
-    }
-
     /// Returns any match that the client can decode.
-    pub(crate) async fn first_readable(
+    pub(super) async fn first_readable(
         &self,
         template: Template,
     ) -> Result<Option<FoundEntry>, Error> {
@@ -220,7 +186,7 @@ impl<M: Mode> Space<M> {
     ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
         let listed = self
             .encode_template(&template)
-            .map(|stored| self.list(stored));
+            .map(|stored| self.entries.list(stored));
         let shared = Arc::new((self.clone(), template));
         stream::iter([listed])
             .try_flatten()

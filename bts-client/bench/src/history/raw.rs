@@ -7,8 +7,8 @@ use super::{
     Argument, Entry, HistoryLine, InvalidLine, Op, OperationLine, Outcome, PossibleEffect,
     parse_id, show_id,
 };
-use crate::text;
-use crate::tuple::Tuple;
+use bts_client::text;
+use bts_client::tuple::Tuple;
 
 /// The only version of the format.
 const FORMAT: u64 = 1;

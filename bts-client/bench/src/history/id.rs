@@ -39,16 +39,11 @@ fn read(text: &str) -> Option<EntryId> {
     let (session, seq) = entry.split_once('.')?;
     let id = EntryId::written(
         SpaceName::new(space).ok()?,
-        PublicKey(key_of(key)?),
+        PublicKey(bts_link::from_hex(key)?),
         Session(session.parse().ok()?),
         Seq(seq.parse().ok()?),
     );
     Some(id.at(version))
-}
-
-fn key_of(hex: &str) -> Option<[u8; 32]> {
-    let bytes = crate::text::from_hex(hex)?;
-    bytes.try_into().ok()
 }
 
 #[cfg(test)]

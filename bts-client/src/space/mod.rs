@@ -1,25 +1,31 @@
-//! The operations on one tuple space.
+//! [`Space`], the API of one tuple space. It converts between the caller's values and the entries that replicas store.
+
+mod batch;
+mod convert;
+mod encoding;
+mod keys;
+mod sealed;
+mod take;
+mod watch;
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{Op, Outcome};
-use bts_core::content::NewTuple;
-use bts_core::ids::{BadSpaceName, ContentHash, EntryId, SpaceName};
-use bts_core::message::FoundEntry;
+use bts_core::ids::{BadSpaceName, EntryId, SpaceName};
 use serde::Serialize;
 
-use crate::access::{Access, WriteOptions};
-use crate::call::Ended;
-use crate::client::{Client, Shared};
+pub use watch::Event;
+
+use crate::access::Access;
+use crate::client::Client;
 use crate::config::Timeout;
-use crate::convert::read;
+use crate::entries::Entries;
 use crate::error::Error;
-use crate::keyring::Keyring;
-use crate::template::{Query, Template};
+use crate::template::Query;
 use crate::tuple::to_tuple;
+use convert::read;
+use encoding::Encoding;
 
 /// Default of [`Space::with_size_limit`].
 pub const SIZE_LIMIT: u64 = 1 << 30;
@@ -50,23 +56,19 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// also limits the wait for a match, and [`without_timeout`] removes all limits.
 ///
 /// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
-/// Templates then match these fields only by type, and the deadline applies to each piece.
+/// Templates then match these fields only by type, and the timeout applies to each piece.
 ///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still wins a tuple,
-/// the client writes the tuple again, for which it needs the right to insert.
+/// the client puts the tuple back. For that it needs the right to insert.
 ///
 /// [`with_timeout`]: Self::with_timeout
 /// [`without_timeout`]: Self::without_timeout
 #[derive(Clone, Debug)]
 pub struct Space<M: Mode = Plain> {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) name: SpaceName,
-    pub(crate) timeout: Timeout,
-    pub(crate) options: WriteOptions,
-    pub(crate) lease_ttl: Option<Duration>,
-    pub(crate) size_limit: u64,
-    pub(crate) encoding: Encoding,
-    pub(crate) mode: PhantomData<M>,
+    pub(crate) entries: Entries,
+    size_limit: u64,
+    encoding: Encoding,
+    mode: PhantomData<M>,
 }
 
 /// The kind of a [`Space`]: [`Plain`] or [`Sealed`].
@@ -83,26 +85,11 @@ pub enum Sealed {}
 impl Mode for Plain {}
 impl Mode for Sealed {}
 
-/// How a handle converts the tuples of the caller to those that replicas store.
-#[derive(Clone, Debug)]
-pub(crate) enum Encoding {
-    /// It leaves them unchanged.
-    Raw,
-    /// It moves long fields into pieces.
-    Plain,
-    /// It seals them, and then moves long fields into pieces.
-    Sealed(Arc<Keyring>),
-}
-
 impl Client {
     /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
     pub fn space(&self, name: &str) -> Result<Space, BadSpaceName> {
         Ok(Space {
-            shared: Arc::clone(&self.shared),
-            name: SpaceName::new(name)?,
-            timeout: self.config().timeout,
-            options: WriteOptions::default(),
-            lease_ttl: None,
+            entries: Entries::new(self, SpaceName::new(name)?),
             size_limit: SIZE_LIMIT,
             encoding: Encoding::Plain,
             mode: PhantomData,
@@ -111,21 +98,35 @@ impl Client {
 }
 
 impl<M: Mode> Space<M> {
-    /// Returns the same space with a deadline for each operation. The deadline also limits the wait for a match.
+    /// Returns the same space with a timeout for each operation. The timeout also limits the wait for a match.
+    ///
+    /// ```
+    /// use bts_client::{Error, template};
+    /// use std::time::Duration;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let impatient = space.with_timeout(Duration::from_secs(1));
+    /// match impatient.take(template!["order", ?u64]).await {
+    ///     Ok((_, number)) => println!("order {number}"),
+    ///     Err(Error::Timeout { .. } | Error::NoQuorum { .. }) => println!("no order yet"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok(()) }
+    /// ```
     #[must_use]
-    pub fn with_timeout(&self, deadline: Duration) -> Self {
+    pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
-            timeout: Timeout::Total(deadline),
+            entries: self.entries.with_timeout(Timeout::Total(timeout)),
             ..self.clone()
         }
     }
 
-    /// Returns the same space without any deadline. Operations then go on even if no quorum can be
-    /// reached.
+    /// Returns the same space without any timeout. Operations then continue even if no quorum can be reached.
     #[must_use]
     pub fn without_timeout(&self) -> Self {
         Self {
-            timeout: Timeout::Never,
+            entries: self.entries.with_timeout(Timeout::Never),
             ..self.clone()
         }
     }
@@ -135,7 +136,7 @@ impl<M: Mode> Space<M> {
     #[must_use]
     pub fn with_access(&self, access: Access) -> Self {
         let mut space = self.clone();
-        space.options.access = access;
+        space.entries.options.access = access;
         space
     }
 
@@ -145,7 +146,7 @@ impl<M: Mode> Space<M> {
     #[must_use]
     pub fn with_ttl(&self, ttl: Duration) -> Self {
         let mut space = self.clone();
-        space.options.ttl = Some(ttl);
+        space.entries.options.ttl = Some(ttl);
         space
     }
 
@@ -170,13 +171,9 @@ impl<M: Mode> Space<M> {
         self.with_encoding(Encoding::Raw)
     }
 
-    pub(crate) fn with_encoding<N: Mode>(&self, encoding: Encoding) -> Space<N> {
+    fn with_encoding<N: Mode>(&self, encoding: Encoding) -> Space<N> {
         Space {
-            shared: Arc::clone(&self.shared),
-            name: self.name.clone(),
-            timeout: self.timeout,
-            options: self.options.clone(),
-            lease_ttl: self.lease_ttl,
+            entries: self.entries.clone(),
             size_limit: self.size_limit,
             encoding,
             mode: PhantomData,
@@ -185,12 +182,7 @@ impl<M: Mode> Space<M> {
 
     /// Returns the name of the space.
     pub fn name(&self) -> &str {
-        self.name.as_str()
-    }
-
-    /// Returns the name in the client's certificate.
-    pub(crate) fn identity(&self) -> &str {
-        &self.shared.config.identity().name
+        self.entries.name.as_str()
     }
 
     /// Writes a tuple, and returns its id. Once this returns, every reader finds the tuple until somebody takes it.
@@ -201,7 +193,7 @@ impl<M: Mode> Space<M> {
     /// # Ok(()) }
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<EntryId, Error> {
-        let new = self.options.apply(to_tuple(&tuple)?);
+        let new = self.entries.options.apply(to_tuple(&tuple)?);
         self.encode_and_write(new).await
     }
 
@@ -288,66 +280,6 @@ impl<M: Mode> Space<M> {
             .swap_one::<Q, P, F>(query.template(), false, with)
             .await?;
         old.map(read::<Q>).transpose()
-    }
-
-    /// Writes a tuple as it is.
-    pub(crate) async fn write(&self, new: NewTuple) -> Result<(EntryId, ContentHash), Error> {
-        let space = self.name.clone();
-        match self.run(Op::Out { space, new }).await {
-            Ended::Outcome(Outcome::Written(id, hash)) => Ok((id, hash)),
-            ended => Err(self.error(ended)),
-        }
-    }
-
-    /// Reads a tuple as replicas store it.
-    pub(crate) async fn find(
-        &self,
-        template: Template,
-        wait: bool,
-    ) -> Result<Option<FoundEntry>, Error> {
-        let space = self.name.clone();
-        match self
-            .run(Op::Read {
-                space,
-                template,
-                wait,
-            })
-            .await
-        {
-            Ended::Outcome(Outcome::Found(found)) => Ok(Some(found)),
-            Ended::Outcome(Outcome::None) => Ok(None),
-            ended => Err(self.error(ended)),
-        }
-    }
-
-    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if somebody else was faster.
-    pub(crate) async fn compare_and_swap(
-        &self,
-        id: &EntryId,
-        hash: ContentHash,
-        replacement: Option<NewTuple>,
-    ) -> Result<Option<ContentHash>, Error> {
-        let id = id.clone();
-        match self
-            .run(Op::CompareAndSwap {
-                id,
-                hash,
-                replacement,
-            })
-            .await
-        {
-            Ended::Outcome(Outcome::Replaced(hash)) => Ok(Some(hash)),
-            Ended::Outcome(Outcome::None) => Ok(None),
-            ended => Err(self.error(ended)),
-        }
-    }
-
-    pub(crate) async fn run(&self, op: Op) -> Ended {
-        self.shared.call(op, self.timeout).ended().await
-    }
-
-    pub(crate) fn error(&self, ended: Ended) -> Error {
-        self.shared.error_of(ended)
     }
 }
 

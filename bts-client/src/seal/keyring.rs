@@ -18,7 +18,7 @@ use hpke::{Deserializable, Kem, OpModeR, OpModeS, Serializable};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
+use super::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
 use crate::error::{Error, SealingKeyError};
 use crate::template::Template;
 use crate::tuple::Tuple;

@@ -1,5 +1,5 @@
 //! The caller's handle to an operation in progress. Dropping it cancels the operation. If the operation has already taken a
-//! tuple, the client writes the tuple again.
+//! tuple, the client puts the tuple back.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -22,7 +22,7 @@ pub(crate) enum Command {
     Cancel(Handle),
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
-    /// Writes a tuple again, because the caller dropped the future before it received the tuple.
+    /// Puts a tuple back, because the caller dropped the future before it received the tuple.
     PutBack(Op),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
@@ -198,6 +198,7 @@ impl Drop for Call {
 
 #[cfg(test)]
 mod tests {
+    use bts_core::client::TakeCallback;
     use bts_core::content::Attributes;
     use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
     use bts_core::message::FoundEntry;
@@ -219,7 +220,7 @@ mod tests {
             space: SpaceName::new("jobs").expect("a good name"),
             template: Template::default(),
             wait: true,
-            with: None,
+            with: TakeCallback::any(),
         }
     }
 

@@ -12,11 +12,11 @@ use crate::template::Query;
 use crate::tuple::Tuple;
 
 /// Converts a tuple to the caller's type.
-pub(crate) fn read<Q: Query>(found: FoundEntry) -> Result<Q::Found, Error> {
+pub(super) fn read<Q: Query>(found: FoundEntry) -> Result<Q::Found, Error> {
     read_tuple::<Q>(&found.tuple, found.author)
 }
 
-pub(crate) fn read_tuple<Q: Query>(tuple: &Tuple, author: PublicKey) -> Result<Q::Found, Error> {
+pub(super) fn read_tuple<Q: Query>(tuple: &Tuple, author: PublicKey) -> Result<Q::Found, Error> {
     Q::read(tuple.clone(), author).map_err(|source| Error::WrongType {
         tuple: tuple.clone(),
         source,
@@ -31,11 +31,11 @@ enum Failure {
 
 /// A failure, passed from the driver's thread to the caller.
 #[derive(Clone, Default)]
-pub(crate) struct Declined(Arc<Mutex<Option<Failure>>>);
+pub(super) struct Declined(Arc<Mutex<Option<Failure>>>);
 
 impl Declined {
     /// Runs the caller's code, and remembers how it failed. This runs on the driver's thread, so it catches panics.
-    pub(crate) fn guard<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
+    pub(super) fn guard<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
         let (value, failure) = match catch_unwind(AssertUnwindSafe(code)) {
             Ok(Ok(value)) => (value, None),
             Ok(Err(error)) => (None, Some(Failure::Failed(error))),
@@ -46,7 +46,7 @@ impl Declined {
     }
 
     /// Resumes a panic of the caller's code.
-    pub(crate) fn check_panic(&self) {
+    pub(super) fn check_panic(&self) {
         let panicked = self
             .failure()
             .take_if(|it| matches!(it, Failure::Panicked(_)));
@@ -56,7 +56,7 @@ impl Declined {
     }
 
     /// Returns the error of the last attempt, or resumes its panic.
-    pub(crate) fn check(&self) -> Result<(), Error> {
+    pub(super) fn check(&self) -> Result<(), Error> {
         self.check_panic();
         match self.failure().take() {
             Some(Failure::Failed(error)) => Err(error),

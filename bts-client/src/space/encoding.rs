@@ -3,20 +3,35 @@
 //!
 //! The futures of these rare steps are boxed. Otherwise those of all operations would be large, and could overflow the stack.
 
+use std::sync::Arc;
+
 use bts_core::content::NewTuple;
 use bts_core::ids::{EntryId, PublicKey};
 use bts_core::message::FoundEntry;
 
+use super::{Mode, Space};
 use crate::error::Error;
-use crate::large::{Upload, next_field_to_move};
-use crate::reference::is_reference;
-use crate::space::{Encoding, Mode, Space};
+use crate::large::reference::is_reference;
+use crate::large::{self, Upload, next_field_to_move};
+use crate::seal::keyring::Keyring;
+use crate::seal::update_keyring;
 use crate::template::Template;
-use crate::tuple::Tuple;
+use crate::tuple::{Field, Tuple};
+
+/// How a handle converts the tuples of the caller to those that replicas store.
+#[derive(Clone, Debug)]
+pub(super) enum Encoding {
+    /// It leaves them unchanged.
+    Raw,
+    /// It moves long fields into pieces.
+    Plain,
+    /// It seals them, and then moves long fields into pieces.
+    Sealed(Arc<Keyring>),
+}
 
 impl Encoding {
     /// Returns whether this tuple is the same for the caller and for the replicas.
-    pub(crate) fn leaves_unchanged(&self, tuple: &Tuple) -> bool {
+    pub(super) fn leaves_unchanged(&self, tuple: &Tuple) -> bool {
         match self {
             Self::Raw => true,
             Self::Plain => tuple.check().is_ok() && !tuple.fields().iter().any(is_reference),
@@ -26,17 +41,21 @@ impl Encoding {
 }
 
 impl<M: Mode> Space<M> {
-    pub(crate) async fn encode_and_write(&self, new: NewTuple) -> Result<EntryId, Error> {
+    pub(super) async fn encode_and_write(&self, new: NewTuple) -> Result<EntryId, Error> {
         let (new, uploads) = self.encode(new).await?;
-        self.write_with_uploads(new, uploads).await
+        large::write(&self.entries, new, uploads).await
     }
 
-    pub(crate) async fn find_and_decode(
+    pub(super) async fn find_and_decode(
         &self,
         template: Template,
         wait: bool,
     ) -> Result<Option<FoundEntry>, Error> {
-        while let Some(found) = self.find(self.encode_template(&template)?, wait).await? {
+        while let Some(found) = self
+            .entries
+            .find(self.encode_template(&template)?, wait)
+            .await?
+        {
             match self.decode(found, &template).await {
                 Ok(None) => {}
                 Err(error @ (Error::Unreadable { .. } | Error::BadValue { .. })) => {
@@ -60,37 +79,49 @@ impl<M: Mode> Space<M> {
         }
         if let Encoding::Sealed(keyring) = &self.encoding {
             // A member may have left, and must not be able to read this tuple.
-            Box::pin(self.update_keyring(keyring)).await?;
-            new.tuple = keyring.seal(&self.name, new.tuple)?;
+            Box::pin(update_keyring(&self.entries, keyring)).await?;
+            new.tuple = keyring.seal(&self.entries.name, new.tuple)?;
         }
         let readers = new.attributes.as_ref().and_then(|it| it.read.clone());
         let mut moved = Vec::new();
         while let Some(position) = next_field_to_move(&new.tuple, &moved) {
-            uploads.push(Box::pin(self.upload(&mut new.tuple.0[position], readers.clone())).await?);
+            uploads.push(
+                Box::pin(large::upload(
+                    &self.entries,
+                    &mut new.tuple.0[position],
+                    readers.clone(),
+                ))
+                .await?,
+            );
             moved.push(position);
         }
         Ok((new, uploads))
     }
 
-    /// Fails if the space is sealed, and this client lacks its latest key.
-    pub(crate) async fn check_member(&self) -> Result<(), Error> {
+    /// Replaces the references among these fields by their values. The inner error says why a value cannot be read.
+    pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<Result<(), String>, Error> {
+        large::download(&self.entries, fields, self.size_limit).await
+    }
+
+    /// Fails if the space is sealed, and this client lacks the latest sealing key.
+    pub(super) async fn check_member(&self) -> Result<(), Error> {
         if let Encoding::Sealed(keyring) = &self.encoding {
-            Box::pin(self.update_keyring(keyring)).await?;
+            Box::pin(update_keyring(&self.entries, keyring)).await?;
             keyring.check_member()?;
         }
         Ok(())
     }
 
-    pub(crate) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
+    pub(super) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
         match &self.encoding {
             Encoding::Raw | Encoding::Plain => Ok(template.clone()),
-            Encoding::Sealed(keyring) => keyring.seal_template(&self.name, template),
+            Encoding::Sealed(keyring) => keyring.seal_template(&self.entries.name, template),
         }
     }
 
     /// Returns the caller's form of a match for this template. Returns `None` if the tuple was removed before the client had all
     /// its pieces.
-    pub(crate) async fn decode(
+    pub(super) async fn decode(
         &self,
         mut found: FoundEntry,
         template: &Template,
@@ -105,7 +136,7 @@ impl<M: Mode> Space<M> {
         Ok(Some(found))
     }
 
-    pub(crate) async fn decode_tuple(
+    pub(super) async fn decode_tuple(
         &self,
         stored: Tuple,
         author: PublicKey,
@@ -117,17 +148,17 @@ impl<M: Mode> Space<M> {
         let unreadable = |reason| Error::Unreadable { author, reason };
         let mut tuple = stored.clone();
         if let Err(reason) = Box::pin(self.download(&mut tuple.0)).await? {
-            return match self.find(stored.into(), false).await? {
+            return match self.entries.find(stored.into(), false).await? {
                 Some(_) => Err(unreadable(reason)),
                 None => Ok(None),
             };
         }
         if let Encoding::Sealed(keyring) = &self.encoding {
             if keyring.lacks_key_of(&tuple) {
-                Box::pin(self.update_keyring(keyring)).await?;
+                Box::pin(update_keyring(&self.entries, keyring)).await?;
             }
             tuple = keyring
-                .open(&self.name, tuple, author)
+                .open(&self.entries.name, tuple, author)
                 .map_err(unreadable)?;
         }
         // Replicas cannot check hidden fields, or those in pieces.

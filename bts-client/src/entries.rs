@@ -1,0 +1,204 @@
+//! The entries of a space, as replicas store them. Each method runs one operation of the state machine.
+//!
+//! Leases, large values, keys and [`Space`](crate::Space) are built on this layer.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::client::{KeyVersion, Op, Outcome, TakeCallback};
+use bts_core::content::NewTuple;
+use bts_core::hash::Digest;
+use bts_core::ids::{ContentHash, EntryId, SpaceName};
+use bts_core::limits::FIELDS_MAX;
+use bts_core::message::FoundEntry;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+
+use crate::access::WriteOptions;
+use crate::client::{Client, Shared};
+use crate::config::Timeout;
+use crate::error::Error;
+use crate::template::Template;
+use crate::tuple::Tuple;
+
+/// The entries of one space, and the settings of the handle that uses them.
+#[derive(Clone, Debug)]
+pub(crate) struct Entries {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) name: SpaceName,
+    pub(crate) timeout: Timeout,
+    pub(crate) options: WriteOptions,
+    pub(crate) lease_ttl: Option<Duration>,
+}
+
+/// The result of [`Entries::take`].
+pub(crate) enum TakeOutcome {
+    /// Nothing matches.
+    Absent,
+    /// The client has taken or replaced this entry.
+    Won(FoundEntry),
+    /// The callback has declined this entry.
+    Declined(FoundEntry),
+}
+
+impl Entries {
+    pub(crate) fn new(client: &Client, name: SpaceName) -> Self {
+        Self {
+            shared: Arc::clone(&client.shared),
+            name,
+            timeout: client.config().timeout,
+            options: WriteOptions::default(),
+            lease_ttl: None,
+        }
+    }
+
+    pub(crate) fn with_timeout(&self, timeout: Timeout) -> Self {
+        Self {
+            timeout,
+            ..self.clone()
+        }
+    }
+
+    /// Returns a handle for the space `name` that writes without access lists and TTL.
+    pub(crate) fn unrestricted(&self, name: SpaceName) -> Self {
+        Self {
+            name,
+            options: WriteOptions::default(),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) async fn write(&self, new: NewTuple) -> Result<(EntryId, ContentHash), Error> {
+        let space = self.name.clone();
+        match self.run(Op::Out { space, new }).await? {
+            Outcome::Written(id, hash) => Ok((id, hash)),
+            other => unexpected(&other),
+        }
+    }
+
+    pub(crate) async fn find(
+        &self,
+        template: Template,
+        wait: bool,
+    ) -> Result<Option<FoundEntry>, Error> {
+        let op = Op::Read {
+            space: self.name.clone(),
+            template,
+            wait,
+        };
+        match self.run(op).await? {
+            Outcome::Found(found) => Ok(Some(found)),
+            Outcome::None => Ok(None),
+            other => unexpected(&other),
+        }
+    }
+
+    pub(crate) async fn take(
+        &self,
+        template: Template,
+        wait: bool,
+        with: TakeCallback,
+    ) -> Result<TakeOutcome, Error> {
+        let op = Op::Take {
+            space: self.name.clone(),
+            template,
+            wait,
+            with,
+        };
+        match self.run(op).await? {
+            Outcome::None => Ok(TakeOutcome::Absent),
+            Outcome::Taken(found) | Outcome::Swapped(found) => Ok(TakeOutcome::Won(found)),
+            Outcome::Declined(found) => Ok(TakeOutcome::Declined(found)),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Reads the current version of a key.
+    pub(crate) async fn get(&self, id: EntryId) -> Result<KeyVersion, Error> {
+        match self.run(Op::Get { id }).await? {
+            Outcome::Current(current) => Ok(current),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if another client was faster.
+    pub(crate) async fn compare_and_swap(
+        &self,
+        id: &EntryId,
+        hash: ContentHash,
+        replacement: Option<NewTuple>,
+    ) -> Result<Option<ContentHash>, Error> {
+        let op = Op::CompareAndSwap {
+            id: id.clone(),
+            hash,
+            replacement,
+        };
+        match self.run(op).await? {
+            Outcome::Replaced(hash) => Ok(Some(hash)),
+            Outcome::None => Ok(None),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Lists the matching entries, except for [placeholders](placeholder).
+    pub(crate) fn list(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<> {
+        let placeholder = placeholder();
+        self.list_with_placeholders(template)
+            .try_filter(move |found| ready(found.tuple != placeholder))
+    }
+
+    pub(crate) fn list_with_placeholders(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<> {
+        let entries = self.clone();
+        let parts = stream::try_unfold(Some(None), move |next| {
+            let (entries, template) = (entries.clone(), template.clone());
+            async move {
+                let Some(after) = next else {
+                    return Ok::<_, Error>(None);
+                };
+                let (part, end) = entries.list_part(template, after).await?;
+                Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
+            }
+        });
+        parts.try_flatten()
+    }
+
+    /// Returns the part of a listing that begins `after` the previous one, and where it ends unless it is the last part.
+    async fn list_part(
+        &self,
+        template: Template,
+        after: Option<Digest>,
+    ) -> Result<(Vec<FoundEntry>, Option<Digest>), Error> {
+        let op = Op::List {
+            space: self.name.clone(),
+            template,
+            after,
+        };
+        match self.run(op).await? {
+            Outcome::Listed(part, end) => Ok((part, end)),
+            other => unexpected(&other),
+        }
+    }
+
+    async fn run(&self, op: Op) -> Result<Outcome, Error> {
+        let ended = self.shared.call(op, self.timeout).ended().await;
+        self.shared.result_of(ended)
+    }
+}
+
+/// Returns the temporary tuple that the client later swaps for a large one. Only its writer may read it, and usual
+/// templates are too short to match it.
+pub(crate) fn placeholder() -> Tuple {
+    let mut fields = vec!["bts-placeholder".into()];
+    fields.resize(FIELDS_MAX, false.into());
+    Tuple(fields)
+}
+
+pub(crate) fn unexpected(outcome: &Outcome) -> ! {
+    unreachable!("{outcome:?} is not an outcome of this operation")
+}

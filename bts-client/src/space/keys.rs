@@ -1,0 +1,116 @@
+//! The methods that return leases, keys, and the primitives that are built on keys.
+
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::Space;
+use crate::error::Error;
+use crate::keys::{Barrier, Counter, Election, Key, Log, Mutex, RwLock, Semaphore};
+use crate::lease::Lease;
+use crate::tuple::to_tuple;
+
+impl Space {
+    /// Returns the key with this name. Keys are separate from tuples: no template matches them.
+    pub fn key(&self, name: &str) -> Key {
+        Key::new(&self.entries, name)
+    }
+
+    /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or reset the counter.
+    pub fn counter(&self, name: &str) -> Counter {
+        Counter::new(&self.entries, name)
+    }
+
+    /// Returns the log with this name. Keep the handle: it remembers where the log ends.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let events = space.log("events");
+    /// assert_eq!(events.append("started").await?, 0);
+    /// assert_eq!(events.append("finished").await?, 1);
+    /// let mut values = events.read_from::<String>(0);
+    /// while let Some((index, value)) = values.next().await.transpose()? {
+    ///     println!("{index} {value}");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub fn log(&self, name: &str) -> Log {
+        Log::new(&self.entries, name)
+    }
+
+    /// Returns the mutex with this name. It is the write lock of the [`rw_lock`](Self::rw_lock) with the same name.
+    pub fn mutex(&self, name: &str) -> Mutex {
+        Mutex::new(&self.entries, name)
+    }
+
+    /// Returns the read-write lock with this name.
+    pub fn rw_lock(&self, name: &str) -> RwLock {
+        RwLock::new(&self.entries, name)
+    }
+
+    /// Returns the semaphore with this name. All processes must pass the same number of permits.
+    pub fn semaphore(&self, name: &str, permits: u32) -> Semaphore {
+        Semaphore::new(&self.entries, name, permits)
+    }
+
+    /// Returns the barrier with this name. All processes must pass the same number of parties. 0 counts as 1.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let barrier = space.barrier("phase", 2);
+    /// assert_eq!(tokio::try_join!(barrier.wait(), barrier.wait())?, (0, 0));
+    /// # Ok(()) }
+    /// ```
+    pub fn barrier(&self, name: &str, parties: u32) -> Barrier {
+        Barrier::new(&self.entries, name, parties)
+    }
+
+    /// Returns a handle to an election. Sends nothing: the election exists once a client uses it.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let election = space.election("scheduler");
+    /// let leadership = election.campaign("10.0.0.7").await?;
+    /// assert_eq!(election.leader().await?, Some("10.0.0.7".to_owned()));
+    /// leadership.release().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn election(&self, name: &str) -> Election {
+        Election::new(&self.entries, name)
+    }
+
+    /// Returns the same space with another TTL for leases. The TTL is clamped to [`Lease::TTL_MIN`] and [`Lease::TTL_MAX`].
+    #[must_use]
+    pub fn with_lease_ttl(&self, ttl: Duration) -> Self {
+        let mut space = self.clone();
+        space.entries.lease_ttl = Some(ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX));
+        space
+    }
+
+    /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
+    /// Watches see each renewal as a swap.
+    ///
+    /// ```
+    /// use bts_client::template;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// let lease = space.hold(("worker", "10.0.0.7")).await?;
+    /// assert!(space.rdp(template!["worker", _]).await?.is_some());
+    /// lease.release().await?;
+    /// assert!(space.rdp(template!["worker", _]).await?.is_none());
+    /// # Ok(()) }
+    /// ```
+    pub async fn hold<T: Serialize>(&self, tuple: T) -> Result<Lease, Error> {
+        let tuple = to_tuple(&tuple)?;
+        if !self.encoding.leaves_unchanged(&tuple) {
+            return Err(Error::Malformed(
+                "a held tuple cannot have large values: keep it below 64 KiB".into(),
+            ));
+        }
+        Ok(Lease::write(&self.entries, tuple).await?.1)
+    }
+}

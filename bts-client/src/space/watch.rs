@@ -1,0 +1,77 @@
+//! Watches: streams of the tuples that clients write and take.
+
+use futures_util::stream;
+
+use super::convert::read_tuple;
+use super::{Mode, Space};
+use crate::error::Error;
+use crate::stream::ResultStream;
+use crate::template::{Query, Template};
+use crate::watch::{Observed, Watch, WatchOptions};
+
+/// An event of [`Space::watch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event<T> {
+    /// A client wrote this tuple, by `out` or by a swap.
+    Written(T),
+    /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
+    Taken(T),
+    /// The watch may have left out events, for example because it fell too far behind. The watch continues.
+    Missed,
+}
+
+impl<M: Mode> Space<M> {
+    /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
+    ///
+    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
+    /// out, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
+    /// stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the exact guarantees.
+    pub async fn watch<Q: Query + 'static>(
+        &self,
+        query: Q,
+    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
+        self.watch_with(query, WatchOptions::default()).await
+    }
+
+    /// Returns a stream like [`watch`](Self::watch) that also reports existing or taken tuples.
+    pub async fn watch_with<Q: Query + 'static>(
+        &self,
+        query: Q,
+        options: WatchOptions,
+    ) -> Result<ResultStream<Event<Q::Found>>, Error> {
+        let (space, template) = (self.clone(), query.template());
+        let stored = self.encode_template(&template)?;
+        let watch = Watch::start(&self.entries, stored, options).await?;
+        let state = (watch, space, template);
+        Ok(ResultStream::new(stream::unfold(
+            state,
+            |mut state| async {
+                let event = state.1.next_event::<Q>(&mut state.0, &state.2).await;
+                Some((event, state))
+            },
+        )))
+    }
+
+    async fn next_event<Q: Query>(
+        &self,
+        watch: &mut Watch,
+        template: &Template,
+    ) -> Result<Event<Q::Found>, Error> {
+        let Observed::Change(change) = watch.next().await? else {
+            return Ok(Event::Missed);
+        };
+        // The pieces of a large tuple are gone if the program reads the event late.
+        let Some(tuple) = self
+            .decode_tuple(change.tuple, change.author, template)
+            .await?
+        else {
+            return Ok(Event::Missed);
+        };
+        let event = if change.is_taken {
+            Event::Taken
+        } else {
+            Event::Written
+        };
+        read_tuple::<Q>(&tuple, change.author).map(event)
+    }
+}
