@@ -17,14 +17,9 @@ pub use command::{Lab, Result, Target, exit_code, run};
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guide/tasks.md")]
 #[doc = include_str!("../../docs/guide/tuples.md")]
-#[doc = include_str!("../../docs/guide/large.md")]
-#[doc = include_str!("../../docs/guide/evidence.md")]
-#[doc = include_str!("../../docs/guide/sealed.md")]
 #[doc = include_str!("../../docs/guide/keys.md")]
 #[doc = include_str!("../../docs/guide/watches.md")]
-#[doc = include_str!("../../docs/guide/expiry.md")]
 #[doc = include_str!("../../docs/guide/locks.md")]
-#[doc = include_str!("../../docs/guide/clients.md")]
 struct Guide;
 
 /// Compiles the examples of the README.
