@@ -38,7 +38,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use args::{Args, Command, HeldValue, Hold};
+use args::{Args, Command, HeldValue, Hold, TupleCommand};
 use evidence::Evidence;
 use exit::{Exit, Failure};
 use output::{Output, Stderr};
@@ -141,19 +141,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
     let space = space.map_err(|error| Failure::new(Exit::Usage, error))?;
     let space = space.with_size_limit(args.size_limit);
     match &args.command {
-        Command::Tuples(command) => match &args.sealed {
-            Some(founder) => {
-                let key = space
-                    .load_sealing_key(authors::resolve(client, founder)?)
-                    .await?;
-                tuples::run(client, &space.sealed(&key), command, output).await
-            }
-            None if args.raw => tuples::run(client, &space.raw(), command, output).await,
-            None => {
-                tuples::check_not_sealed(&space, command).await?;
-                tuples::run(client, &space, command, output).await
-            }
-        },
+        Command::Tuples(command) => on_tuples(args, client, &space, command, output).await,
         Command::Seal(command) => {
             seal::run(client, &space, args.sealed.as_deref(), command, output).await
         }
@@ -204,6 +192,29 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Certs
         | Command::Busy => {
             unreachable!("it needs no client, and was run without one")
+        }
+    }
+}
+
+/// Runs a command on the sealed, raw or plain tuples of a space.
+async fn on_tuples(
+    args: &Args,
+    client: &Client,
+    space: &Space,
+    command: &TupleCommand,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    match &args.sealed {
+        Some(founder) => {
+            let key = space
+                .load_sealing_key(authors::resolve(client, founder)?)
+                .await?;
+            tuples::run(client, &space.sealed(&key), command, output).await
+        }
+        None if args.raw => tuples::run(client, &space.raw(), command, output).await,
+        None => {
+            tuples::check_not_sealed(space, command).await?;
+            tuples::run(client, space, command, output).await
         }
     }
 }
