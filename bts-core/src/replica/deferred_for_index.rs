@@ -152,8 +152,8 @@ impl Replica {
     ) -> bool {
         let (from, request) = read;
         let chunk = self.ctx.options.limits.index_chunk;
-        let state = &mut self.ctx.state;
-        if state.is_indexed(space, template, from.key, chunk) {
+        let indexes = &mut self.ctx.indexes;
+        if indexes.ensure_index(space, template, from.key, chunk) {
             return false;
         }
         if !self.deferred_for_index.has_room(&from, request) {
@@ -186,9 +186,9 @@ impl Replica {
         if let (Some((space, shape)), Some(client)) = (
             &self.deferred_for_index.current,
             self.deferred_for_index.last_client,
-        ) && self.ctx.state.build_index(space, shape, client, chunk)
+        ) && self.ctx.indexes.build_index(space, shape, client, chunk)
         {
-            let replaces = self.ctx.state.replaces_index(space, shape);
+            let replaces = self.ctx.indexes.replaces_index(space, shape);
             self.deferred_for_index.on_complete(self.ctx.now, replaces);
         }
         for _ in 0..ANSWERS_AT_ONCE {

@@ -4,6 +4,7 @@
 
 mod audience;
 mod space;
+mod spaces;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,7 @@ use crate::template::{Pattern, Template};
 use crate::tuple::{Field, FieldType, Tuple};
 
 pub(super) use audience::Viewer;
-pub(super) use space::{Position, Positioned, SpaceIndex};
+pub(super) use spaces::Indexes;
 
 /// The kind of each field of a template: value, type or wildcard. Types are part of the shape and not of the projection, because
 /// an integer can match two types.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
+use super::index::Indexes;
 use super::outputs::LoggedMutation;
 use super::ranges::WriterSession;
 use super::record::{Mutation, Record};
@@ -115,13 +116,13 @@ impl Replica {
     ) -> Result<Self, Unreplayable> {
         let mut replica = Self::new(options);
         replica.ctx.now = now;
-        replica.ctx.state.begin_replay();
         for (lsn, logged) in log {
             replica
                 .replay(lsn, logged)
                 .map_err(|why| Unreplayable { lsn, why })?;
         }
         replica.ctx.state.end_replay();
+        replica.ctx.indexes = Indexes::of(&replica.ctx.state);
         replica.ctx.state.drop_leftovers();
         replica.ctx.state.drop_unused_watermarks();
         replica.ctx.count("restart");
@@ -161,7 +162,7 @@ impl Replica {
 
     fn redo(&mut self, lsn: Lsn, change: Mutation) {
         let logged = LoggedMutation::from_log(lsn, change);
-        self.ctx.state.apply(&logged);
+        self.ctx.state.apply(&logged, &mut ());
 
         if let Mutation::Decided(decided) = logged.change() {
             self.applied(decided);

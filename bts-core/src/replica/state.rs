@@ -3,7 +3,6 @@
 
 mod admits;
 mod ended;
-mod find;
 mod forget;
 mod journal;
 mod packed;
@@ -54,6 +53,19 @@ pub(super) struct AcceptorState {
     logged: Vec<Lsn>,
 }
 
+/// Is told which contents become present and which are removed, in the order in which that happens.
+pub(super) trait Observer {
+    /// `content` is the unpacked form of `held`.
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, content: &HeldContent);
+    fn on_removed(&mut self, held: &Arc<PresentContent>);
+}
+
+/// No observer.
+impl Observer for () {
+    fn on_inserted(&mut self, _: &Arc<PresentContent>, _: &HeldContent) {}
+    fn on_removed(&mut self, _: &Arc<PresentContent>) {}
+}
+
 /// The durable state.
 #[derive(Debug, Default)]
 pub(super) struct DurableState {
@@ -86,10 +98,12 @@ impl DurableState {
 
     /// Applies a change. The caller must have checked that the change is allowed. The assertions stop changes that would break
     /// agreement.
-    pub(super) fn apply(&mut self, logged: &LoggedMutation) {
+    pub(super) fn apply(&mut self, logged: &LoggedMutation, observer: &mut dyn Observer) {
         let lsn = logged.lsn();
         match logged.change() {
-            Mutation::Entry(content, copied_for) => self.insert(content, lsn, *copied_for),
+            Mutation::Entry(content, copied_for) => {
+                self.insert(content, lsn, *copied_for, observer)
+            }
             Mutation::FirstVote(take) => self.first_vote(lsn, take),
             Mutation::Entered(promise, takes) => {
                 let payload = &promise.promise;
@@ -112,8 +126,10 @@ impl DurableState {
                 state.prepared = Some(take.clone());
                 self.note_swap(take);
             }
-            Mutation::Decided(decided) => self.decide(lsn, decided),
-            Mutation::Forgot(session, ranges) => self.forget_entries(lsn, session, ranges),
+            Mutation::Decided(decided) => self.decide(lsn, decided, observer),
+            Mutation::Forgot(session, ranges) => {
+                self.forget_entries(lsn, session, ranges, observer)
+            }
             Mutation::Settled(client, number) => self.settle(lsn, client, *number),
             Mutation::Expired(id, hash) => {
                 self.expired
@@ -124,11 +140,6 @@ impl DurableState {
         }
     }
 
-    /// Begins a replay. Nothing can be found by template until [`DurableState::end_replay`].
-    pub(super) fn begin_replay(&mut self) {
-        self.present.begin_loading();
-    }
-
     /// Inserts a replayed entry that [`DurableState::admits_entry`] has accepted.
     pub(super) fn load(&mut self, lsn: Lsn, entry: PackedWritten, copied_for: Option<PublicKey>) {
         if let Some(held) = self.present.load(entry, lsn) {
@@ -137,7 +148,6 @@ impl DurableState {
     }
 
     pub(super) fn end_replay(&mut self) {
-        self.present.end_loading();
         self.journal.end_replay();
     }
 
@@ -199,6 +209,11 @@ impl DurableState {
         self.expired
             .get(id)
             .is_some_and(|hashes| hashes.contains_key(hash))
+    }
+
+    /// Returns all present contents, in the order of their ids.
+    pub(super) fn all_contents(&self) -> impl Iterator<Item = &Arc<PresentContent>> {
+        self.present.all()
     }
 
     /// Returns the present contents that expire.
@@ -326,21 +341,24 @@ impl DurableState {
         self.removed.kept_len() as u64
     }
 
-    pub(super) fn space_sizes(&self) -> impl Iterator<Item = (&SpaceName, usize)> {
-        self.present.space_sizes()
-    }
-
     fn acceptor_state_mut(&mut self, id: &EntryId) -> &mut AcceptorState {
         self.acceptors.get_or_insert_with(id, Box::default)
     }
 
     /// Makes a content present. A replacement has no record of its own, because the record of its decision contains it.
-    fn insert(&mut self, content: &HeldContent, lsn: Lsn, copied_for: Option<PublicKey>) {
+    fn insert(
+        &mut self,
+        content: &HeldContent,
+        lsn: Lsn,
+        copied_for: Option<PublicKey>,
+        observer: &mut dyn Observer,
+    ) {
         assert!(
             content.id.version() > 0 || !self.is_removed(&content.id),
             "a removed entry is never inserted: {content:?}"
         );
         if let Some(held) = self.present.insert(content, lsn) {
+            observer.on_inserted(&held, content);
             self.on_present(held, copied_for);
         }
     }
@@ -360,7 +378,7 @@ impl DurableState {
         self.open_votes.add(take.client, 1);
     }
 
-    fn decide(&mut self, lsn: Lsn, decided: &Arc<DecidedTake>) {
+    fn decide(&mut self, lsn: Lsn, decided: &Arc<DecidedTake>, observer: &mut dyn Observer) {
         let id = decided.id();
         assert!(
             self.removed.kept(id).is_none(),
@@ -369,12 +387,11 @@ impl DurableState {
         if !self.present.has(id) && !key::is_unwritten(id) {
             self.journal.on_irregular_removal(lsn);
         }
-        self.remove_present(lsn, id);
+        self.remove_present(lsn, id, observer);
         self.keep(decided, lsn);
-        let replacement = decided.replacement();
-        replacement
-            .iter()
-            .for_each(|replacement| self.insert(replacement, lsn, None));
+        if let Some(replacement) = decided.replacement() {
+            self.insert(&replacement, lsn, None, observer);
+        }
     }
 
     fn keep(&mut self, decided: &Arc<DecidedTake>, lsn: Lsn) {
@@ -392,7 +409,7 @@ impl DurableState {
     }
 
     /// Removes the present version of an entry, and the votes and promises about this version and about `id`.
-    fn remove_present(&mut self, lsn: Lsn, id: &EntryId) {
+    fn remove_present(&mut self, lsn: Lsn, id: &EntryId, observer: &mut dyn Observer) {
         let present = self.current(id);
         for version in [id, &present] {
             self.drop_acceptor(version);
@@ -411,6 +428,7 @@ impl DurableState {
             } else {
                 self.obsolete.push(held.written_at);
             }
+            observer.on_removed(&held);
             self.journal.on_removed(lsn, held);
         }
     }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredForEntry};
 use super::expiries::AgreedExpiries;
+use super::index::Indexes;
 use super::outputs::Effects;
 use super::record::Mutation;
 use super::state::DurableState;
@@ -46,6 +47,7 @@ pub(super) struct Context {
 
     /// The durable state. [`Context::log`] makes all changes that a restart must restore.
     pub(super) state: DurableState,
+    pub(super) indexes: Indexes,
     pub(super) agreed_expiries: AgreedExpiries,
     /// Private, so that the handlers can sign only through `voting.rs`.
     signer: Signer,
@@ -79,6 +81,7 @@ impl Context {
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
             state: DurableState::new(options.limits.journal_removals),
+            indexes: Indexes::of(&DurableState::default()),
             effects: Effects::default(),
             fetches: Fetches::default(),
             agreed_expiries: AgreedExpiries::default(),
@@ -95,7 +98,7 @@ impl Context {
     /// Logs a change, and applies it to the durable state.
     pub(super) fn log(&mut self, change: Mutation) {
         let logged = self.effects.log(change);
-        self.state.apply(&logged);
+        self.state.apply(&logged, &mut self.indexes);
         self.effects.discard(self.state.take_obsolete());
     }
 

@@ -19,10 +19,10 @@ use crate::template::Template;
 use crate::tuple::Tuple;
 
 /// The position of a content in hash order: the hash of its entry's id, then its own hash.
-pub(in crate::replica) type Position = (Digest, ContentHash);
+pub(super) type Position = (Digest, ContentHash);
 
 /// A content that can be indexed.
-pub(in crate::replica) trait Positioned: 'static {
+pub(super) trait Positioned: 'static {
     fn position(&self) -> Position;
     /// Returns the first 8 bytes of the hash of its entry's id.
     fn head(&self) -> u64;
@@ -40,7 +40,7 @@ const LONG_BYTES: usize = 1 << 10;
 
 /// The contents of one space.
 #[derive(Debug)]
-pub(in crate::replica) struct SpaceIndex<T: Positioned> {
+pub(super) struct SpaceIndex<T: Positioned> {
     all: BTreeSet<Indexed<(), T>>,
     pub(super) shapes: BTreeMap<Shape, ShapeIndex<T>>,
     uses: u64,
@@ -77,17 +77,19 @@ impl<T: Positioned> Default for SpaceIndex<T> {
 }
 
 impl<T: Positioned> SpaceIndex<T> {
-    pub(in crate::replica) fn len(&self) -> usize {
+    pub(super) fn of(items: &[&Arc<T>]) -> Self {
+        Self {
+            all: items.iter().map(|item| Indexed::new((), item)).collect(),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
         self.all.len()
     }
 
     /// Adds a content that has this tuple and these attributes.
-    pub(in crate::replica) fn insert(
-        &mut self,
-        item: &Arc<T>,
-        tuple: &Tuple,
-        attributes: Option<&Attributes>,
-    ) {
+    pub(super) fn insert(&mut self, item: &Arc<T>, tuple: &Tuple, attributes: Option<&Attributes>) {
         let mut tuple = Projections::of(tuple);
         for (shape, index) in &mut self.shapes {
             let keys = keys(shape, &mut tuple, attributes);
@@ -98,13 +100,7 @@ impl<T: Positioned> SpaceIndex<T> {
         self.all.insert(Indexed::new((), item));
     }
 
-    /// Adds many contents at once to an empty space.
-    pub(in crate::replica) fn fill(&mut self, items: &[&Arc<T>]) {
-        assert!(self.len() == 0 && self.shapes.is_empty(), "it was empty");
-        self.all = items.iter().map(|item| Indexed::new((), item)).collect();
-    }
-
-    pub(in crate::replica) fn remove(&mut self, item: &Arc<T>) {
+    pub(super) fn remove(&mut self, item: &Arc<T>) {
         if !self.all.remove(&Indexed::new((), item)) || self.shapes.is_empty() {
             return;
         }
@@ -121,9 +117,9 @@ impl<T: Positioned> SpaceIndex<T> {
         }
     }
 
-    /// Returns whether a read with this template can be answered now: the index for its shape is complete, or the space is too
-    /// small for one. Builds the index if the space has at most `chunk` contents.
-    pub(in crate::replica) fn is_complete(
+    /// Builds the index for a template if the space has at most `chunk` contents. Returns whether a read can be answered now: the
+    /// index is complete, or the space is too small for one.
+    pub(super) fn ensure_index(
         &mut self,
         template: &Template,
         client: PublicKey,
@@ -139,7 +135,7 @@ impl<T: Positioned> SpaceIndex<T> {
 
     /// Returns the contents that match the template and that the viewer may see, in hash order from `start`, wrapping around at
     /// the end. Completes the index of the template's shape first, if necessary.
-    pub(in crate::replica) fn matches(
+    pub(super) fn matches(
         &mut self,
         template: &Template,
         viewer: &Viewer,
@@ -206,7 +202,7 @@ impl<T: Positioned> SpaceIndex<T> {
     }
 
     /// Returns whether this index evicted another one.
-    pub(in crate::replica) fn replaces(&self, shape: &Shape) -> bool {
+    pub(super) fn replaces(&self, shape: &Shape) -> bool {
         self.shapes.get(shape).is_some_and(|index| index.replaces)
     }
 
@@ -221,12 +217,7 @@ impl<T: Positioned> SpaceIndex<T> {
 
     /// Adds the next `chunk` contents to an index that this client needs. A long content counts as several. Returns whether the
     /// index is complete.
-    pub(in crate::replica) fn build(
-        &mut self,
-        shape: &Shape,
-        client: PublicKey,
-        chunk: usize,
-    ) -> bool {
+    pub(super) fn build(&mut self, shape: &Shape, client: PublicKey, chunk: usize) -> bool {
         self.begin(shape, client);
         let index = self.shapes.get_mut(shape).expect("it was begun");
         let Some(from) = &index.missing else {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::space::ShapeIndex;
+use super::space::{Position, Positioned, ShapeIndex, SpaceIndex};
 use super::*;
 use crate::configuration::Policy;
 use crate::content::Attributes;
@@ -165,7 +165,7 @@ fn index_built_in_chunks_equals_one_built_at_once() {
         let shape = Shape::of(&template);
         let viewer = random.viewer();
         while !chunked.build(&shape, viewer.key, chunk) {
-            let is_complete = chunked.is_complete(&template, viewer.key, chunk);
+            let is_complete = chunked.ensure_index(&template, viewer.key, chunk);
             assert!(!is_complete, "it was not continued");
             change(&mut random, [&mut chunked, &mut whole]);
         }
@@ -200,8 +200,8 @@ fn index_of_a_large_space_is_built_in_chunks() {
             .collect(),
     ];
     let key = ANYBODY.key;
-    assert!(!index.is_complete(&all, key, 9) && index.shapes.is_empty());
-    assert!(index.is_complete(&all, key, 10));
+    assert!(!index.ensure_index(&all, key, 9) && index.shapes.is_empty());
+    assert!(index.ensure_index(&all, key, 10));
     let made = |index: &mut SpaceIndex<Item>, of: &Template| {
         let shape = Shape::of(of);
         1 + (0..1000)
@@ -209,7 +209,7 @@ fn index_of_a_large_space_is_built_in_chunks() {
             .count()
     };
     assert_eq!(made(&mut index, &typed), 3);
-    assert!(index.is_complete(&typed, key, 4));
+    assert!(index.ensure_index(&typed, key, 4));
     assert_eq!(index.matches(&typed, &ANYBODY, Digest([0; 32])).count(), 10);
     (10..20).for_each(|i| add(&mut index, i, 8 << 10));
     let chunks = made(&mut index, &other);

@@ -134,11 +134,11 @@ impl Readers {
         let sees = |attributes: Option<&Attributes>| {
             policy.may(&client.key, space, attributes, check.is_take)
         };
-        let state = &ctx.state;
+        let journal = &ctx.state.journal;
         let sought = (space, template, check.is_take);
         check
             .since
-            .is_some_and(|since| state.was_empty_since(since, space, template, sees))
+            .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
             && undecided_swap(ctx, client, sought, ctx.effects.last()).is_none()
     }
 
@@ -161,7 +161,9 @@ impl Readers {
             let limits = &ctx.options.limits;
             (limits.page_entries, limits.reply_bytes)
         };
-        let page = ctx.state.page(space, template, viewer, after, entries_max);
+        let page = ctx
+            .indexes
+            .page(space, template, viewer, after, entries_max);
         let is_last = page.len() < entries_max;
         let mut next = None;
         let mut bytes = 0;
@@ -301,9 +303,9 @@ impl Readers {
         let is_take = read.mode.is_take();
         let (sessions, now) = (self, ctx.now);
         let (mut found, mut free) = (Matches::default(), 0);
-        ctx.state.visit_matches(
-            &read.space,
-            &read.template,
+        ctx.indexes.visit_matches(
+            &ctx.state,
+            (&read.space, &read.template),
             viewer,
             start,
             ctx.options.limits.scanned_entries,

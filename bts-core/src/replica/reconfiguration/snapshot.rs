@@ -79,7 +79,7 @@ impl SnapshotReader {
             }
             let admitted = state.admits(&change);
             match admitted.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))? {
-                Admitted::Fits => state.apply(&LoggedMutation::from_log(lsn, change)),
+                Admitted::Fits => state.apply(&LoggedMutation::from_log(lsn, change), &mut ()),
                 Admitted::Leftover => {}
             }
             state.take_obsolete();

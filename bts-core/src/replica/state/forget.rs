@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::{DurableState, Kept};
+use super::{DurableState, Kept, Observer};
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, Seq, TakeNumber};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
@@ -126,6 +126,7 @@ impl DurableState {
         lsn: Lsn,
         session: &WriterSession,
         ranges: &[(u64, u64)],
+        observer: &mut dyn Observer,
     ) {
         let mut is_news = false;
         let before = self.removed.ranges_of(session) as u64;
@@ -133,7 +134,7 @@ impl DurableState {
             // The write-ahead log of another replica may name the same entries repeatedly.
             for (first, last) in self.removed.forget_range(session, *first, *last) {
                 is_news = true;
-                self.purge(lsn, session, first, last);
+                self.purge(lsn, session, first, last, observer);
             }
         }
         let quota = Quota::Own(session.writer);
@@ -152,7 +153,14 @@ impl DurableState {
 
     /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions are
     /// forgotten when their winners know of them.
-    fn purge(&mut self, lsn: Lsn, session: &WriterSession, first: u64, last: u64) {
+    fn purge(
+        &mut self,
+        lsn: Lsn,
+        session: &WriterSession,
+        first: u64,
+        last: u64,
+        observer: &mut dyn Observer,
+    ) {
         let present = self.present.within(session, Seq(first)..=Seq(last));
         let kept = self.removed.kept_in(session, first..=last);
         let known: BTreeSet<_> = present.map(|id| id.at(0)).chain(kept).collect();
@@ -161,7 +169,7 @@ impl DurableState {
             self.journal.on_irregular_removal(lsn);
         }
         for id in known {
-            self.remove_present(lsn, &id);
+            self.remove_present(lsn, &id, observer);
             if let Some(end) = self.end_of(&id).map(|kept| kept.decided.id().clone()) {
                 self.drop_decision(&end);
             }

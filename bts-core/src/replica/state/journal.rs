@@ -7,9 +7,11 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
 use super::present_content::PresentContent;
+use crate::content::Attributes;
 use crate::ids::{Lsn, SpaceName};
-use crate::limits::JOURNAL_BYTES_MAX;
+use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
 use crate::message::{Cursor, Position};
+use crate::template::Template;
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Journal {
@@ -120,6 +122,29 @@ impl Journal {
         let watermark = watermark.max(self.replay_watermark);
         (watermark > cursor.since && Position::end_of(watermark) > cursor.after)
             .then_some(watermark)
+    }
+
+    /// Returns whether no match that the client may see has arrived after this record. Returns false if there were too many events
+    /// to check.
+    pub(in crate::replica) fn was_empty_since(
+        &self,
+        since: Lsn,
+        space: &SpaceName,
+        template: &Template,
+        sees: impl Fn(Option<&Attributes>) -> bool,
+    ) -> bool {
+        let matches = |held: &PresentContent| {
+            let (tuple, attributes) = held.body();
+            template.matches(&tuple) && sees(attributes.as_ref())
+        };
+        let (cursor, mut bytes) = (Cursor::at(since), 0);
+        let mut events = self.after(space, cursor.after).enumerate();
+        self.gap(space, cursor).is_none()
+            && events.all(|(count, item)| {
+                bytes += item.held.bytes();
+                let is_within_limits = count < JOURNAL_REMOVALS_MAX && bytes <= JOURNAL_BYTES_MAX;
+                is_within_limits && (item.is_removal() || !matches(item.held))
+            })
     }
 
     pub(super) fn on_written(&mut self, held: Arc<PresentContent>) {

@@ -1,4 +1,4 @@
-//! All present contents, in the order of their ids, with an index for templates in each space.
+//! All present contents, in the order of their ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
@@ -8,9 +8,8 @@ use super::present_content::{At, ById, HASHES, IdKey, Packed, PackedWritten, Pre
 use crate::codec;
 use crate::content::{Attributes, ContentProof, HeldContent};
 use crate::hash::id_hash;
-use crate::ids::{ContentHash, EntryId, IdParts, Lsn, Seq, SpaceName};
+use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, Session};
 use crate::replica::id_map::IdMap;
-use crate::replica::index::SpaceIndex;
 use crate::replica::quota::{charge_of, surcharge};
 use crate::replica::ranges::WriterSession;
 
@@ -22,11 +21,7 @@ pub(super) struct Present {
     others: BTreeSet<ById>,
     /// The number of contents of each entry that has more than one.
     many: IdMap<usize>,
-    spaces: BTreeMap<SpaceName, SpaceIndex<PresentContent>>,
     entries: u64,
-    /// Whether the write-ahead log is being replayed. The indexes are filled at the end of the replay with all contents at once,
-    /// which is much faster.
-    is_loading: bool,
 }
 
 /// The entries of one session. Many sessions write only one.
@@ -116,12 +111,6 @@ impl Present {
             packed,
         });
         self.place(Arc::clone(&held));
-        if !self.is_loading {
-            let index = self.spaces.get_mut(id.space());
-            let attributes = content.attributes.as_ref();
-            let index = index.expect("it is placed");
-            index.insert(&held, &content.tuple, attributes);
-        }
         Some(held)
     }
 
@@ -131,7 +120,6 @@ impl Present {
         written: PackedWritten,
         written_at: Lsn,
     ) -> Option<Arc<PresentContent>> {
-        assert!(self.is_loading, "nobody made an index of its tuple");
         let PackedWritten {
             mut entry,
             id_hash_head,
@@ -176,10 +164,6 @@ impl Present {
         if !held.is_first {
             *self.many.get_or_insert_with(&held.id(), || 1) += 1;
         }
-        if !self.spaces.contains_key(held.space()) {
-            self.spaces
-                .insert(held.space().clone(), SpaceIndex::default());
-        }
         if !held.is_first {
             self.others.insert(ById(held));
             return;
@@ -192,23 +176,6 @@ impl Present {
         }
     }
 
-    pub(super) fn begin_loading(&mut self) {
-        self.is_loading = true;
-    }
-
-    /// Ends a replay, and fills the indexes.
-    pub(super) fn end_loading(&mut self) {
-        self.is_loading = false;
-        let first = self.sessions.values().flat_map(Written::all);
-        let all: Vec<_> = ordered(first, self.others.iter()).collect();
-        // Ids are ordered by their space first.
-        for of_space in all.chunk_by(|one, next| one.space() == next.space()) {
-            let first = of_space.first();
-            let index = first.and_then(|held| self.spaces.get_mut(held.space()));
-            index.expect("made when the content came").fill(of_space);
-        }
-    }
-
     /// Returns the session that wrote an entry. All contents of the session share this value, and all sessions in a space share
     /// the name of the space.
     fn session_of(&self, id: &EntryId) -> Arc<WriterSession> {
@@ -216,8 +183,15 @@ impl Present {
         if let Some((known, _)) = self.sessions.get_key_value(&session) {
             return Arc::clone(known);
         }
-        if let Some((space, _)) = self.spaces.get_key_value(&session.space) {
-            session.space = space.clone();
+        let least = WriterSession {
+            space: session.space.clone(),
+            writer: PublicKey([0; 32]),
+            session: Session(0),
+        };
+        if let Some((other, _)) = self.sessions.range(least..).next()
+            && other.space == session.space
+        {
+            session.space = other.space.clone();
         }
         Arc::new(session)
     }
@@ -227,14 +201,6 @@ impl Present {
         let gone: Vec<_> = self.shared(id).cloned().collect();
         for held in &gone {
             self.unplace(held);
-            if !self.is_loading {
-                let index = self.spaces.get_mut(id.space());
-                let index = index.expect("a content is indexed");
-                index.remove(held);
-                if index.len() == 0 {
-                    self.spaces.remove(id.space());
-                }
-            }
         }
         if !gone.is_empty() {
             self.entries -= 1;
@@ -376,18 +342,6 @@ impl Present {
 
     pub(super) fn entries(&self) -> u64 {
         self.entries
-    }
-
-    pub(super) fn index_of(
-        &mut self,
-        space: &SpaceName,
-    ) -> Option<&mut SpaceIndex<PresentContent>> {
-        self.spaces.get_mut(space)
-    }
-
-    /// Returns the number of contents in each space.
-    pub(super) fn space_sizes(&self) -> impl Iterator<Item = (&SpaceName, usize)> {
-        self.spaces.iter().map(|(name, index)| (name, index.len()))
     }
 }
 

@@ -10,7 +10,6 @@ use crate::codec;
 use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, SpaceName};
-use crate::replica::index::{Position, Positioned};
 use crate::replica::quota::charge_of;
 use crate::replica::ranges::WriterSession;
 use crate::tuple::Tuple;
@@ -138,34 +137,20 @@ impl PresentContent {
         }
     }
 
-    pub(super) fn space(&self) -> &SpaceName {
+    pub(in crate::replica) fn space(&self) -> &SpaceName {
         &self.place_in_session().0.space
+    }
+
+    pub(in crate::replica) fn id_hash_head(&self) -> u64 {
+        self.id_hash_head
+    }
+
+    pub(in crate::replica) fn is_of_same_entry(&self, other: &Self) -> bool {
+        self.id_parts() == other.id_parts()
     }
 
     pub(super) fn is_of(&self, id: &EntryId) -> bool {
         self.id_parts() == id.parts()
-    }
-}
-
-impl Positioned for PresentContent {
-    fn position(&self) -> Position {
-        (id_hash(&codec::encode(&self.id())), self.hash())
-    }
-
-    fn head(&self) -> u64 {
-        self.id_hash_head
-    }
-
-    /// Contents of one entry have the same id hash. So only their hashes are compared, and the id hash is not computed.
-    fn compare_positions(&self, other: &Self) -> Ordering {
-        match self.id_parts() == other.id_parts() {
-            true => self.hash().cmp(&other.hash()),
-            false => self.position().cmp(&other.position()),
-        }
-    }
-
-    fn body(&self) -> (Tuple, Option<Attributes>) {
-        Self::body(self)
     }
 }
 
