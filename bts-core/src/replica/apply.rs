@@ -1,13 +1,9 @@
-//! Removes versions, and tells all components of the replica. The handlers of messages call this file.
-//!
-//! Decisions (R-2.3, R-4.5a): a decided Take removes one version of an entry. A swap also inserts the next one, in the same
-//! logged step. Decisions about an entry are applied in the order of its versions.
+//! Passes decisions to the kernel, which removes their versions, and tells all components of the replica about removals.
 
 use std::sync::Arc;
 
 use super::deferred::Deferred;
-use super::ranges::WriterSession;
-use super::record::Mutation;
+use super::kernel::{ForgottenByWeakQuorum, Order};
 use super::timers::Timer;
 use super::{Principal, Replica};
 use crate::content::{DecidedTake, HeldContent};
@@ -15,7 +11,6 @@ use crate::counters;
 use crate::ids::EntryId;
 use crate::key;
 use crate::message::{FetchTarget, PeerMessage};
-use crate::quorum::reached_by;
 use crate::time::Span;
 
 /// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
@@ -48,29 +43,20 @@ impl Replica {
         }
     }
 
-    /// Applies a decision: removes the version, and inserts the replacement of a swap in the same logged step. Before
-    /// that, the decisions about all earlier versions must be applied, or forgotten by `f+1` peers (R-4.5a).
+    /// Applies a decision if it is the next one of its entry (R-4.5a), and tells all components.
     pub(super) fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
         let id = decided.id();
-        if let Some(known) = self.ctx.state.decision(id) {
-            assert_eq!(
-                known.hash(),
-                decided.hash(),
-                "two decisions for {id}: over f replicas are faulty"
-            );
-            return Applied::Done;
-        }
-        if self.ctx.state.is_removed(id) {
-            return Applied::Done;
-        }
-        let current = self.ctx.state.current(id);
-        if !self.are_forgotten(&current, id) {
-            return Applied::Lacks(current);
-        }
+        let current = self.ctx.state().current(id);
+        let forgotten = self.forgotten_from(&current);
+        let next = match self.ctx.kernel.order_of(decided, forgotten.as_ref()) {
+            Order::Past => return Applied::Done,
+            Order::Early => return Applied::Lacks(current),
+            Order::Next(next) => next,
+        };
         self.instances
             .find_rival_votes(&mut self.ctx, decided.certificate());
         self.readers.announce_removal(&self.ctx, &current);
-        self.ctx.log(Mutation::Decided(Arc::clone(decided)));
+        self.ctx.kernel.decide(next, &mut self.ctx.indexes);
         self.ctx.count(counters::DECIDED);
         self.applied(decided);
         self.ctx
@@ -99,14 +85,13 @@ impl Replica {
         self.readers.end_offers(id);
         self.expiries.remove(id);
         self.start_timers_of_orphans(id);
-        self.ctx.agreed_expiries.remove(id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchTarget::Decision(id.clone()));
         self.ctx.deferred_for_entry.wake(id);
     }
 
-    /// Tells the stream and the garbage collector of a decision that was applied, now or before a restart.
-    pub(super) fn applied(&mut self, decided: &Arc<DecidedTake>) {
+    /// Tells the stream and the garbage collector of a decision that was just applied.
+    fn applied(&mut self, decided: &Arc<DecidedTake>) {
         self.streams.add(&mut self.ctx, decided);
         self.collector
             .check_soon(&mut self.ctx, decided.id().clone());
@@ -129,48 +114,39 @@ impl Replica {
         self.ctx.fetch(FetchTarget::Decision(earlier), by);
     }
 
-    /// Returns `until` if `f+1` peers have forgotten the decisions about all versions from `id` to before `until`, otherwise 0.
-    pub(super) fn forgotten_until(&self, id: &EntryId) -> u64 {
-        let key = FetchTarget::Decision(id.clone());
-        let claims = self.ctx.fetches.claims(&key).into_iter().flatten();
-        let claimed = claims.map(|(_, until)| *until);
-        reached_by(self.ctx.size.weak_quorum(), claimed).unwrap_or(0)
+    /// Returns the proof that `f+1` peers have forgotten the decision about this version, if they have said so.
+    pub(super) fn forgotten_from(&self, id: &EntryId) -> Option<ForgottenByWeakQuorum> {
+        let claims = self.ctx.fetches.claims(&FetchTarget::Decision(id.clone()));
+        self.ctx.kernel.count_forgotten(id, claims?)
     }
 
-    /// Returns whether `f+1` peers have forgotten the decisions about all versions from `first` to before `next`.
-    fn are_forgotten(&self, first: &EntryId, next: &EntryId) -> bool {
-        first == next || self.forgotten_until(first) >= next.version()
-    }
-
-    /// Removes an entry without its decision. `f+1` peers have forgotten the decision, and one of them is correct.
-    pub(super) fn drop_entry(&mut self, id: &EntryId) {
-        let (session, seq) = WriterSession::of(id);
+    /// Removes an entry without its decision. `id` is its current version.
+    pub(super) fn drop_entry(&mut self, id: &EntryId, forgotten: &ForgottenByWeakQuorum) {
         self.readers.announce_removal(&self.ctx, id);
-        self.ctx
-            .log(Mutation::Forgot(session, vec![(seq.0, seq.0)]));
+        self.ctx.kernel.skip(forgotten, &mut self.ctx.indexes);
         self.ctx.count("skipped");
         self.skip_versions(id, u64::MAX);
     }
 
-    /// Skips the versions from `present` to before `until`: this replica never applies the decisions about them.
-    fn skip_versions(&mut self, present: &EntryId, until: u64) {
-        self.end_instance(present);
-        self.streams.expect_no_more(present, until);
+    /// Skips the versions from `first` to before `until`: this replica never applies the decisions about them.
+    fn skip_versions(&mut self, first: &EntryId, until: u64) {
+        self.end_instance(first);
+        self.streams.expect_no_more(first, until);
         let soon = self.ctx.now + DROP_SKIPPED_AFTER;
         self.ctx.effects.arm(Timer::Skipped, soon);
         // The decision about the previous version is no longer needed as the proof of this one.
-        if let Some(previous) = present.previous() {
+        if let Some(previous) = first.previous() {
             self.collector.check(&mut self.ctx, previous);
         }
     }
 
     /// Closes the instances of versions that can never become present any more.
     pub(super) fn drop_skipped_instances(&mut self) {
-        self.ctx.state.drop_leftovers();
+        self.ctx.kernel.drop_leftovers();
         let gone = self
             .instances
             .ids()
-            .filter(|id| self.ctx.state.is_removed(id));
+            .filter(|id| self.ctx.state().is_removed(id));
         let gone: Vec<_> = gone.cloned().collect();
         gone.iter().for_each(|id| self.end_instance(id));
     }

@@ -1,17 +1,13 @@
-//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it, its winner knows the outcome,
-//! and the replacement of a swap has been removed. A replica that missed the decision drops the entry when `f+1` others have
-//! forgotten it.
+//! Schedules garbage collection: asks the kernel in batches which decisions can be forgotten, and asks peers about
+//! decisions that are kept for long.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::context::Context;
 use super::id_map::{HashedId, IdMap};
-use super::ranges::{RemovedRanges, WriterSession};
-use super::record::Mutation;
-use super::state::Kept;
+use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
-use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
@@ -37,19 +33,6 @@ pub(super) struct Collector {
     due: BTreeSet<(Time, HashedId)>,
 }
 
-/// The reason why a decision is still kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WaitsFor {
-    /// The decision can be forgotten.
-    Nothing,
-    /// Its record is not durable yet.
-    Disk,
-    /// Too few peers have logged it, or its winner may not know the outcome.
-    Peers,
-    /// The replacement is present, and the decision is its proof.
-    Replacement,
-}
-
 impl Collector {
     /// Raises a client's watermark: its Takes with numbers less than `below` are settled.
     pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientRef, below: TakeNumber) {
@@ -60,7 +43,7 @@ impl Collector {
         // Decisions about earlier Takes were checked when they were applied.
         let before = std::mem::replace(known, below);
         let won: Vec<_> = ctx
-            .state
+            .state()
             .won_between(&client, before..below)
             .cloned()
             .collect();
@@ -75,12 +58,12 @@ impl Collector {
 
     fn has_won_below(&self, ctx: &Context, client: &ClientRef, below: TakeNumber) -> bool {
         let all = TakeNumber(0)..below;
-        ctx.state.won_between(client, all).next().is_some()
+        ctx.state().won_between(client, all).next().is_some()
     }
 
     /// Drops a disconnected client's settled watermark, unless the replica keeps a decision that the client won.
     pub(super) fn forget_session(&mut self, ctx: &Context, client: &ClientRef) {
-        if !ctx.state.has_won(client) {
+        if !ctx.state().has_won(client) {
             self.watermarks.remove(client);
         }
     }
@@ -93,47 +76,42 @@ impl Collector {
 
     /// Checks a decision after its state or its replacement has changed.
     pub(super) fn check(&mut self, ctx: &mut Context, id: EntryId) {
-        let Some(kept) = ctx.state.kept(&id) else {
-            return;
-        };
-        match self.waits_for(ctx, &id, kept) {
-            WaitsFor::Nothing | WaitsFor::Disk => self.check_soon(ctx, id),
-            WaitsFor::Peers => {
+        match self.waits_for(ctx, &id) {
+            Some(WaitsFor::Nothing(_) | WaitsFor::Disk) => self.check_soon(ctx, id),
+            Some(WaitsFor::Peers) => {
                 let id = HashedId::from(id);
                 if !self.changed.contains(&id) {
                     self.ask_later(ctx, id);
                 }
             }
-            WaitsFor::Replacement => {}
+            Some(WaitsFor::Replacement) | None => {}
         }
     }
 
     /// Forgets the decisions that nobody needs, and asks peers about those that are kept for long.
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
-        let mut gone = RemovedRanges::default();
+        let mut collectable = Vec::new();
         let mut sessions = BTreeSet::new();
         for _ in 0..FORGET_BATCH_MAX {
             let Some(id) = self.changed.pop_first() else {
                 break;
             };
-            let Some(kept) = ctx.state.kept(id.id()) else {
+            let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
             };
             sessions.insert(kept.decided.take().taker());
-            match self.waits_for(ctx, id.id(), kept) {
-                WaitsFor::Nothing => self.forget(ctx, id.into(), &mut gone),
-                WaitsFor::Disk => self.check_soon(ctx, id.into()),
-                WaitsFor::Peers => self.ask_later(ctx, id),
-                WaitsFor::Replacement => {}
+            match self.waits_for(ctx, id.id()) {
+                Some(WaitsFor::Nothing(decision)) => {
+                    ctx.count("forgotten");
+                    self.ask_no_more(id.id());
+                    collectable.push(decision);
+                }
+                Some(WaitsFor::Disk) => self.check_soon(ctx, id.into()),
+                Some(WaitsFor::Peers) => self.ask_later(ctx, id),
+                Some(WaitsFor::Replacement) | None => {}
             }
         }
-        for (session, ranges) in gone.into_ranges() {
-            ctx.log(Mutation::Forgot(session.clone(), ranges));
-            let all = ctx.state.scattered(&session).unwrap_or_default();
-            for part in all.chunks(RANGES_PER_RECORD_MAX) {
-                ctx.log(Mutation::Forgot(session.clone(), part.to_vec()));
-            }
-        }
+        ctx.kernel.collect(collectable, &mut ctx.indexes);
         self.log_settled(ctx, &sessions);
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);
@@ -145,59 +123,27 @@ impl Collector {
 
     /// Notes that a peer has logged a decision.
     pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &EntryId, from: ReplicaId) {
-        ctx.state.note_applied_by(id, [from]);
+        ctx.kernel.note_applied_by(id, [from]);
         self.check(ctx, id.clone());
     }
 
-    fn forget(&mut self, ctx: &mut Context, id: EntryId, gone: &mut RemovedRanges) {
-        ctx.count("forgotten");
-        self.ask_no_more(&id);
-        let kept = ctx.state.kept(&id);
-        if kept.is_some_and(|kept| kept.decided.take().replacement.is_none()) {
-            let (session, seq) = WriterSession::of(&id);
-            gone.insert_range(&session, seq.0, seq.0);
-            return;
-        }
-        ctx.state.drop_decision(&id);
-    }
-
-    fn waits_for(&self, ctx: &Context, id: &EntryId, kept: &Kept) -> WaitsFor {
-        if kept.lsn > ctx.effects.durable_lsn() {
-            return WaitsFor::Disk;
-        }
-        let take = kept.decided.take();
-        if take.replacement.is_some() && ctx.state.is_replacement_present(id) {
-            return WaitsFor::Replacement;
-        }
-        let winner = take.taker();
-        let settled = self.settled_by(&winner).max(ctx.state.settled(&winner));
-        // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
-        let is_excluded = !ctx.options.configuration.policy().admits(&winner.key);
-        let has_ended = take.is_expiry() || is_excluded || ctx.state.has_ended(&winner);
-        let is_settled = take.number < settled || has_ended;
-        let logged = kept.applied.len() + 1;
-        let is_logged = logged >= ctx.size.promise_quorum();
-        let by_others = kept.forgot.len() >= ctx.size.weak_quorum();
-        match by_others || (is_settled && is_logged) {
-            true => WaitsFor::Nothing,
-            false => WaitsFor::Peers,
-        }
+    fn waits_for(&self, ctx: &Context, id: &EntryId) -> Option<WaitsFor> {
+        ctx.kernel.waits_for(id, |winner| self.settled_by(winner))
     }
 
     /// Logs the settled watermark of each session that won a kept decision. Its client may never reconnect.
     fn log_settled(&mut self, ctx: &mut Context, sessions: &BTreeSet<ClientRef>) {
         for session in sessions {
             let settled = self.settled_by(session);
-            let is_news = settled > ctx.state.settled(session);
+            let is_news = settled > ctx.state().settled(session);
             if is_news && self.has_won_below(ctx, session, settled) {
-                ctx.log(Mutation::Settled(*session, settled));
+                ctx.kernel.settle(*session, settled);
             }
             if !ctx.clients.contains(session) {
                 self.forget_session(ctx, session);
             }
         }
-        ctx.state.drop_unused_watermarks();
-        ctx.effects.discard(ctx.state.take_obsolete());
+        ctx.kernel.drop_unused_watermarks();
     }
 
     fn ask_later(&mut self, ctx: &mut Context, id: HashedId) {
@@ -229,10 +175,10 @@ impl Collector {
             };
             let after = self.asked.get(id.id()).map_or(ASK_AFTER, |(_, a)| *a);
             self.ask_no_more(id.id());
-            let Some(kept) = ctx.state.kept(id.id()) else {
+            let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
             };
-            if self.waits_for(ctx, id.id(), kept) != WaitsFor::Peers {
+            if !matches!(self.waits_for(ctx, id.id()), Some(WaitsFor::Peers)) {
                 self.check_soon(ctx, id.into());
                 continue;
             }
@@ -240,7 +186,7 @@ impl Collector {
             for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
                     let request = PeerMessage::Fetch(FetchTarget::Decision(id.id().clone()));
-                    ctx.effects.send_peer(peer, request);
+                    ctx.send_peer(peer, request);
                 }
             }
             ctx.count("asked to forget");

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::content::{HeldContent, TakePayload};
+use crate::content::HeldContent;
 use crate::expiry::Expiry;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaSet};
 use crate::time::Time;
@@ -22,7 +22,7 @@ pub(super) struct Expiries {
 #[derive(Debug)]
 pub(super) struct ExpiryState {
     hash: ContentHash,
-    pub(super) author: PublicKey,
+    author: PublicKey,
     /// When the replica next tells its peers that the content has expired. `None` until its parent is gone.
     pub(super) due: Option<Time>,
     pub(super) expiry: Expiry,
@@ -119,28 +119,5 @@ fn remove_from<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: &K, val
         if set.is_empty() {
             sets.remove(key);
         }
-    }
-}
-
-/// The contents that `q` replicas have announced as expired, with their authors. The replica may vote to remove them.
-#[derive(Debug, Default)]
-pub(super) struct AgreedExpiries(BTreeMap<EntryId, BTreeSet<(ContentHash, PublicKey)>>);
-
-impl AgreedExpiries {
-    /// Adds a content. Returns whether it is new.
-    pub(super) fn insert(&mut self, id: &EntryId, expiry: &ExpiryState) -> bool {
-        let contents = self.0.entry(id.clone()).or_default();
-        contents.insert((expiry.hash, expiry.author))
-    }
-
-    /// Removes the contents of a version that is gone.
-    pub(super) fn remove(&mut self, id: &EntryId) {
-        self.0.remove(id);
-    }
-
-    /// Returns whether the content that an expiry Take names is in the set.
-    pub(super) fn contains(&self, take: &TakePayload) -> bool {
-        let contents = self.0.get(&take.id);
-        contents.is_some_and(|contents| contents.contains(&(take.content, take.client)))
     }
 }

@@ -1,5 +1,6 @@
 //! The replica, a state machine. This file passes each input to its handler. Most handlers belong to a component, which owns its
 //! state. The handlers in `on_*.rs` concern several components. All handlers collect their effects in the `Context`.
+//! Only the `kernel` can vote, sign, and mutate the durable state.
 
 mod anti_entropy;
 mod apply;
@@ -12,6 +13,7 @@ mod expiries;
 mod id_map;
 mod index;
 mod instances;
+pub(crate) mod kernel;
 mod on_end_session;
 mod on_expired;
 mod on_fetch;
@@ -22,16 +24,14 @@ mod on_room;
 mod on_take;
 mod options;
 mod outcome;
-pub mod outputs;
+mod outputs;
 mod quota;
 pub mod ranges;
 mod readers;
 pub mod reconfiguration;
-pub mod record;
-mod replay;
 mod report;
+mod restart;
 mod round_robin;
-mod state;
 mod streams;
 mod timers;
 mod usage;
@@ -41,10 +41,9 @@ use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
 
 pub use context::Room;
+pub use kernel::{BadRecord, Logged, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
-pub use outputs::{Event, Outgoing, Outputs, Principal};
-pub use record::Record;
-pub use replay::{BadRecord, Logged, Unreplayable, WalReader};
+pub use outputs::{Event, Outputs, Principal};
 
 use anti_entropy::AntiEntropy;
 use collector::Collector;
@@ -53,6 +52,7 @@ use deferred::{Deferred, Page};
 use deferred_for_index::DeferredForIndex;
 use expiries::Expiries;
 use instances::Instances;
+use kernel::Kernel;
 use readers::Readers;
 use streams::Streams;
 use timers::Timer;
@@ -104,6 +104,10 @@ pub struct Replica {
 impl Replica {
     /// Creates a replica without any entry.
     pub fn new(options: Options) -> Self {
+        Self::with_kernel(Kernel::new(&options), options)
+    }
+
+    fn with_kernel(kernel: Kernel, options: Options) -> Self {
         Self {
             began: None,
             instances: Instances::default(),
@@ -113,7 +117,7 @@ impl Replica {
             expiries: Expiries::default(),
             deferred_for_index: DeferredForIndex::default(),
             anti_entropy: AntiEntropy::default(),
-            ctx: Context::new(options),
+            ctx: Context::new(kernel, options),
         }
     }
 
@@ -121,12 +125,12 @@ impl Replica {
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.ctx.now = self.ctx.now.max(now);
         self.began.get_or_insert(self.ctx.now);
-        let logged = self.ctx.effects.last();
+        let logged = self.ctx.kernel.last_lsn();
         self.handle_input(input);
-        if self.ctx.effects.last() > logged {
+        if self.ctx.kernel.last_lsn() > logged {
             self.streams.announce_position_soon(&mut self.ctx);
         }
-        self.ctx.effects.drain_into(out);
+        self.ctx.drain_into(out);
     }
 
     fn handle_input(&mut self, input: Input) {
@@ -146,9 +150,7 @@ impl Replica {
                 self.anti_entropy.interrupt(peer);
             }
             Input::Peer(from, message) => self.on_peer(from, message),
-            Input::Synced(lsn) => {
-                self.ctx.effects.synced(lsn);
-            }
+            Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
             Input::Tick => {}
             Input::Room(room) => self.on_room_changed(room),
         }
@@ -238,7 +240,7 @@ impl Replica {
                 template,
                 after,
             } => {
-                let arrived = self.ctx.effects.last();
+                let arrived = self.ctx.kernel.last_lsn();
                 let page = Page {
                     space,
                     template,
@@ -331,7 +333,7 @@ impl Replica {
                 Timer::Fetch(key) => self.ctx.on_fetch_timer(&key, self.has_fetched(&key)),
                 Timer::Expiry(author) => self.on_expiry_timer(author),
                 Timer::Forget => self.collector.on_timer(&mut self.ctx),
-                Timer::Instance(id) if self.ctx.state.is_removed(id.id()) => {
+                Timer::Instance(id) if self.ctx.state().is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }
                 Timer::Instance(id) => self.instances.advance(&mut self.ctx, id.id()),

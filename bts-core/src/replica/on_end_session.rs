@@ -2,7 +2,6 @@
 //! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas already know may
 //! still win. A session is ended by its own client, or by another client with the same client key.
 
-use super::record::Mutation;
 use super::{Principal, Replica};
 use crate::content::EndPayload;
 use crate::counters;
@@ -49,7 +48,7 @@ impl Replica {
                 .reply(from, request, ReplyBody::Refused(Refused::Starting));
         }
         let present = self.readers.present(&from.key, self.ctx.now, lingers);
-        let open = self.ctx.state.unended_sessions_of(from.key);
+        let open = self.ctx.state().unended_sessions_of(from.key);
         let gone = open.map(|open| open.session);
         let gone = gone.filter(|session| !present.contains(session));
         let gone = gone.take(SESSIONS_PER_CLIENT_MAX).collect();
@@ -60,15 +59,16 @@ impl Replica {
 
     /// Returns a refusal if Takes of this session get no first vote.
     pub(super) fn refuses_session(&self, session: ClientRef) -> Option<Refused> {
-        if self.ctx.state.has_ended(&session) {
+        if self.ctx.state().has_ended(&session) {
             return Some(Refused::SessionEnded);
         }
         let limit = self.ctx.options.limits.disconnected_sessions_per_client;
-        if self.ctx.state.has_won(&session) || self.ctx.state.unended_sessions(&session.key) < limit
+        if self.ctx.state().has_won(&session)
+            || self.ctx.state().unended_sessions(&session.key) < limit
         {
             return None;
         }
-        let open = self.ctx.state.unended_sessions_of(session.key);
+        let open = self.ctx.state().unended_sessions_of(session.key);
         let gone = open.filter(|open| !self.ctx.clients.contains(open));
         (gone.take(limit).count() >= limit).then_some(Refused::TooManySessions)
     }
@@ -77,7 +77,7 @@ impl Replica {
     pub fn kept(&self) -> impl Iterator<Item = (EntryId, ClientRef)> {
         let kept = self
             .ctx
-            .state
+            .state()
             .numbered(Lsn(0))
             .map(|(_, kept)| &kept.decided);
         kept.map(|decided| (decided.id().clone(), decided.take().taker()))
@@ -92,13 +92,13 @@ impl Replica {
     /// Ends a session. Returns false if it had ended before.
     fn end_session(&mut self, end: &Verified<EndPayload>) -> bool {
         let session = end.session();
-        if self.ctx.state.has_ended(&session) {
+        if self.ctx.state().has_ended(&session) {
             return false;
         }
-        self.ctx.log(Mutation::Ended(end.clone()));
+        self.ctx.kernel.end(end.clone());
         self.ctx.count(counters::SESSION_ENDED);
         let all = TakeNumber(0)..TakeNumber(u64::MAX);
-        let won = self.ctx.state.won_between(&session, all);
+        let won = self.ctx.state().won_between(&session, all);
         let won: Vec<_> = won.cloned().collect();
         won.into_iter()
             .for_each(|id| self.collector.check(&mut self.ctx, id));

@@ -2,7 +2,6 @@
 //! votes for the same Take. If a replica voted by its own clock, the entry would be contested there until the other clocks follow.
 
 use super::Replica;
-use super::record::Mutation;
 use super::timers::Timer;
 use crate::content::HeldContent;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
@@ -26,7 +25,7 @@ impl Replica {
         };
         let (id, hash) = (&content.id, content.hash);
         self.expiries.insert(content, expiry.clone());
-        if self.ctx.state.has_announced_expiry(id, &hash) {
+        if self.ctx.state().has_announced_expiry(id, &hash) {
             self.schedule_expiry(id, hash, self.ctx.now);
         }
         match &expiry.parent {
@@ -37,7 +36,7 @@ impl Replica {
 
     /// Starts the timers of the contents whose parents are removed versions of this entry.
     pub(super) fn start_timers_of_orphans(&mut self, of: &EntryId) {
-        let is_removed = |parent: &EntryId| self.ctx.state.is_removed(parent);
+        let is_removed = |parent: &EntryId| self.ctx.state().is_removed(parent);
         for (id, hash) in self.expiries.take_orphans(of, is_removed) {
             self.start_expiry_timer(&id, hash);
         }
@@ -62,27 +61,18 @@ impl Replica {
         }
     }
 
-    /// Starts all timers again after a restart. A logged expiry Take proves that the replicas had agreed on the expiry.
+    /// Starts all timers again after a restart.
     pub(super) fn restart_expiry_timers(&mut self) {
-        for (id, hash) in self.ctx.state.expiring() {
-            if let Some(content) = self.ctx.state.content(&id, &hash) {
+        for (id, hash) in self.ctx.state().expiring() {
+            if let Some(content) = self.ctx.state().content(&id, &hash) {
                 self.track_expiry(&content);
-            }
-            let state = self.ctx.state.acceptor_state(&id);
-            let is_logged = state.is_some_and(|state| {
-                state
-                    .takes()
-                    .any(|take| take.is_expiry() && take.content == hash)
-            });
-            if is_logged && let Some(expiry) = self.expiries.get_mut(&id, hash) {
-                self.ctx.agreed_expiries.insert(&id, expiry);
             }
         }
     }
 
     /// Announces the contents of an author that have expired by this replica's clock.
     pub(super) fn on_expiry_timer(&mut self, author: PublicKey) {
-        let batch = BATCH_MAX.saturating_sub(self.ctx.state.open_votes_of(&author));
+        let batch = BATCH_MAX.saturating_sub(self.ctx.state().open_votes_of(&author));
         for _ in 0..batch.max(1) {
             match self.expiries.next_of(&author) {
                 Some((due, id, hash)) if due <= self.ctx.now => self.announce_expired(&id, hash),
@@ -102,19 +92,16 @@ impl Replica {
             return;
         };
         expiry.announced_by.insert(from);
-        let count = expiry.announced_by.len();
-        if count >= size.weak_quorum() && !expiry.announced_by.contains(me) {
+        let announced_by = expiry.announced_by;
+        if announced_by.len() >= size.weak_quorum() && !announced_by.contains(me) {
             self.announce_expired(id, hash);
-        } else if count >= size.quorum() && self.ctx.agreed_expiries.insert(id, expiry) {
+        } else if self.ctx.kernel.agree_on_expiry(id, hash, announced_by) {
             self.vote_for_expiry(id, hash);
         }
     }
 
     fn announce_expired(&mut self, id: &EntryId, hash: ContentHash) {
-        // Peers count the announcement, so it must survive a restart.
-        if !self.ctx.state.has_announced_expiry(id, &hash) {
-            self.ctx.log(Mutation::Expired(id.clone(), hash));
-        }
+        self.ctx.kernel.announce_expiry(id, hash);
         self.schedule_expiry(id, hash, self.ctx.now + REPEAT_AFTER);
         let message = PeerMessage::Expired(id.clone(), hash);
         self.ctx.send_peers(&self.ctx.peers(), &message);
@@ -123,13 +110,14 @@ impl Replica {
 
     fn vote_for_expiry(&mut self, id: &EntryId, hash: ContentHash) {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
-        let content = ctx.state.content(id, &hash);
-        let Some(take) = content.and_then(|it| ctx.allow(&ctx.verifier.expiry_take(&it))) else {
+        let content = ctx.state().content(id, &hash);
+        let Some(take) = content.and_then(|it| ctx.kernel.allow(&ctx.verifier.expiry_take(&it)))
+        else {
             return;
         };
         ctx.count("expired");
         instances.add_take(ctx, take.clone(), None);
-        ctx.first_vote(&take);
+        ctx.kernel.first_vote(&take);
         instances.advance(ctx, id);
         // Promises and proposals may have named the Take before this replica allowed it.
         ctx.deferred_for_entry.wake(id);

@@ -19,10 +19,10 @@ impl Replica {
         if self.ctx.hides_key(&from, &id) {
             return self.ctx.refuse_key(from, request, &id);
         }
-        if self.ctx.state.is_removed(&id) {
+        if self.ctx.state().is_removed(&id) {
             return self.ctx.reply(from, request, ReplyBody::Removed { id });
         }
-        let content = self.ctx.state.content(&id, &hash);
+        let content = self.ctx.state().content(&id, &hash);
         let content = content.and_then(|content| self.ctx.disclose_content(&from, &content));
         let answer = match content {
             Some(content) => ReplyBody::FetchReply { id, content },
@@ -35,7 +35,7 @@ impl Replica {
         let id = entry_of(&key).clone();
         if let Some(kept) = self
             .ctx
-            .state
+            .state()
             .kept(&id)
             .filter(|kept| kept.applied.contains(from))
         {
@@ -43,16 +43,16 @@ impl Replica {
             let (lsn, hash) = (kept.lsn.0, kept.decided.hash());
             let items = vec![(lsn, id, hash)];
             let applied = applied_message(&self.ctx, lsn.saturating_sub(1), items);
-            return self.ctx.effects.send_peer(from, applied);
+            return self.ctx.send_peer(from, applied);
         }
-        if self.ctx.state.is_removed(&id) {
+        if self.ctx.state().is_removed(&id) {
             return send_outcome(&mut self.ctx, from, &id);
         }
         let answer = match self.fetch_reply(&key) {
             Some(reply) => PeerMessage::FetchReply(reply),
             None => PeerMessage::NotHeld(key),
         };
-        self.ctx.effects.send_peer(from, answer);
+        self.ctx.send_peer(from, answer);
     }
 
     /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the disk.
@@ -79,7 +79,7 @@ impl Replica {
     /// passed. To forget it again, the replica may need this peer's acknowledgement.
     pub(super) fn on_not_held(&mut self, from: ReplicaId, key: FetchTarget) {
         if let FetchTarget::Decision(id) = &key
-            && self.ctx.state.kept(id).is_some()
+            && self.ctx.state().kept(id).is_some()
         {
             send_outcome(&mut self.ctx, from, id);
         }
@@ -107,7 +107,7 @@ impl Replica {
 
     /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
     pub(super) fn on_dropped(&mut self, from: ClientRef, id: &EntryId) {
-        if self.ctx.state.is_known(id) {
+        if self.ctx.state().is_known(id) {
             let key = FetchTarget::Decision(id.clone());
             self.ctx.fetch(key, Principal::Client(from));
         }
@@ -116,27 +116,27 @@ impl Replica {
     /// Returns whether the replica has what it asked for, or no longer needs it.
     pub(super) fn has_fetched(&self, key: &FetchTarget) -> bool {
         match key {
-            FetchTarget::Content(id, hash) => !self.ctx.state.lacks(id, hash),
+            FetchTarget::Content(id, hash) => !self.ctx.state().lacks(id, hash),
             FetchTarget::Take(id, hash) => {
-                self.ctx.state.is_removed(id)
+                self.ctx.state().is_removed(id)
                     || self
                         .instances
-                        .known_take(&self.ctx.state, id, hash)
+                        .known_take(self.ctx.state(), id, hash)
                         .is_some()
             }
-            FetchTarget::Decision(id) => self.ctx.state.is_removed(id),
+            FetchTarget::Decision(id) => self.ctx.state().is_removed(id),
         }
     }
 
     pub(super) fn fetch_reply(&self, key: &FetchTarget) -> Option<FetchReply> {
         match key {
             FetchTarget::Content(id, hash) => {
-                let content = self.ctx.state.content(id, hash)?;
+                let content = self.ctx.state().content(id, hash)?;
                 Some(FetchReply::Content(id.clone(), content.to_wire()))
             }
             FetchTarget::Take(id, hash) => Some(FetchReply::Take(
                 self.instances
-                    .known_take(&self.ctx.state, id, hash)?
+                    .known_take(self.ctx.state(), id, hash)?
                     .signed()
                     .clone(),
             )),

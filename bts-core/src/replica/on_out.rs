@@ -3,7 +3,6 @@
 
 use super::deferred::Deferred;
 use super::quota::Quota;
-use super::record::Mutation;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::crypto::sign::{Kind, SignedBytes};
@@ -32,12 +31,12 @@ impl Replica {
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
         }
         let content = HeldContent::from_entry(entry);
-        if self.ctx.state.lacks(&content.id, &content.hash) {
-            let bytes = self.ctx.state.charge_of_new(&content);
+        if self.ctx.state().lacks(&content.id, &content.hash) {
+            let bytes = self.ctx.state().charge_of_new(&content);
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Own(from.key), bytes) {
                 return self.ctx.refuse(from, request, refused);
             }
-            if self.ctx.state.hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
+            if self.ctx.state().hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
                 let why = format!(
                     "at most {CONTENTS_PER_ID_MAX} different tuples for entry {}",
                     content.id
@@ -72,7 +71,7 @@ impl Replica {
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
         }
         let (wire, hash) = (held.to_wire(), held.hash);
-        if self.ctx.state.lacks(id, &hash) {
+        if self.ctx.state().lacks(id, &hash) {
             let proof = held.proof.clone();
             if let Err(refused) = self.store_copy(Principal::Client(from), held) {
                 return self.ctx.refuse(from, request, refused);
@@ -81,23 +80,28 @@ impl Replica {
             // Relaying causes work at the peers that no quota limits. So a client that signs many contents must not get all of them
             // relayed. Anti-entropy finds the others.
             if let ContentProof::Entry(entry) = proof
-                && self.ctx.state.hashes(id).nth(CONTENTS_PER_ID_MAX).is_none()
+                && self
+                    .ctx
+                    .state()
+                    .hashes(id)
+                    .nth(CONTENTS_PER_ID_MAX)
+                    .is_none()
             {
                 let entry = entry.signed().clone();
                 self.ctx
                     .send_peers(&self.ctx.peers(), &PeerMessage::Relay { entry });
             }
         }
-        if self.ctx.state.is_removed(id) {
+        if self.ctx.state().is_removed(id) {
             let removed = ReplyBody::Removed { id: id.clone() };
             return self.ctx.reply(from, request, removed);
         }
-        if self.ctx.state.holds(id, &hash) && !self.ctx.state.is_contested(id) {
+        if self.ctx.state().holds(id, &hash) && !self.ctx.state().is_contested(id) {
             return self.ctx.reply(from, request, ReplyBody::Ack);
         }
         // The present version is contested, or it is an earlier one.
         let (id, content) = (id.clone(), wire);
-        let current = self.ctx.state.current(&id);
+        let current = self.ctx.state().current(&id);
         let again = Deferred::again(from, request, ClientBody::WriteBack { id, content });
         self.ctx.defer(&current, again, "write-back deferred");
     }
@@ -162,11 +166,11 @@ impl Replica {
         by: Principal,
         content: HeldContent,
     ) -> Result<(), Refused> {
-        if !self.ctx.state.lacks(&content.id, &content.hash) {
+        if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
         }
         let writer = content.author();
-        let bytes = self.ctx.state.charge_of_new(&content);
+        let bytes = self.ctx.state().charge_of_new(&content);
         let mut copied_for = None;
         if self.ctx.refuse_bytes(Quota::Own(writer), bytes).is_some() {
             let key = match by {
@@ -188,10 +192,10 @@ impl Replica {
     /// key to which the content is charged instead.
     pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
-        if !self.ctx.state.lacks(id, &content.hash) {
+        if !self.ctx.state().lacks(id, &content.hash) {
             return;
         }
-        let first = self.ctx.state.contents(id).next();
+        let first = self.ctx.state().contents(id).next();
         if let Some(other) = first
             && let (ContentProof::Entry(one), ContentProof::Entry(two)) =
                 (&other.proof, &content.proof)
@@ -199,7 +203,9 @@ impl Replica {
             self.ctx
                 .report_conflict(Kind::Entry, [one.signed(), two.signed()]);
         }
-        self.ctx.log(Mutation::Entry(content.clone(), copied_for));
+        let ctx = &mut self.ctx;
+        ctx.kernel
+            .insert(content.clone(), copied_for, &mut ctx.indexes);
         self.on_present(&content);
         self.instances.advance(&mut self.ctx, &content.id);
     }
@@ -208,6 +214,9 @@ impl Replica {
     /// because the replica has held it from the start.
     pub(super) fn is_forbidden(&self, entry: &Verified<EntryPayload>) -> bool {
         !self.ctx.options.configuration.policy().allows_entry(entry)
-            && self.ctx.state.lacks(&entry.id, &ContentHash(entry.leaf()))
+            && self
+                .ctx
+                .state()
+                .lacks(&entry.id, &ContentHash(entry.leaf()))
     }
 }

@@ -27,7 +27,7 @@ impl Replica {
         if !id.is_key() || self.ctx.hides_key(&from, id) {
             return self.ctx.refuse_key(from, request, id);
         }
-        self.reply_current(from, request, &self.ctx.state.current(id));
+        self.reply_current(from, request, &self.ctx.state().current(id));
     }
 
     /// Sends the present version of a key. Waits while the version at the request's arrival is contested, because a client may
@@ -39,12 +39,12 @@ impl Replica {
         at_arrival: &EntryId,
     ) {
         let ctx = &mut self.ctx;
-        if ctx.state.is_contested(at_arrival) {
+        if ctx.state().is_contested(at_arrival) {
             let again = Deferred::Get(from, request, at_arrival.clone());
             return ctx.defer(at_arrival, again, "get deferred");
         }
-        let id = ctx.state.current(at_arrival);
-        let content = ctx.state.contents(&id).next();
+        let id = ctx.state().current(at_arrival);
+        let content = ctx.state().contents(&id).next();
         let content = content.and_then(|content| ctx.disclose_content(&from, &content));
         ctx.reply(
             from,

@@ -27,30 +27,30 @@ impl Replica {
     /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
     pub(super) fn on_forgotten(&mut self, from: ReplicaId, id: &EntryId, until: u64) {
         self.anti_entropy.note_answer(from);
-        if self.ctx.state.kept(id).is_some() {
-            self.ctx.state.note_forgotten_by(id, from);
+        if self.ctx.state().kept(id).is_some() {
+            self.ctx.kernel.note_forgotten_by(id, from);
             return self.collector.on_peer_applied(&mut self.ctx, id, from);
         }
-        if self.ctx.state.is_removed(id) {
+        if self.ctx.state().is_removed(id) {
             return;
         }
         let key = FetchTarget::Decision(id.clone());
-        if self.ctx.state.is_known(id) {
+        if self.ctx.state().is_known(id) {
             self.ctx.fetch(key.clone(), Principal::Replica(from));
         }
         if let Some(claims) = self.ctx.fetches.claims_mut(&key) {
             claims.insert(from, until);
         }
-        let current = self.ctx.state.current(id);
-        match self.forgotten_until(id) {
-            u64::MAX if *id == current => self.drop_entry(id),
+        let current = self.ctx.state().current(id);
+        match self.forgotten_from(id).filter(|it| it.has_ended()) {
+            Some(forgotten) if *id == current => self.drop_entry(id, &forgotten),
             // Some peers may still keep the decision about the version that is present here, because its winner has not settled
             // it.
-            u64::MAX => self
+            Some(_) => self
                 .ctx
                 .fetch(FetchTarget::Decision(current), Principal::Replica(from)),
             // A later decision may have waited for this.
-            _ => self.ctx.deferred_for_entry.wake(id),
+            None => self.ctx.deferred_for_entry.wake(id),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
-use super::context::{AllowedTake, FirstVoteOutcome};
 use super::deferred::Deferred;
+use super::kernel::{AllowedTake, FirstVoteOutcome};
 use super::outcome::reply_outcome;
 use super::streams::EXPECT_WITHIN;
 use super::{Principal, Replica};
@@ -47,7 +47,7 @@ impl Replica {
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         // A client may learn that it has won, even if a change has taken its rights since.
-        let decided = self.ctx.state.decision(&take.id);
+        let decided = self.ctx.state().decision(&take.id);
         let has_won = take.taker() == from && decided.is_some_and(|it| it.hash() == take.hash());
         if !has_won && self.ctx.hides_key(&from, &take.id) {
             return self.ctx.refuse_key(from, request, &take.id);
@@ -59,7 +59,7 @@ impl Replica {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
         instances.add_take(ctx, take.clone(), None);
         instances.add_client(&take.id, from, request, take.hash());
-        match ctx.first_vote(&take) {
+        match ctx.kernel.first_vote(&take) {
             FirstVoteOutcome::New => {
                 self.readers.note_answer_to_offer(ctx, &take.id, from);
                 ctx.reply(from, request, ReplyBody::Voted);
@@ -86,29 +86,30 @@ impl Replica {
         content: Option<Content>,
         settled_below: TakeNumber,
     ) -> Result<AllowedTake, NoVote> {
-        let is_lacking = !self.ctx.is_votable(&take) && !self.ctx.state.is_removed(&take.id);
+        let is_lacking =
+            !self.ctx.kernel.is_votable(&take) && !self.ctx.state().is_removed(&take.id);
         let content = content.filter(|_| is_lacking);
         let content = content
             .map(|it| self.store_content_of(from, &take, it))
             .transpose()?;
-        if self.ctx.state.is_removed(&take.id) {
+        if self.ctx.state().is_removed(&take.id) {
             // Replicas forget the decisions of an ended session, so the client may have won. `Removed` would wrongly tell it that
             // another client took the entry.
-            let is_forgotten = self.ctx.state.kept(&take.id).is_none();
+            let is_forgotten = self.ctx.state().kept(&take.id).is_none();
             return Err(
-                match is_forgotten && take.taker() == from && self.ctx.state.has_ended(&from) {
+                match is_forgotten && take.taker() == from && self.ctx.state().has_ended(&from) {
                     true => Refused::SessionEnded.into(),
                     false => NoVote::Removed(take),
                 },
             );
         }
-        if !self.ctx.is_votable(&take) {
-            return Err(match self.ctx.state.undecided_before(&take.id) {
+        if !self.ctx.kernel.is_votable(&take) {
+            return Err(match self.ctx.state().undecided_before(&take.id) {
                 Some(earlier) => NoVote::After(earlier, take, content.map(Box::new)),
                 None => NoVote::NotHeld(take),
             });
         }
-        let Some(allowed) = self.ctx.allow(&take) else {
+        let Some(allowed) = self.ctx.kernel.allow(&take) else {
             let why = format!("no right to take {}, or to insert its replacement", take.id);
             return Err(Refused::Forbidden(why).into());
         };
@@ -173,7 +174,7 @@ impl Replica {
     /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,
     /// because refusing a first vote is always safe (C6).
     fn over_limit(&self, take: &Verified<TakePayload>, settled: TakeNumber) -> Option<Refused> {
-        if self.ctx.state.acceptor(&take.id).first() == Some(take.hash()) {
+        if self.ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
             return None;
         }
         if let Some(refusal) = self.refuses_session(take.taker()) {
@@ -187,7 +188,7 @@ impl Replica {
         let same_number = take.number..TakeNumber(take.number.0.saturating_add(1));
         if self
             .ctx
-            .state
+            .state()
             .won_between(&take.taker(), same_number)
             .next()
             .is_some()
@@ -198,7 +199,7 @@ impl Replica {
             );
             return Some(Refused::Malformed(why));
         }
-        if self.ctx.state.open_votes_of(&take.client) >= limits.open_votes_per_client {
+        if self.ctx.state().open_votes_of(&take.client) >= limits.open_votes_per_client {
             let why = format!(
                 "at most {} undecided takes for each client key",
                 limits.open_votes_per_client

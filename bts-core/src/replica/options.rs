@@ -34,6 +34,30 @@ pub struct Options {
     pub roots: VerifiedRoots,
 }
 
+/// The [`Options`] that handlers read. The private key is not among them: only the kernel keeps it.
+#[derive(Debug)]
+pub(super) struct PublicOptions {
+    pub(super) id: ReplicaId,
+    pub(super) configuration: Arc<Configuration>,
+    pub(super) started_at: Span,
+    pub(super) ballot_timeout: Span,
+    pub(super) reservation: Span,
+    pub(super) limits: Limits,
+}
+
+impl From<Options> for PublicOptions {
+    fn from(options: Options) -> Self {
+        Self {
+            id: options.id,
+            configuration: options.configuration,
+            started_at: options.started_at,
+            ballot_timeout: options.ballot_timeout,
+            reservation: options.reservation,
+            limits: options.limits,
+        }
+    }
+}
+
 /// Limits of one replica; the defaults are those of [`crate::limits`]. The settings file of a replica can change the first three.
 /// Tests lower the others, so that a few entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ pub(super) fn reply_outcome(
     id: &EntryId,
     hash: TakeHash,
 ) {
-    let body = match ctx.state.decision(id) {
+    let body = match ctx.state().decision(id) {
         Some(decided) if decided.hash() == hash => ReplyBody::Won,
         _ => ReplyBody::Removed { id: id.clone() },
     };
@@ -25,7 +25,7 @@ pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &EntryId) {
     if to == ctx.options.id {
         return;
     }
-    let kept = ctx.state.next_kept(id).or_else(|| ctx.state.end_of(id));
+    let kept = ctx.state().next_kept(id).or_else(|| ctx.state().end_of(id));
     let until = kept.map_or(u64::MAX, |kept| kept.decided.id().version());
     let forgotten = PeerMessage::Forgotten {
         id: id.clone(),
@@ -35,6 +35,6 @@ pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &EntryId) {
     let lacking = kept.filter(|kept| !kept.applied.contains(to));
     let decision = lacking.map(|kept| PeerMessage::Decide(kept.decided.to_wire()));
     for message in forgotten.into_iter().chain(decision) {
-        ctx.effects.send_peer(to, message);
+        ctx.send_peer(to, message);
     }
 }

@@ -51,14 +51,14 @@ impl WriterSession {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct RemovedRanges {
+pub(crate) struct RemovedRanges {
     /// For each session, the first and the last counter of each range. Ranges neither overlap nor touch.
     sessions: BTreeMap<WriterSession, BTreeMap<u64, u64>>,
 }
 
 impl RemovedRanges {
     /// Adds the entries from `first` to `last`. Returns whether any of them is new.
-    pub(super) fn insert_range(&mut self, session: &WriterSession, first: u64, last: u64) -> bool {
+    pub(crate) fn insert_range(&mut self, session: &WriterSession, first: u64, last: u64) -> bool {
         if first > last {
             return false;
         }
@@ -85,7 +85,7 @@ impl RemovedRanges {
     }
 
     /// Returns the ranges between `first` and `last` that are not in the set.
-    pub(super) fn gaps(&self, session: &WriterSession, first: u64, last: u64) -> Vec<(u64, u64)> {
+    pub(crate) fn gaps(&self, session: &WriterSession, first: u64, last: u64) -> Vec<(u64, u64)> {
         let mut gaps = Vec::new();
         let mut next = Some(first);
         let ranges = self.sessions.get(session);
@@ -102,7 +102,7 @@ impl RemovedRanges {
         gaps
     }
 
-    pub(super) fn contains(&self, id: &EntryId) -> bool {
+    pub(crate) fn contains(&self, id: &EntryId) -> bool {
         let (session, seq) = WriterSession::of(id);
         let ranges = self.sessions.get(&session);
         let below = ranges.and_then(|ranges| ranges.range(..=seq.0).next_back());
@@ -110,25 +110,25 @@ impl RemovedRanges {
     }
 
     /// Returns the number of ranges of a session.
-    pub(super) fn count(&self, session: &WriterSession) -> usize {
+    pub(crate) fn count(&self, session: &WriterSession) -> usize {
         self.sessions.get(session).map_or(0, BTreeMap::len)
     }
 
     /// Returns the first and the last counter of each range of a session.
-    pub(super) fn ranges_of(&self, session: &WriterSession) -> Vec<(u64, u64)> {
+    pub(crate) fn ranges_of(&self, session: &WriterSession) -> Vec<(u64, u64)> {
         let ranges = self.sessions.get(session).into_iter().flatten();
         ranges.map(|(first, last)| (*first, *last)).collect()
     }
 
     /// Returns all ranges, by session.
-    pub(super) fn into_ranges(self) -> impl Iterator<Item = (WriterSession, Vec<(u64, u64)>)> {
+    pub(crate) fn into_ranges(self) -> impl Iterator<Item = (WriterSession, Vec<(u64, u64)>)> {
         let ranges =
             |(session, ranges): (_, BTreeMap<_, _>)| (session, ranges.into_iter().collect());
         self.sessions.into_iter().map(ranges)
     }
 
     /// Returns the entries that at least `enough` of these sets contain.
-    pub(super) fn in_at_least(enough: usize, sets: &[&Self]) -> Self {
+    pub(crate) fn in_at_least(enough: usize, sets: &[&Self]) -> Self {
         let mut common = Self::default();
         let sessions: BTreeSet<_> = sets.iter().flat_map(|set| set.sessions.keys()).collect();
         for session in sessions {

@@ -12,7 +12,7 @@ impl Replica {
     pub fn live(&self) -> impl Iterator<Item = (EntryId, ContentHash)> {
         let contents = self
             .ctx
-            .state
+            .state()
             .live_after(None)
             .flat_map(|(_, contents)| contents);
         contents.map(|held| (held.id(), held.hash()))
@@ -33,9 +33,9 @@ impl Replica {
         StatusReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_us: self.ctx.now.as_micros(),
-            entries: self.ctx.state.entries(),
+            entries: self.ctx.state().entries(),
             spaces: Vec::new(),
-            kept_decisions: self.ctx.state.removed(),
+            kept_decisions: self.ctx.state().removed(),
             waiters: self.readers.blocked() as u64,
             blocked: Vec::new(),
             sessions: self.ctx.clients.len() as u64,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::Principal;
 use super::collector::Collector;
 use super::context::{Context, FetchOutcome};
-use super::state::Kept;
+use super::kernel::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
 use crate::ids::{EntryId, Lsn, ReplicaId, TakeHash};
@@ -72,17 +72,20 @@ impl Streams {
             *count += 1;
         }
     }
-}
 
-impl Streams {
+    /// Continues this replica's stream after a restart. `last` is the record of the last decision.
+    pub(super) fn continue_after(&mut self, last: Lsn) {
+        self.last = last;
+    }
+
     /// Adds an applied decision to this replica's stream.
     pub(super) fn add(&mut self, ctx: &mut Context, decided: &Arc<DecidedTake>) {
         let (id, hash) = (decided.id().clone(), decided.hash());
         let early = self.take_early(&id);
-        if let Some(kept) = ctx.state.kept(&id) {
+        if let Some(kept) = ctx.state().kept(&id) {
             self.last = kept.lsn;
             let same_take = early.into_iter().filter(|(_, said)| *said == hash);
-            ctx.state
+            ctx.kernel
                 .note_applied_by(&id, same_take.map(|(peer, _)| peer));
         }
     }
@@ -109,7 +112,7 @@ impl Streams {
         if after >= next.max(1) {
             ctx.count("stream gap");
             if !ctx.fetches.paused.contains(from) {
-                ctx.effects.send_peer(from, PeerMessage::Resume { next });
+                ctx.send_peer(from, PeerMessage::Resume { next });
             }
             return;
         }
@@ -135,7 +138,7 @@ impl Streams {
             if ctx.may_fetch_for(peer) {
                 ctx.fetches.paused.remove(peer);
                 let next = self.expected_next(peer);
-                ctx.effects.send_peer(peer, PeerMessage::Resume { next });
+                ctx.send_peer(peer, PeerMessage::Resume { next });
             }
         }
     }
@@ -153,7 +156,7 @@ impl Streams {
         if self.note_if_kept(ctx, collector, from, id, hash) {
             return true;
         }
-        if !ctx.state.is_removed(id) {
+        if !ctx.state().is_removed(id) {
             let key = FetchTarget::Decision(id.clone());
             let by = Principal::Replica(from);
             if ctx.fetch_after(key, by, EXPECT_WITHIN) == FetchOutcome::OverLimit {
@@ -173,7 +176,7 @@ impl Streams {
         id: &EntryId,
         hash: TakeHash,
     ) -> bool {
-        let known = ctx.state.decision(id).map(|decided| decided.hash());
+        let known = ctx.state().decision(id).map(|decided| decided.hash());
         match known {
             Some(known) if known == hash => collector.on_peer_applied(ctx, id, from),
             Some(_) => ctx.count("peer applied another decision"),
@@ -200,7 +203,7 @@ impl Streams {
             let item = |(number, kept): (Lsn, &Kept)| {
                 (number.0, kept.decided.id().clone(), kept.decided.hash())
             };
-            let unsent = ctx.state.numbered(Lsn(sent.0 + 1)).map(item);
+            let unsent = ctx.state().numbered(Lsn(sent.0 + 1)).map(item);
             let items: Vec<_> = unsent.take(batch).collect();
             let Some((last, _, _)) = items.last() else {
                 continue;
@@ -209,7 +212,7 @@ impl Streams {
             self.sent.insert(peer, Lsn(*last));
             let after = sent.0;
             let message = applied_message(ctx, after, items);
-            ctx.effects.send_peer(peer, message);
+            ctx.send_peer(peer, message);
         }
         if more {
             ctx.effects
@@ -247,7 +250,7 @@ pub(super) fn applied_message(
     after: u64,
     items: Vec<(u64, EntryId, TakeHash)>,
 ) -> PeerMessage {
-    let durable = ctx.effects.last();
+    let durable = ctx.kernel.last_lsn();
     PeerMessage::Applied {
         after,
         items,

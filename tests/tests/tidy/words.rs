@@ -50,33 +50,19 @@ fn words_core_is_deterministic() {
     );
 }
 
-/// Code that bypasses a check, each with the files of the replica that may contain it.
-const PRIVILEGED: &[(&str, &[&str])] = &[
-    // a reply may contain a Take only if the client may read it.
-    ("Disclosed(", &["disclose.rs"]),
-    // votes and promises follow from the state of the acceptor.
-    ("Checked::assertion(", &["context/voting.rs", "record.rs"]),
-    // the durable state accepts only changes that are in a write-ahead log.
-    (
-        "LoggedMutation::from_log(",
-        &["replay.rs", "reconfiguration/snapshot.rs"],
-    ),
-];
-
+/// a reply may contain a Take only if the client may read it. Visibility cannot enforce this, because tests of faulty
+/// replicas must create a `Disclosed` too.
 #[test]
-fn words_privileged_code_stays_in_its_files() {
+fn words_only_one_file_of_the_replica_discloses() {
     let mut findings = Vec::new();
     for file in tree::files("rs") {
-        if let Some(path) = file.path.strip_prefix("bts-core/src/replica/") {
-            let forbidden = PRIVILEGED
-                .iter()
-                .filter(|(_, files)| !files.contains(&path));
-            let forbidden: Vec<_> = forbidden.map(|(code, _)| *code).collect();
-            findings.extend(occurrences(&file, &forbidden, |line| line));
+        let path = file.path.strip_prefix("bts-core/src/replica/");
+        if path.is_some_and(|path| path != "disclose.rs") {
+            findings.extend(occurrences(&file, &["Disclosed("], |line| line));
         }
     }
     demand_none(
-        "this code bypasses a check: use the file that makes it",
+        "this code does not check the rights of the client: use disclose.rs",
         &findings,
     );
 }

@@ -120,15 +120,15 @@ impl AntiEntropy {
             return;
         };
         if pass.after.is_none() {
-            pass.began_with = ctx.state.entries();
+            pass.began_with = ctx.state().entries();
         }
-        let range = OwnRange::new(&ctx.state, pass.after.as_ref(), None);
+        let range = OwnRange::new(ctx.state(), pass.after.as_ref(), None);
         let digest = PeerMessage::RangeDigest(range.digest());
         let to = range.to;
         pass.stage = Stage::Answer { to, tries };
         pass.asked_at = ctx.now;
         self.continue_at(ctx, peer, ctx.now + ANSWER_WITHIN.doubled(tries));
-        ctx.effects.send_peer(peer, digest);
+        ctx.send_peer(peer, digest);
     }
 
     /// Tells a peer whether this replica holds the same contents in a range, and lists them if not. The size of an answer and the
@@ -142,15 +142,14 @@ impl AntiEntropy {
         if !self.passes.entry(from).or_default().may_ask(ctx.now) {
             return ctx.count("anti-entropy: asked too often");
         }
-        let range = OwnRange::new(&ctx.state, digest.from.as_ref(), digest.to.as_ref());
+        let range = OwnRange::new(ctx.state(), digest.from.as_ref(), digest.to.as_ref());
         let is_same = range.digest() == digest;
         let answer = RangeContents {
             from: digest.from,
             upto: range.to,
             items: (!is_same).then_some(range.items),
         };
-        ctx.effects
-            .send_peer(from, PeerMessage::RangeContents(answer));
+        ctx.send_peer(from, PeerMessage::RangeContents(answer));
     }
 
     /// Handles a peer's answer about a range. Ignores it if it does not fit the request.
@@ -169,7 +168,7 @@ impl AntiEntropy {
         }
         ctx.count("ranges compared");
         let upto = answer.upto;
-        let own = ctx.state.live_after(pass.after.as_ref());
+        let own = ctx.state().live_after(pass.after.as_ref());
         let own = own.map(|(id, _)| id);
         let own = own.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
         let own: Vec<_> = own.collect();
@@ -189,7 +188,7 @@ impl AntiEntropy {
             }
             let missing = items.into_iter();
             let missing =
-                missing.filter(|(id, hash)| ctx.state.lacks(id, hash) && pass.has_room(id));
+                missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.has_room(id));
             // Without room for new entries, nothing is fetched. A new pass begins when there is room again.
             match ctx.room {
                 Room::Enough => fetching.waiting = own_share_first(missing, share, shares),
@@ -213,13 +212,13 @@ impl AntiEntropy {
             return;
         };
         let mut fetching = std::mem::take(fetching);
-        let got = fetching.note_received(&ctx.state);
+        let got = fetching.note_received(ctx.state());
         if got > 0 {
             pass.due = ctx.now + FETCH_WITHIN;
             ctx.effects.count(counters::FETCHED_BY_ANTI_ENTROPY, got);
         }
         let is_elsewhere = |item: &Item| self.passes.values().any(|other| other.fetches(item));
-        let requests = fetching.next_requests(&ctx.state, ctx.now, is_elsewhere);
+        let requests = fetching.next_requests(ctx.state(), ctx.now, is_elsewhere);
         let is_idle = fetching.asked.is_empty();
         if is_idle && fetching.waiting.is_empty() {
             return self.end_range(ctx, peer, fetching);
@@ -238,7 +237,7 @@ impl AntiEntropy {
     fn request(&mut self, ctx: &mut Context, peer: ReplicaId, items: Vec<Item>) {
         for (id, hash) in items {
             let key = FetchTarget::Content(id, hash);
-            ctx.effects.send_peer(peer, PeerMessage::Fetch(key));
+            ctx.send_peer(peer, PeerMessage::Fetch(key));
         }
         self.continue_at(ctx, peer, ctx.now + FETCH_WITHIN);
     }
@@ -300,7 +299,7 @@ impl AntiEntropy {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;
         };
-        let ids = pass.maybe_removed.next(|id| ctx.state.is_live(id));
+        let ids = pass.maybe_removed.next(|id| ctx.state().is_live(id));
         pass.note_caught_up();
         if !pass.maybe_removed.is_empty() {
             ctx.effects
@@ -309,8 +308,7 @@ impl AntiEntropy {
         ctx.effects
             .count("anti-entropy: asked whether removed", ids.len() as u64);
         for id in ids {
-            ctx.effects
-                .send_peer(peer, PeerMessage::Fetch(FetchTarget::Decision(id)));
+            ctx.send_peer(peer, PeerMessage::Fetch(FetchTarget::Decision(id)));
         }
     }
 

@@ -8,7 +8,7 @@ use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
 use crate::limits::RANGE_CONTENTS_MAX;
 use crate::message::{AntiEntropyProgress, RangeContents};
-use crate::replica::state::DurableState;
+use crate::replica::kernel::DurableState;
 use crate::time::{Span, Time};
 
 /// Minimum time between two ranges that are compared with a peer. The same rate limits the requests of the peer.

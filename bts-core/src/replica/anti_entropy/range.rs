@@ -6,7 +6,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::EntryId;
 use crate::limits::{RANGE_CONTENTS_MAX, RANGE_CONTENTS_PER_ENTRY_MAX};
 use crate::message::{RangeContents, RangeDigest};
-use crate::replica::state::DurableState;
+use crate::replica::kernel::DurableState;
 
 /// The contents that this replica holds in a range.
 pub(super) struct OwnRange {

@@ -9,6 +9,7 @@ use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
 use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::Principal;
+use crate::replica::kernel::{ForgottenClaims, Outgoing};
 use crate::replica::timers::Timer;
 use crate::replica::usage::Usage;
 use crate::time::{Span, Time};
@@ -26,12 +27,9 @@ struct Fetch {
     by: Principal,
     tries: u32,
     again_at: Time,
-    /// The `Forgotten` answers to this fetch. `apply.rs` counts them.
+    /// The `Forgotten` answers to this fetch. The kernel counts them.
     forgotten: ForgottenClaims,
 }
-
-/// The peers that say they have forgotten a decision, and all later ones below the given version.
-type ForgottenClaims = BTreeMap<ReplicaId, u64>;
 
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Fetches {
@@ -88,7 +86,7 @@ impl Context {
         }
         match by {
             Principal::Replica(peer) if peer != self.options.id => {
-                self.effects.send_peer(peer, PeerMessage::Fetch(key));
+                self.send_peer(peer, PeerMessage::Fetch(key));
             }
             Principal::Replica(_) | Principal::Client(_) => {
                 self.send_peers(&self.peers(), &PeerMessage::Fetch(key));
@@ -158,8 +156,8 @@ impl Context {
     /// Repeats all open fetches to a peer that has just connected.
     pub(in crate::replica) fn repeat_fetches(&mut self, peer: ReplicaId) {
         for key in self.fetches.open.keys() {
-            self.effects
-                .send_peer(peer, PeerMessage::Fetch(key.clone()));
+            let fetch = PeerMessage::Fetch(key.clone());
+            self.kernel.send(Outgoing::Peer(peer, fetch));
         }
     }
 

@@ -1,26 +1,22 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
 //! - facts: the options, the time, the connections, and the room on the disk (`room.rs`);
-//! - the durable state, and the only way to vote or promise (`voting.rs`);
-//! - effects: records, messages, timers and events, also for rejected messages (`rejections.rs`);
+//! - the kernel, which holds the durable state and sends all messages, and the indexes of this state;
+//! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
 //! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages, and urgent instances.
 
 mod fetches;
 mod rejections;
 mod room;
-mod voting;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::deferred::{Deferred, DeferredForEntry};
-use super::expiries::AgreedExpiries;
 use super::index::Indexes;
-use super::outputs::Effects;
-use super::record::Mutation;
-use super::state::DurableState;
-use super::{Options, Outgoing, Principal};
-use crate::crypto::sign::Signer;
+use super::kernel::{DurableState, Kernel, Outgoing};
+use super::options::{Options, PublicOptions};
+use super::outputs::{Effects, Outputs, Principal};
 use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, ReplicaSet, RequestId};
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::quorum::ClusterSize;
@@ -31,12 +27,11 @@ pub(super) use fetches::FetchOutcome;
 use fetches::Fetches;
 use rejections::Rejections;
 pub use room::Room;
-pub(super) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
 
 /// The state that all handlers share.
 #[derive(Debug)]
 pub(super) struct Context {
-    pub(super) options: Options,
+    pub(super) options: PublicOptions,
     pub(super) size: ClusterSize,
     pub(super) now: Time,
     /// Connected peers.
@@ -45,12 +40,8 @@ pub(super) struct Context {
     pub(super) clients: BTreeSet<ClientRef>,
     pub(super) room: Room,
 
-    /// The durable state. [`Context::log`] makes all changes that a restart must restore.
-    pub(super) state: DurableState,
+    pub(super) kernel: Kernel,
     pub(super) indexes: Indexes,
-    pub(super) agreed_expiries: AgreedExpiries,
-    /// Private, so that the handlers can sign only through `voting.rs`.
-    signer: Signer,
     pub(super) verifier: Verifier,
 
     pub(super) effects: Effects,
@@ -65,51 +56,50 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(options: Options) -> Self {
+    pub(super) fn new(kernel: Kernel, options: Options) -> Self {
         let configuration = Arc::clone(&options.configuration);
-        let context = *configuration.signing_context();
-        let signer = Signer::new(options.key.clone(), context).remembering(options.roots.clone());
-        assert_eq!(
-            configuration.key_of(options.id),
-            Some(signer.public()),
-            "the key of replica {} is not the one in the cluster file",
-            options.id
-        );
         Self {
             size: configuration.size(),
-            signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
-            state: DurableState::new(options.limits.journal_removals),
-            indexes: Indexes::of(&DurableState::default()),
+            indexes: Indexes::of(kernel.state()),
+            kernel,
             effects: Effects::default(),
             fetches: Fetches::default(),
-            agreed_expiries: AgreedExpiries::default(),
             deferred_for_entry: DeferredForEntry::default(),
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
             clients: BTreeSet::new(),
             room: Room::default(),
             rejections: Rejections::default(),
-            options,
+            options: options.into(),
         }
     }
 
-    /// Logs a change, and applies it to the durable state.
-    pub(super) fn log(&mut self, change: Mutation) {
-        let logged = self.effects.log(change);
-        self.state.apply(&logged, &mut self.indexes);
-        self.effects.discard(self.state.take_obsolete());
+    pub(super) fn state(&self) -> &DurableState {
+        self.kernel.state()
+    }
+
+    /// Moves the effects that can happen at once to `out`.
+    pub(super) fn drain_into(&mut self, out: &mut Outputs) {
+        self.kernel
+            .drain_into(&mut out.records, &mut out.obsolete, &mut out.send);
+        out.events.append(&mut self.effects.events);
     }
 
     pub(super) fn reply(&mut self, to: ClientRef, request: RequestId, body: ReplyBody) {
-        self.effects
+        self.kernel
             .send(Outgoing::Client(to, Reply { request, body }));
     }
 
+    pub(super) fn send_peer(&mut self, to: ReplicaId, message: PeerMessage) {
+        self.kernel.send(Outgoing::Peer(to, message));
+    }
+
     pub(super) fn send_peers(&mut self, to: &[ReplicaId], message: &PeerMessage) {
-        for peer in to.iter().filter(|peer| **peer != self.options.id) {
-            self.effects.send_peer(*peer, message.clone());
+        let me = self.options.id;
+        for peer in to.iter().filter(|peer| **peer != me) {
+            self.send_peer(*peer, message.clone());
         }
     }
 

@@ -47,7 +47,7 @@ impl Context {
 
     fn refuse_over_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
-        let used = self.state.quotas().used(quota);
+        let used = self.state().quotas().used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
             Refused::Limit(match quota {
                 Quota::Own(key) => format!("client {key} may store at most {limit} bytes"),
@@ -66,7 +66,7 @@ impl Context {
             return None;
         }
         let limit = self.options.limits.stored_bytes_per_client;
-        let left = self.state.quotas().removed_replacements(&take.client);
+        let left = self.state().quotas().removed_replacements(&take.client);
         if left.saturating_add(stored) > limit {
             return Some(Refused::Limit(format!(
                 "replicas keep at most {limit} bytes of replaced tuples for client {}; wait until they delete old ones",
@@ -78,7 +78,7 @@ impl Context {
             return self.refuse_bytes(own, stored);
         }
         // A swap moves the charge to its client. Without this check, two clients could store any amount.
-        let frees_own = self.state.quota_of(&take.id, &take.content) == Some(own);
+        let frees_own = self.state().quota_of(&take.id, &take.content) == Some(own);
         self.refuse_over_quota(own, stored).filter(|_| !frees_own)
     }
 
@@ -89,7 +89,7 @@ impl Context {
     }
 
     pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakePayload) -> bool {
-        let removed = self.state.charge(&take.id, &take.content).unwrap_or(0);
+        let removed = self.state().charge(&take.id, &take.content).unwrap_or(0);
         charge_of_replacement(take) > removed
     }
 }

@@ -12,7 +12,7 @@ use crate::codec;
 use crate::content::{Attributes, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, EntryId, PublicKey, SpaceName};
-use crate::replica::state::{DurableState, Observer, PresentContent};
+use crate::replica::kernel::{DurableState, Observer, PresentContent};
 use crate::template::Template;
 use crate::tuple::Tuple;
 

@@ -29,7 +29,7 @@ impl Instances {
         id: &EntryId,
         missing: usize,
     ) -> bool {
-        let own = ctx.state.acceptor(id);
+        let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
         let next = pending.and_then(|it| it.next_ballot(own, missing, ctx.size, ctx.now));
         let Some((ballot, why)) = next else {
@@ -43,7 +43,7 @@ impl Instances {
     /// Enters a higher ballot, and sends the promise to all peers (R-5.1b, E3).
     pub(super) fn enter(&mut self, ctx: &mut Context, id: &EntryId, ballot: Ballot) {
         let takes = self.takes_to_name(ctx, id);
-        let (signed, takes) = ctx.promise(id, ballot, takes);
+        let (signed, takes) = ctx.kernel.promise(id, ballot, takes);
         ctx.count(counters::BALLOT_ENTERED);
         let repeat_at = ctx.now + self.timeout_of(ctx, ballot);
         let new = || Pending::new(ctx.now, None);
@@ -59,7 +59,7 @@ impl Instances {
     /// Returns the Takes that a promise names: that of the first vote, and the best other one (D3).
     fn takes_to_name(&self, ctx: &Context, id: &EntryId) -> Vec<Verified<TakePayload>> {
         let first = ctx
-            .state
+            .state()
             .acceptor_state(id)
             .and_then(|state| state.first.as_ref());
         let known = self.pending.get(id).into_iter();
@@ -87,12 +87,12 @@ impl Instances {
             Err(invalid) => return ctx.report_invalid(by, invalid),
         };
         let id = signed.promise.id.clone();
-        if ctx.state.is_removed(&id) {
+        if ctx.state().is_removed(&id) {
             return send_outcome(ctx, from, &id);
         }
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
-        let lacking = verified.iter().filter(|take| !ctx.is_votable(take));
+        let lacking = verified.iter().filter(|take| !ctx.kernel.is_votable(take));
         let lacking: Vec<_> = lacking
             .map(|take| FetchTarget::Content(id.clone(), take.content))
             .collect();
@@ -116,7 +116,7 @@ impl Instances {
         let replica = signed.replica;
         let id = signed.promise.id.clone();
         let is_new = |take: &&Verified<TakePayload>| {
-            self.known_take(&ctx.state, &id, &take.hash()).is_none()
+            self.known_take(ctx.state(), &id, &take.hash()).is_none()
         };
         let new = takes.iter().filter(is_new);
         let bytes: usize = new.map(|take| take.signed().payload.len()).sum();
@@ -125,8 +125,9 @@ impl Instances {
             return false;
         }
         let sent = |hash: &TakeHash| takes.iter().find(|take| take.hash() == *hash).cloned();
-        let known = |hash: &TakeHash| sent(hash).or_else(|| self.known_take(&ctx.state, &id, hash));
-        let allows = |take: &Verified<TakePayload>| ctx.allows(take);
+        let known =
+            |hash: &TakeHash| sent(hash).or_else(|| self.known_take(ctx.state(), &id, hash));
+        let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
             Err(fault) => {
@@ -169,7 +170,7 @@ impl Instances {
     /// Proposes a Take if this replica is the proposer of its current ballot, and has `P` promises for it. Proposes
     /// once per ballot.
     pub(super) fn propose(&mut self, ctx: &mut Context, id: &EntryId) {
-        let ballot = ctx.state.promised(id);
+        let ballot = ctx.state().promised(id);
         let Some(pending) = self.pending.get(id) else {
             return;
         };
@@ -181,7 +182,7 @@ impl Instances {
         let is_usable = |promise: &&TakePromise| {
             let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot
-                && prepared.is_none_or(|hash| self.known_take(&ctx.state, id, &hash).is_some())
+                && prepared.is_none_or(|hash| self.known_take(ctx.state(), id, &hash).is_some())
         };
         let promises = pending.promises.values().map(|promised| &promised.promise);
         let promises = promises.filter(is_usable).take(ctx.size.promise_quorum());
@@ -231,7 +232,7 @@ impl Instances {
         hash: TakeHash,
     ) -> BTreeMap<TakeHash, Verified<TakePayload>> {
         let mut takes = values_behind(promises);
-        let chosen = self.known_take(&ctx.state, id, &hash);
+        let chosen = self.known_take(ctx.state(), id, &hash);
         takes.extend(chosen.map(|take| (hash, take)));
         takes
     }
@@ -240,7 +241,7 @@ impl Instances {
 impl Context {
     /// Resends the latest promise in an instance to peers, unchanged.
     pub(super) fn repeat_promise(&mut self, id: &EntryId, to: &[ReplicaId]) {
-        let state = self.state.acceptor_state(id);
+        let state = self.state().acceptor_state(id);
         if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
             let message = PeerMessage::Promise {
                 promise: promise.promise.signed().clone(),

@@ -1,5 +1,5 @@
 //! Pending instances: the consensus instances whose decision this replica does not know yet. This component decides when a
-//! replica gives a commit vote, enters a ballot or proposes. `voting.rs` and `consensus` decide whether it may.
+//! replica gives a commit vote, enters a ballot or proposes. The kernel decides whether it may.
 //! The state of this component may be lost, because clients and peers repeat their messages.
 
 mod ballots;
@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use super::context::Context;
 use super::id_map::IdMap;
+use super::kernel::DurableState;
 use super::outcome::reply_outcome;
-use super::state::DurableState;
 use super::timers::Timer;
 use super::usage::Usage;
 use crate::consensus::ballot::proposer;
@@ -55,7 +55,7 @@ impl Instances {
     /// Advances an instance as far as the received votes and promises allow.
     pub(super) fn advance(&mut self, ctx: &mut Context, id: &EntryId) {
         // Nothing may be logged about a removed entry: the replica could not restart from such a write-ahead log.
-        if ctx.state.is_removed(id) {
+        if ctx.state().is_removed(id) {
             return;
         }
         self.give_up_late_votes(ctx, id);
@@ -82,7 +82,7 @@ impl Instances {
         opener: Option<Opener>,
     ) -> bool {
         let id = take.id.clone();
-        let first = ctx.state.acceptor(&id).first();
+        let first = ctx.state().acceptor(&id).first();
         let times_out_at = ctx.now + self.timeout_of(ctx, Ballot::ZERO);
         let limit = ctx.options.limits.open_votes_per_client;
         let Some(pending) = self.open(ctx, &id, opener, limit) else {
@@ -93,7 +93,7 @@ impl Instances {
             // Faulty replicas can vote before anybody sends a Take.
             pending.opened_at = ctx.now;
         }
-        if ctx.state.promised(&id) == Ballot::ZERO {
+        if ctx.state().promised(&id) == Ballot::ZERO {
             pending.times_out_at.get_or_insert(times_out_at);
         }
         pending.takes.insert(take.hash(), take);
@@ -147,7 +147,7 @@ impl Instances {
         for (peer, bytes) in &pending.promised {
             self.promised.release(peer, *bytes);
         }
-        let decided = ctx.state.decision(id);
+        let decided = ctx.state().decision(id);
         let decided = decided.filter(|it| it.certificate().kind() == VoteKind::First);
         let told = decided.map(|it| it.hash());
         for (client, waiting) in pending.clients() {
@@ -159,9 +159,9 @@ impl Instances {
 
     /// Reopens the instances in which the replica had voted or promised before it restarted.
     pub(super) fn reopen(&mut self, ctx: &mut Context) {
-        let ids: Vec<_> = ctx.state.instances().cloned().collect();
+        let ids: Vec<_> = ctx.state().instances().cloned().collect();
         for id in ids {
-            let Some(state) = ctx.state.acceptor_state(&id) else {
+            let Some(state) = ctx.state().acceptor_state(&id) else {
                 continue;
             };
             let promised = state.acceptor.promised();
@@ -169,7 +169,7 @@ impl Instances {
             let takes: Vec<_> = state.takes().cloned().collect();
             self.open(ctx, &id, None, 0);
             for take in takes {
-                if ctx.allows(&take) {
+                if ctx.kernel.allows(&take) {
                     self.add_take(ctx, take, None);
                 }
             }
@@ -181,7 +181,7 @@ impl Instances {
                 }
             }
             // The replica may have stopped before it sent these votes.
-            ctx.effects.requeue_votes(&id, ctx.state.acceptor(&id));
+            ctx.kernel.requeue_votes(&id);
             if let Some((promise, takes)) = promise {
                 self.add_promise(ctx, promise, takes);
             }
@@ -197,14 +197,14 @@ impl Instances {
     pub(super) fn repeat(&mut self, ctx: &mut Context, id: &EntryId, to: &[ReplicaId]) {
         ctx.repeat_promise(id, to);
         self.repeat_proposal(ctx, id, to);
-        ctx.repeat_votes(id, to);
+        ctx.kernel.repeat_votes(id, to);
     }
 
     /// Sets the timers of an instance in which the replica waits. If nothing has happened within the ballot timeout, the replica
     /// repeats its messages.
     fn set_timers(&mut self, ctx: &mut Context, id: &EntryId) {
-        let promised = ctx.state.promised(id);
-        let has_commit_vote = ctx.state.acceptor(id).prepared().is_some();
+        let promised = ctx.state().promised(id);
+        let has_commit_vote = ctx.state().acceptor(id).prepared().is_some();
         let timeout = self.timeout_of(ctx, promised);
         let Some(pending) = self.pending.get_mut(id) else {
             return;

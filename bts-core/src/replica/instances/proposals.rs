@@ -14,8 +14,9 @@ use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{FetchTarget, PeerMessage, Proposal};
 use crate::replica::Principal;
-use crate::replica::context::{Context, VotableTake};
+use crate::replica::context::Context;
 use crate::replica::deferred::Deferred;
+use crate::replica::kernel::VotableTake;
 use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
@@ -53,22 +54,25 @@ impl Instances {
         if proposer(ctx.size, id, ballot) != from {
             return ctx.report_invalid(by, InvalidMessage::NotTheProposer);
         }
-        if ctx.state.is_removed(id) {
+        if ctx.state().is_removed(id) {
             return send_outcome(ctx, from, id);
         }
-        if ballot < ctx.state.promised(id) {
+        if ballot < ctx.state().promised(id) {
             return ctx.repeat_promise(id, &[from]);
         }
         let limit = ctx.size.promise_quorum() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = ctx.takes_of(by, id, &proposal.takes, limit);
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
-        let allows = |take: &Verified<TakePayload>| ctx.allows(take);
+        let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);
-        let lacks = takes.values().filter(|take| !ctx.is_votable(take));
+        let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         let proposed = takes.get(&proposal.hash);
         let exceeds_reserve = proposed.is_some_and(|take| ctx.exceeds_reserve(take));
-        match (justified, proposed.and_then(|take| ctx.votable(take))) {
+        match (
+            justified,
+            proposed.and_then(|take| ctx.kernel.votable(take)),
+        ) {
             (Ok((_, Choice::Free(_))), _) if exceeds_reserve => {
                 return ctx.count("free choice without room");
             }
@@ -100,13 +104,15 @@ impl Instances {
     ) {
         let (id, ballot) = (&proposal.statement().id, proposal.statement().ballot);
         for take in takes.values() {
-            if ctx.allows(take) {
+            if ctx.kernel.allows(take) {
                 self.add_take(ctx, take.clone(), None);
             }
         }
-        if ballot > ctx.state.promised(id) {
+        if ballot > ctx.state().promised(id) {
             self.enter(ctx, id, ballot);
         }
-        ctx.prepare_vote(proposal, proposed);
+        if !ctx.kernel.prepare_vote(proposal, proposed) {
+            ctx.count("proposal refused");
+        }
     }
 }

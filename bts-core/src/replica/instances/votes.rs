@@ -14,7 +14,7 @@ use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::FetchTarget;
 use crate::replica::Principal;
 use crate::replica::context::Context;
-use crate::replica::outputs::DurableVote;
+use crate::replica::kernel::DurableVote;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
@@ -35,7 +35,7 @@ pub(super) struct UnsentVotes {
 impl Instances {
     /// Sends the durable votes if it is time. Returns whether there were any.
     pub(in crate::replica) fn send_votes(&mut self, ctx: &mut Context) -> bool {
-        for vote in ctx.effects.take_votes() {
+        for vote in ctx.kernel.take_votes() {
             self.post(ctx, vote);
         }
         if self.unsent.votes.is_empty() {
@@ -46,7 +46,7 @@ impl Instances {
             return false;
         }
         let votes = std::mem::take(&mut self.unsent.votes);
-        let own = ctx.send_votes(votes);
+        let own = ctx.kernel.send_votes(votes);
         ctx.count("votes sent");
         self.count_votes(ctx, ctx.options.id, own);
         true
@@ -96,7 +96,7 @@ impl Instances {
         let mut counted = BTreeSet::new();
         for vote in votes {
             let id = vote.statement().id.clone();
-            if ctx.state.is_removed(&id) {
+            if ctx.state().is_removed(&id) {
                 continue;
             }
             let pending = self.open(ctx, &id, opener, VOTED_INSTANCES_PER_REPLICA_MAX);
@@ -145,7 +145,7 @@ impl Instances {
     /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it did. The replica enters the
     /// ballot first, so that a promise for it exists.
     pub(super) fn commit_vote(&mut self, ctx: &mut Context, id: &EntryId, missing: usize) -> bool {
-        let own = ctx.state.acceptor(id);
+        let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
         let certificate =
             pending.and_then(|pending| pending.votes.next_prepared(own, missing, ctx.size));
@@ -155,23 +155,23 @@ impl Instances {
         let Some(take) = self.take_of(ctx, &certificate) else {
             return false;
         };
-        let Some(take) = ctx.votable(&take) else {
+        let Some(take) = ctx.kernel.votable(&take) else {
             let key = FetchTarget::Content(id.clone(), take.content);
             ctx.fetch(key, Principal::Replica(ctx.options.id));
             return false;
         };
         let ballot = certificate.statement().ballot;
-        if ballot > ctx.state.promised(id) {
+        if ballot > ctx.state().promised(id) {
             self.enter(ctx, id, ballot);
         }
         ctx.count(counters::COMMIT_VOTES);
-        ctx.commit_vote(certificate, take);
+        ctx.kernel.commit_vote(certificate, take);
         true
     }
 
     /// Stops waiting for first votes that are late.
     pub(super) fn give_up_late_votes(&mut self, ctx: &mut Context, id: &EntryId) {
-        let own = ctx.state.acceptor(id);
+        let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
         if !pending.is_some_and(|pending| pending.has_late_votes(own, ctx.size, ctx.now)) {
             return;
@@ -222,7 +222,7 @@ impl Instances {
         votes: &ValidQuorumCertificate,
     ) -> Option<Verified<TakePayload>> {
         let Statement { id, hash, .. } = votes.statement();
-        let known = self.known_take(&ctx.state, id, hash);
+        let known = self.known_take(ctx.state(), id, hash);
         if known.is_none() {
             let me = Principal::Replica(ctx.options.id);
             let key = FetchTarget::Take(id.clone(), *hash);
@@ -239,7 +239,7 @@ impl Instances {
     ) {
         let id = take.id.clone();
         // The votes prove that a correct replica has allowed this Take. Without the entry, the replica runs no timer.
-        if ctx.is_votable(&take) {
+        if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {
             pending.takes.insert(take.hash(), take);

@@ -97,7 +97,7 @@ impl Readers {
     /// turn, or when a client takes the entry.
     fn offer_next(&mut self, ctx: &mut Context, id: &EntryId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
-        if ctx.state.is_contested(id) {
+        if ctx.state().is_contested(id) {
             return;
         }
         self.note_unresponsive(offers.made.keys());
@@ -209,7 +209,7 @@ impl Readers {
 
     /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty writers sign more than one.
     fn some_contents_of(&self, ctx: &Context, id: &EntryId) -> Vec<HeldContent> {
-        let contents = ctx.state.contents(id);
+        let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()
     }
 }

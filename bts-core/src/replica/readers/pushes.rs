@@ -11,7 +11,7 @@ use crate::ids::{ContentHash, EntryId, PublicKey};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
 use crate::replica::context::Context;
-use crate::replica::outputs::EntryReply;
+use crate::replica::kernel::EntryReply;
 use crate::replica::round_robin::in_turn;
 use crate::time::{Span, Time};
 
@@ -92,7 +92,11 @@ impl Readers {
             return 0;
         }
         let (id, hash) = &**named;
-        let Some(waiter) = self.waiters.get(&to).filter(|_| ctx.state.holds(id, hash)) else {
+        let Some(waiter) = self
+            .waiters
+            .get(&to)
+            .filter(|_| ctx.state().holds(id, hash))
+        else {
             return 0;
         };
         let full = waiter.full;
@@ -106,7 +110,7 @@ impl Readers {
         };
         ctx.count("pushed");
         let bytes = codec::encoded_len(&candidate);
-        ctx.effects
+        ctx.kernel
             .send_entries(to, mode, EntryReply::Push(Box::new(candidate)));
         bytes
     }

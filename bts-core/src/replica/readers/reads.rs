@@ -14,7 +14,7 @@ use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, R
 use crate::replica::context::Context;
 use crate::replica::deferred::{Deferred, Page};
 use crate::replica::index::Viewer;
-use crate::replica::outputs::EntryReply;
+use crate::replica::kernel::EntryReply;
 use crate::template::Template;
 use crate::tuple::TupleError;
 
@@ -52,7 +52,7 @@ impl Readers {
         let full = read.full == ctx.options.id;
         if named.is_empty() && !read.mode.waits() {
             let sought = (&read.space, &read.template, read.mode.is_take());
-            let swap = || undecided_swap(ctx, &from, sought, ctx.effects.last());
+            let swap = || undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn());
             return match contested.or_else(swap) {
                 Some(id) => {
                     let again = Deferred::again(from, request, ClientBody::Read(read));
@@ -73,7 +73,7 @@ impl Readers {
             };
             self.wait((from, request), waiter);
         }
-        ctx.effects
+        ctx.kernel
             .send_entries((from, request), mode, EntryReply::Found(candidates));
     }
 
@@ -89,7 +89,7 @@ impl Readers {
             space: read.space,
             template: read.template,
             is_take: read.mode.is_take(),
-            since: Some(ctx.effects.last()),
+            since: Some(ctx.kernel.last_lsn()),
         };
         let limit = ctx.options.limits.waiting_bytes_per_client;
         // Without an absence check, the client has to ask again.
@@ -115,7 +115,7 @@ impl Readers {
                 Since::MaybeMatched
             }
             Some(_) => {
-                let instant = Some(ctx.effects.last());
+                let instant = Some(ctx.kernel.last_lsn());
                 self.advance_check(&from, check, instant);
                 Since::Nothing
             }
@@ -134,12 +134,12 @@ impl Readers {
         let sees = |attributes: Option<&Attributes>| {
             policy.may(&client.key, space, attributes, check.is_take)
         };
-        let journal = &ctx.state.journal;
+        let journal = &ctx.state().journal;
         let sought = (space, template, check.is_take);
         check
             .since
             .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
-            && undecided_swap(ctx, client, sought, ctx.effects.last()).is_none()
+            && undecided_swap(ctx, client, sought, ctx.kernel.last_lsn()).is_none()
     }
 
     /// Sends one page of all entries that match. If this replica voted for a swap with a matching replacement before the
@@ -192,7 +192,9 @@ impl Readers {
         let mut bytes = 0;
         let mut candidate = |(id, hash): (EntryId, ContentHash)| {
             let is_included = full && bytes < ctx.options.limits.reply_bytes;
-            let content = is_included.then(|| ctx.state.content(&id, &hash)).flatten();
+            let content = is_included
+                .then(|| ctx.state().content(&id, &hash))
+                .flatten();
             let content = content.and_then(|content| ctx.disclose_content(client, &content));
             bytes += content.as_ref().map_or(0, codec::encoded_len);
             let status = self.status(ctx, &id, &hash, *client);
@@ -214,14 +216,14 @@ impl Readers {
         content: &ContentHash,
         asker: ClientRef,
     ) -> EntryStatus {
-        let asked = ctx.state.holds(id, content).then_some(*content);
-        let others = ctx.state.hashes(id).filter(|hash| hash != content);
+        let asked = ctx.state().holds(id, content).then_some(*content);
+        let others = ctx.state().hashes(id).filter(|hash| hash != content);
         let contents = asked.into_iter().chain(others);
         let contents = contents.take(ctx.options.limits.contents_per_status);
         let reserved = self.reserved_for(id, ctx.now);
         EntryStatus {
             contents: contents.collect(),
-            is_contested: ctx.state.is_contested(id),
+            is_contested: ctx.state().is_contested(id),
             is_reserved: reserved.is_some_and(|(client, _)| client != asker),
         }
     }
@@ -304,7 +306,7 @@ impl Readers {
         let (sessions, now) = (self, ctx.now);
         let (mut found, mut free) = (Matches::default(), 0);
         ctx.indexes.visit_matches(
-            &ctx.state,
+            ctx.kernel.state(),
             (&read.space, &read.template),
             viewer,
             start,
@@ -369,7 +371,7 @@ fn undecided_swap(
         template.matches(&replacement.tuple)
             && policy.may(&client.key, space, replacement.attributes.as_ref(), is_take)
     };
-    let mut swaps = ctx.state.undecided_swaps(space, until);
+    let mut swaps = ctx.state().undecided_swaps(space, until);
     let swap = swaps.find(|swap| swap.replacement.as_ref().is_some_and(matches));
     swap.map(|swap| swap.id.clone())
 }

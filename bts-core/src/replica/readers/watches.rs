@@ -28,7 +28,7 @@ impl Readers {
             None => JournalPage {
                 from: None,
                 changes: Vec::new(),
-                next: Cursor::at(ctx.effects.last()),
+                next: Cursor::at(ctx.kernel.last_lsn()),
                 has_gap: false,
                 has_more: true,
             },
@@ -54,7 +54,7 @@ impl Readers {
             .next()
             .is_some()
         {
-            for content in ctx.state.contents(id).take(CONTENTS_PER_STATUS_MAX) {
+            for content in ctx.state().contents(id).take(CONTENTS_PER_STATUS_MAX) {
                 self.tell_all(ctx, WaiterKind::Watch, &content);
             }
         }
@@ -69,7 +69,7 @@ fn read_journal(
     cursor: Cursor,
 ) -> JournalPage {
     let (policy, limits) = (ctx.options.configuration.policy(), &ctx.options.limits);
-    let gap = ctx.state.journal.gap(&watch.space, cursor);
+    let gap = ctx.state().journal.gap(&watch.space, cursor);
     let since = gap.unwrap_or(cursor.since);
     let mut page = JournalPage {
         from: Some(cursor),
@@ -80,7 +80,7 @@ fn read_journal(
     };
     let mut bytes = 0;
     for (count, item) in ctx
-        .state
+        .state()
         .journal
         .after(&watch.space, cursor.after)
         .enumerate()
@@ -106,7 +106,7 @@ fn read_journal(
             });
         }
     }
-    page.next = Cursor::at(ctx.effects.last());
+    page.next = Cursor::at(ctx.kernel.last_lsn());
     page.has_more = false;
     page
 }

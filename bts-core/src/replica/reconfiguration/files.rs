@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::codec::{self, DecodeError};
 use crate::hash::{Digest, FileId};
-use crate::replica::record::Record;
+use crate::replica::Record;
 
 /// Length of each part in which a file is fetched, except the last one.
 pub const PART_BYTES: u64 = 1 << 20;

@@ -13,7 +13,7 @@ use crate::crypto::sign::SigningContext;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::Ballot;
 use crate::limits::RANGES_PER_RECORD_MAX;
-use crate::replica::record::Record;
+use crate::replica::Record;
 use crate::verified::Verified;
 
 /// The initial state of a configuration.

@@ -16,10 +16,8 @@ use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{ClientRef, ContentHash, EntryId, Lsn, ReplicaId, TakeHash, TakeNumber};
 use crate::invalid::InvalidMessage;
-use crate::replica::outputs::LoggedMutation;
+use crate::replica::kernel::{DurableState, VerifiedRecord};
 use crate::replica::ranges::RemovedRanges;
-use crate::replica::record::Mutation;
-use crate::replica::state::{Admitted, DurableState};
 use crate::verified::{Verified, Verifier};
 
 /// Returns the header of a snapshot: the signed statement that the replica has stopped with the records in this file.
@@ -71,18 +69,14 @@ impl SnapshotReader {
                 true => &self.trusting,
                 false => &self.checking,
             };
-            let change = Mutation::from_record(verifier, record)
+            let record = VerifiedRecord::new(verifier, record)
                 .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
             self.verified.insert(hash);
-            if let Mutation::Ended(end) = &change {
+            if let Some(end) = record.end_of_session() {
                 ends.insert(end.session(), end.signed().clone());
             }
-            let admitted = state.admits(&change);
-            match admitted.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))? {
-                Admitted::Fits => state.apply(&LoggedMutation::from_log(lsn, change), &mut ()),
-                Admitted::Leftover => {}
-            }
-            state.take_obsolete();
+            let folded = state.fold(lsn, record);
+            folded.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))?;
         }
         Ok(Snapshot {
             replica,

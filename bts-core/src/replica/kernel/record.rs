@@ -1,11 +1,9 @@
 //! The records of a replica's write-ahead log. A `Mutation` is the verified form of a [`Record`].
 
-use std::ops::Deref;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::ranges::WriterSession;
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
 use crate::content::{
@@ -14,6 +12,7 @@ use crate::content::{
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
 use crate::invalid::InvalidMessage;
+use crate::replica::ranges::WriterSession;
 use crate::verified::{Verified, Verifier};
 
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
@@ -57,39 +56,20 @@ impl Record {
     }
 }
 
-/// One verified step of the durable state.
+/// One verified step of the durable state. Only the kernel can name this type, so only the kernel can log or apply a step.
 #[derive(Clone, Debug)]
 pub(super) enum Mutation {
     /// A content of an entry that was written. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
-    FirstVote(Checked<Verified<TakePayload>>),
-    Entered(Checked<SignedPromise>, Vec<Verified<TakePayload>>),
-    PrepareVote(Checked<Statement>),
-    CommitVote(Checked<PreparedTake>),
+    FirstVote(Verified<TakePayload>),
+    Entered(SignedPromise, Vec<Verified<TakePayload>>),
+    PrepareVote(Statement),
+    CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
     Forgot(WriterSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
     Ended(Verified<EndPayload>),
     Expired(EntryId, ContentHash),
-}
-
-/// The subject of a vote or promise that has passed the checks in `voting.rs`, now or before the replica restarted.
-#[derive(Clone, Debug)]
-pub(super) struct Checked<T>(T);
-
-impl<T> Checked<T> {
-    /// Asserts that the checks have passed. The test `tidy` allows calls only here and in `voting.rs`.
-    pub(super) fn assertion(subject: T) -> Self {
-        Self(subject)
-    }
-}
-
-impl<T> Deref for Checked<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.0
-    }
 }
 
 impl Mutation {
@@ -100,17 +80,17 @@ impl Mutation {
             Record::Entry(signed, copied_for) => {
                 Self::Entry(HeldContent::from_entry(own.entry(signed)?), copied_for)
             }
-            Record::FirstVote(take) => Self::FirstVote(Checked::assertion(own.take(take)?)),
+            Record::FirstVote(take) => Self::FirstVote(own.take(take)?),
             Record::Entered(promise, named) => {
                 let named = takes(named).collect::<Result<_, _>>()?;
-                Self::Entered(Checked::assertion(own.signed_promise(promise)?), named)
+                Self::Entered(own.signed_promise(promise)?, named)
             }
             Record::PrepareVote(id, ballot, hash) => {
-                Self::PrepareVote(Checked::assertion(Statement { id, ballot, hash }))
+                Self::PrepareVote(Statement { id, ballot, hash })
             }
             Record::CommitVote(certificate, take) => {
                 let prepared = PreparedTake::new(own.certificate(certificate)?, own.take(take)?)?;
-                Self::CommitVote(Checked::assertion(prepared))
+                Self::CommitVote(prepared)
             }
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Forgot(session, ranges) => Self::Forgot(session, ranges),
@@ -120,7 +100,7 @@ impl Mutation {
         })
     }
 
-    /// Returns the vote that this change gives, if it gives one.
+    /// Returns the vote that this mutation gives, if it gives one.
     pub(super) fn vote(&self) -> Option<(VoteKind, Statement)> {
         let (kind, statement) = match self {
             Self::FirstVote(take) => {
@@ -131,7 +111,7 @@ impl Mutation {
                 };
                 (VoteKind::First, statement)
             }
-            Self::PrepareVote(statement) => (VoteKind::Prepare, Statement::clone(statement)),
+            Self::PrepareVote(statement) => (VoteKind::Prepare, statement.clone()),
             Self::CommitVote(prepared) => {
                 (VoteKind::Commit, prepared.certificate().statement().clone())
             }
@@ -150,7 +130,7 @@ impl Mutation {
         match self {
             Self::Entry(content, copied_for) => match &content.proof {
                 ContentProof::Entry(entry) => Record::Entry(entry.signed().clone(), *copied_for),
-                ContentProof::Replacement(decided) => Record::Decided(decided.to_wire()),
+                ContentProof::Replacement(_) => panic!("only a decision inserts a replacement"),
             },
             Self::FirstVote(take) => Record::FirstVote(take.signed().clone()),
             Self::Entered(promise, takes) => {
@@ -158,7 +138,7 @@ impl Mutation {
                 Record::Entered(promise.promise.signed().clone(), takes)
             }
             Self::PrepareVote(statement) => {
-                let Statement { id, ballot, hash } = Statement::clone(statement);
+                let Statement { id, ballot, hash } = statement.clone();
                 Record::PrepareVote(id, ballot, hash)
             }
             Self::CommitVote(prepared) => {

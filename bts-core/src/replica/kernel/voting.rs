@@ -11,7 +11,9 @@
 
 use std::ops::Deref;
 
-use super::Context;
+use super::Kernel;
+use super::outbox::{DurableVote, Outgoing};
+use super::record::Mutation;
 use crate::codec;
 use crate::consensus::certificate::{ValidQuorumCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::promise::{PromisePayload, SignedPromise};
@@ -21,20 +23,18 @@ use crate::crypto::sign::Kind;
 use crate::ids::{Ballot, EntryId, ReplicaId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
-use crate::replica::outputs::DurableVote;
-use crate::replica::record::{Checked, Mutation};
 use crate::verified::Verified;
 
 /// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
 /// Take is not enough for a vote, because anybody can make an expiry Take.
-pub(in crate::replica) struct VotableTake(Verified<TakePayload>);
+pub(crate) struct VotableTake(Verified<TakePayload>);
 
 /// A [`VotableTake`] that the policy allows (A4).
-pub(in crate::replica) struct AllowedTake(Verified<TakePayload>);
+pub(crate) struct AllowedTake(Verified<TakePayload>);
 
-/// The reply to a request for a first vote.
+/// The result of an attempt to give a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum FirstVoteOutcome {
+pub(crate) enum FirstVoteOutcome {
     New,
     /// The replica had given this vote before.
     Repeated,
@@ -42,9 +42,9 @@ pub(in crate::replica) enum FirstVoteOutcome {
     Refused,
 }
 
-impl Context {
+impl Kernel {
     /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
-    pub(in crate::replica) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
+    pub(crate) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
         let own = self.state.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
             return FirstVoteOutcome::Refused;
@@ -52,13 +52,13 @@ impl Context {
         if own.first().is_some() {
             return FirstVoteOutcome::Repeated;
         }
-        self.log(Mutation::FirstVote(Checked::assertion(take.0.clone())));
+        self.log(&Mutation::FirstVote(take.0.clone()));
         FirstVoteOutcome::New
     }
 
     /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
     /// and the prepared certificate.
-    pub(in crate::replica) fn promise(
+    pub(crate) fn promise(
         &mut self,
         id: &EntryId,
         ballot: Ballot,
@@ -74,73 +74,83 @@ impl Context {
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let signed = self.verifier.signed_promise(signed);
         let signed = signed.expect("our own promise is well-formed");
-        self.log(Mutation::Entered(
-            Checked::assertion(signed.clone()),
-            takes.clone(),
-        ));
+        self.log(&Mutation::Entered(signed.clone(), takes.clone()));
         (signed, takes)
     }
 
-    /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the ballot.
-    pub(in crate::replica) fn prepare_vote(
+    /// Gives a prepare vote, if the acceptor may do so, and returns whether it may. The replica must have entered the
+    /// ballot.
+    pub(crate) fn prepare_vote(
         &mut self,
         proposal: &JustifiedProposal,
         take: &VotableTake,
-    ) {
+    ) -> bool {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
         assert_eq!(take.0.hash(), hash, "the proposal names this Take");
         let own = self.state.acceptor(&statement.id);
         if own.may_prepare(ballot, hash).is_err() {
-            return self.count("proposal refused");
+            return false;
         }
         if own.voted() != Some((ballot, hash)) {
-            self.log(Mutation::PrepareVote(Checked::assertion(statement.clone())));
+            self.log(&Mutation::PrepareVote(statement.clone()));
         }
+        true
     }
 
     /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
-    pub(in crate::replica) fn commit_vote(
-        &mut self,
-        certificate: ValidQuorumCertificate,
-        take: VotableTake,
-    ) {
+    pub(crate) fn commit_vote(&mut self, certificate: ValidQuorumCertificate, take: VotableTake) {
         let prepared = PreparedTake::new(certificate, take.0);
         let prepared = prepared.expect("the certificate names this Take");
-        self.log(Mutation::CommitVote(Checked::assertion(prepared)));
+        self.log(&Mutation::CommitVote(prepared));
     }
 
     /// Signs votes together, and sends them to all peers. Returns them, so that the replica can count its own votes.
-    pub(in crate::replica) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
-        let (me, peers) = (self.options.id, self.peers());
-        self.effects.send_votes(&self.signer, me, &peers, votes)
+    pub(crate) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
+        let votes = votes.into_iter().map(DurableVote::into_parts).collect();
+        let (batch, own) = VoteBatch::sign(&self.signer, self.me, votes);
+        let replicas = self.verifier.configuration().replicas();
+        for peer in replicas.filter(|replica| *replica != self.me) {
+            let votes = PeerMessage::Votes(batch.clone());
+            self.outbox.send_durable(Outgoing::Peer(peer, votes));
+        }
+        own
     }
 
     /// Resends this replica's votes in an instance to peers.
-    pub(in crate::replica) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
+    pub(crate) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
         let votes: Vec<_> = self.state.acceptor(id).votes(id).collect();
         if !votes.is_empty() {
-            let (batch, _) = VoteBatch::sign(&self.signer, self.options.id, votes);
-            self.send_peers(to, &PeerMessage::Votes(batch));
+            let (batch, _) = VoteBatch::sign(&self.signer, self.me, votes);
+            for peer in to {
+                self.send(Outgoing::Peer(*peer, PeerMessage::Votes(batch.clone())));
+            }
         }
     }
 
-    pub(in crate::replica) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
+    /// Queues this replica's votes in an instance again, after a restart. [`Kernel::take_votes`] returns them.
+    pub(crate) fn requeue_votes(&mut self, id: &EntryId) {
+        for vote in self.state.acceptor(id).votes(id) {
+            self.outbox.hold_vote(vote);
+        }
+    }
+
+    pub(crate) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    pub(in crate::replica) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+    pub(crate) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }
 
     /// Returns whether the Take is a [`VotableTake`].
-    pub(in crate::replica) fn is_votable(&self, take: &TakePayload) -> bool {
+    pub(crate) fn is_votable(&self, take: &TakePayload) -> bool {
         self.state.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 
     /// Returns whether the Take is an [`AllowedTake`].
-    pub(in crate::replica) fn allows(&self, take: &TakePayload) -> bool {
-        let policy = self.options.configuration.policy();
+    pub(crate) fn allows(&self, take: &TakePayload) -> bool {
+        let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_premature(take)

@@ -1,7 +1,6 @@
 //! The durable state of a replica: present entries (the paper's `T_s`), removed entries (`R_s`), votes and promises, and
-//! decisions. [`DurableState::apply`] makes the changes that are logged. The state also tracks which records are obsolete.
+//! decisions. [`DurableState::apply`] makes all mutations that are logged. The state also tracks which records are obsolete.
 
-mod admits;
 mod ended;
 mod forget;
 mod journal;
@@ -9,16 +8,13 @@ mod packed;
 mod present;
 mod present_content;
 mod removed;
+mod replay;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::id_map::IdMap;
-use super::outputs::LoggedMutation;
-use super::quota::{Quota, Quotas, charge_of, surcharge};
 use super::record::Mutation;
-use super::usage::Usage;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
@@ -29,32 +25,35 @@ use crate::ids::{
 };
 use crate::key;
 use crate::limits::DECISION_BYTES;
+use crate::replica::id_map::IdMap;
+use crate::replica::quota::{Quota, Quotas, charge_of, surcharge};
+use crate::replica::usage::Usage;
 use crate::verified::Verified;
 
-pub(super) use admits::Admitted;
 use ended::Ends;
 use journal::Journal;
 use present::Present;
-pub(super) use present_content::{PackedWritten, PresentContent};
-pub(super) use removed::Kept;
+pub(crate) use present_content::PresentContent;
+pub(crate) use removed::Kept;
 use removed::Removed;
+pub(crate) use replay::VerifiedRecord;
 
 /// The replica's promises and votes in the instance of an entry.
 #[derive(Debug, Default)]
-pub(super) struct AcceptorState {
-    pub(super) acceptor: Acceptor,
+pub(crate) struct AcceptorState {
+    pub(crate) acceptor: Acceptor,
     /// The Take of the first vote.
-    pub(super) first: Option<Verified<TakePayload>>,
+    pub(crate) first: Option<Verified<TakePayload>>,
     /// The Take that came with the prepared certificate.
-    pub(super) prepared: Option<Verified<TakePayload>>,
+    pub(crate) prepared: Option<Verified<TakePayload>>,
     /// The latest promise, and the Takes that were sent with it.
-    pub(super) promise: Option<(SignedPromise, Vec<Verified<TakePayload>>)>,
+    pub(crate) promise: Option<(SignedPromise, Vec<Verified<TakePayload>>)>,
     /// The records of these votes and promises.
     logged: Vec<Lsn>,
 }
 
 /// Is told which contents become present and which are removed, in the order in which that happens.
-pub(super) trait Observer {
+pub(crate) trait Observer {
     /// `content` is the unpacked form of `held`.
     fn on_inserted(&mut self, held: &Arc<PresentContent>, content: &HeldContent);
     fn on_removed(&mut self, held: &Arc<PresentContent>);
@@ -68,9 +67,9 @@ impl Observer for () {
 
 /// The durable state.
 #[derive(Debug, Default)]
-pub(super) struct DurableState {
+pub(crate) struct DurableState {
     present: Present,
-    pub(super) journal: Journal,
+    pub(crate) journal: Journal,
     /// Instances in which the replica has voted or promised something.
     acceptors: IdMap<Box<AcceptorState>>,
     /// The instances in which the replica has voted for a swap.
@@ -96,11 +95,9 @@ impl DurableState {
         }
     }
 
-    /// Applies a change. The caller must have checked that the change is allowed. The assertions stop changes that would break
-    /// agreement.
-    pub(super) fn apply(&mut self, logged: &LoggedMutation, observer: &mut dyn Observer) {
-        let lsn = logged.lsn();
-        match logged.change() {
+    /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed. Panics if it would break agreement.
+    pub(super) fn apply(&mut self, lsn: Lsn, mutation: &Mutation, observer: &mut dyn Observer) {
+        match mutation {
             Mutation::Entry(content, copied_for) => {
                 self.insert(content, lsn, *copied_for, observer)
             }
@@ -110,10 +107,10 @@ impl DurableState {
                 let state = self.acceptor_state_mut(&payload.id);
                 state.logged.push(lsn);
                 state.acceptor.enter(payload.ballot);
-                state.promise = Some(((**promise).clone(), takes.clone()));
+                state.promise = Some((promise.clone(), takes.clone()));
             }
             Mutation::PrepareVote(statement) => {
-                let Statement { id, ballot, hash } = &**statement;
+                let Statement { id, ballot, hash } = statement;
                 let state = self.acceptor_state_mut(id);
                 state.logged.push(lsn);
                 state.acceptor.prepare_vote(*ballot, *hash);
@@ -140,49 +137,38 @@ impl DurableState {
         }
     }
 
-    /// Inserts a replayed entry that [`DurableState::admits_entry`] has accepted.
-    pub(super) fn load(&mut self, lsn: Lsn, entry: PackedWritten, copied_for: Option<PublicKey>) {
-        if let Some(held) = self.present.load(entry, lsn) {
-            self.on_present(held, copied_for);
-        }
-    }
-
-    pub(super) fn end_replay(&mut self) {
-        self.journal.end_replay();
-    }
-
     /// Returns the records that have become obsolete since the last call.
     pub(super) fn take_obsolete(&mut self) -> Vec<Lsn> {
         std::mem::take(&mut self.obsolete)
     }
 
     /// Returns the entries in whose instances the replica has voted or promised something.
-    pub(super) fn instances(&self) -> impl Iterator<Item = &EntryId> {
+    pub(crate) fn instances(&self) -> impl Iterator<Item = &EntryId> {
         self.acceptors.keys()
     }
 
     /// Returns whether the entry is present, or the replica has voted or promised in its instance.
-    pub(super) fn is_known(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_known(&self, id: &EntryId) -> bool {
         self.acceptors.contains_key(id) || self.present.has(id)
     }
 
     /// Returns whether the replica has voted or promised in the instance of the entry, so that the entry may be taken already.
-    pub(super) fn is_contested(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_contested(&self, id: &EntryId) -> bool {
         self.acceptors.contains_key(id)
     }
 
     /// Returns the contents of an entry, beginning with the first to arrive. Several contents prove that the writer is faulty.
-    pub(super) fn contents(&self, id: &EntryId) -> impl Iterator<Item = HeldContent> {
+    pub(crate) fn contents(&self, id: &EntryId) -> impl Iterator<Item = HeldContent> {
         self.present.of(id).map(PresentContent::content)
     }
 
     /// Returns the hashes of an entry's contents, beginning with the first to arrive.
-    pub(super) fn hashes(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = ContentHash> {
+    pub(crate) fn hashes(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = ContentHash> {
         self.present.of(id).map(PresentContent::hash)
     }
 
-    /// Returns whether the entry is present with this content. A vote needs more: see `voting.rs`.
-    pub(super) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    /// Returns whether the entry is present with this content. A vote needs more: see `VotableTake`.
+    pub(crate) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
@@ -196,7 +182,7 @@ impl DurableState {
 
     /// Returns an instance that must end before this version becomes present: that of an earlier version, or that of the
     /// previous index of a log.
-    pub(super) fn undecided_before(&self, id: &EntryId) -> Option<EntryId> {
+    pub(crate) fn undecided_before(&self, id: &EntryId) -> Option<EntryId> {
         let current = self.current(id);
         if current.version() < id.version() {
             return Some(current);
@@ -205,35 +191,41 @@ impl DurableState {
     }
 
     /// Returns whether this replica has announced that a present content has expired.
-    pub(super) fn has_announced_expiry(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(crate) fn has_announced_expiry(&self, id: &EntryId, hash: &ContentHash) -> bool {
         self.expired
             .get(id)
             .is_some_and(|hashes| hashes.contains_key(hash))
     }
 
     /// Returns all present contents, in the order of their ids.
-    pub(super) fn all_contents(&self) -> impl Iterator<Item = &Arc<PresentContent>> {
+    pub(crate) fn all_contents(&self) -> impl Iterator<Item = &Arc<PresentContent>> {
         self.present.all()
     }
 
     /// Returns the present contents that expire.
-    pub(super) fn expiring(&self) -> Vec<(EntryId, ContentHash)> {
+    pub(crate) fn expiring(&self) -> Vec<(EntryId, ContentHash)> {
         let expiring = self.present.all().filter(|held| held.expires);
         expiring.map(|held| (held.id(), held.hash())).collect()
     }
 
+    /// Returns the author of a content, if the content is present and expires.
+    pub(super) fn author_of_expiring(&self, id: &EntryId, hash: &ContentHash) -> Option<PublicKey> {
+        let expiring = self.present.find(id, hash).filter(|held| held.expires);
+        expiring.map(PresentContent::author)
+    }
+
     /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
-    pub(super) fn lacks(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(crate) fn lacks(&self, id: &EntryId, hash: &ContentHash) -> bool {
         !self.is_removed(id) && !self.holds(id, hash)
     }
 
     /// Returns the content, if the entry is present with it.
-    pub(super) fn content(&self, id: &EntryId, hash: &ContentHash) -> Option<HeldContent> {
+    pub(crate) fn content(&self, id: &EntryId, hash: &ContentHash) -> Option<HeldContent> {
         self.present.find(id, hash).map(PresentContent::content)
     }
 
     /// Returns the attributes of a content, if the entry is present with it.
-    pub(super) fn attributes(
+    pub(crate) fn attributes(
         &self,
         id: &EntryId,
         hash: &ContentHash,
@@ -243,13 +235,13 @@ impl DurableState {
     }
 
     /// Returns what the replica has promised and voted in the instance of an entry.
-    pub(super) fn acceptor_state(&self, id: &EntryId) -> Option<&AcceptorState> {
+    pub(crate) fn acceptor_state(&self, id: &EntryId) -> Option<&AcceptorState> {
         self.acceptors.get(id).map(|state| &**state)
     }
 
     /// Returns the swaps in a space that may still win. Ignores instances in which the replica first voted or promised after the
     /// record `until`.
-    pub(super) fn undecided_swaps(
+    pub(crate) fn undecided_swaps(
         &self,
         space: &SpaceName,
         until: Lsn,
@@ -263,24 +255,24 @@ impl DurableState {
         takes.filter(|take| take.replacement.is_some())
     }
 
-    pub(super) fn acceptor(&self, id: &EntryId) -> &Acceptor {
+    pub(crate) fn acceptor(&self, id: &EntryId) -> &Acceptor {
         static UNTOUCHED: Acceptor = Acceptor::untouched();
         self.acceptor_state(id)
             .map_or(&UNTOUCHED, |state| &state.acceptor)
     }
 
     /// Returns the highest ballot that the replica promised in the instance of an entry.
-    pub(super) fn promised(&self, id: &EntryId) -> Ballot {
+    pub(crate) fn promised(&self, id: &EntryId) -> Ballot {
         self.acceptor(id).promised()
     }
 
     /// Returns the decision that removed this version, if it is kept.
-    pub(super) fn decision(&self, id: &EntryId) -> Option<&Arc<DecidedTake>> {
+    pub(crate) fn decision(&self, id: &EntryId) -> Option<&Arc<DecidedTake>> {
         self.removed.kept(id).map(|kept| &kept.decided)
     }
 
     /// Returns whether this version can never become present again: a later one is present, or the entry has ended.
-    pub(super) fn is_removed(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_removed(&self, id: &EntryId) -> bool {
         match self.present.version_of(id) {
             Some(present) => id.version() < present,
             None => self.removed.has_ended(id),
@@ -289,16 +281,16 @@ impl DurableState {
 
     /// Returns the version of the entry that the next decision is about, as far as this replica knows: the present one, or the
     /// first.
-    pub(super) fn current(&self, id: &EntryId) -> EntryId {
+    pub(crate) fn current(&self, id: &EntryId) -> EntryId {
         id.at(self.present.version_of(id).unwrap_or(0))
     }
 
-    pub(super) fn is_live(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_live(&self, id: &EntryId) -> bool {
         self.present.has(id)
     }
 
     /// Returns the present entries after this one, in order, with their contents.
-    pub(super) fn live_after(
+    pub(crate) fn live_after(
         &self,
         after: Option<&EntryId>,
     ) -> impl Iterator<Item = (EntryId, Vec<&PresentContent>)> {
@@ -306,12 +298,12 @@ impl DurableState {
     }
 
     /// Returns the bytes that are charged for a present content.
-    pub(super) fn charge(&self, id: &EntryId, hash: &ContentHash) -> Option<u64> {
+    pub(crate) fn charge(&self, id: &EntryId, hash: &ContentHash) -> Option<u64> {
         self.present.find(id, hash).map(PresentContent::charge)
     }
 
     /// Returns the quota to which a present content is charged.
-    pub(super) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
+    pub(in crate::replica) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
         Some(
             self.quotas
                 .quota_of(self.present.find(id, hash)?.author(), hash),
@@ -319,25 +311,25 @@ impl DurableState {
     }
 
     /// Returns the bytes that will be charged for a content once it is inserted.
-    pub(super) fn charge_of_new(&self, content: &HeldContent) -> u64 {
+    pub(crate) fn charge_of_new(&self, content: &HeldContent) -> u64 {
         let charge = charge_of(&content.tuple, content.attributes.as_ref());
         let others = self.present.count(&content.id);
         u64::from(charge.saturating_add(surcharge(others)))
     }
 
-    pub(super) fn quotas(&self) -> &Quotas {
+    pub(in crate::replica) fn quotas(&self) -> &Quotas {
         &self.quotas
     }
 
-    pub(super) fn open_votes_of(&self, client: &PublicKey) -> usize {
+    pub(crate) fn open_votes_of(&self, client: &PublicKey) -> usize {
         self.open_votes.of(client)
     }
 
-    pub(super) fn entries(&self) -> u64 {
+    pub(crate) fn entries(&self) -> u64 {
         self.present.entries()
     }
 
-    pub(super) fn removed(&self) -> u64 {
+    pub(crate) fn removed(&self) -> u64 {
         self.removed.kept_len() as u64
     }
 
@@ -404,7 +396,7 @@ impl DurableState {
     }
 
     /// Notes that these records are obsolete.
-    pub(super) fn discard(&mut self, records: Vec<Lsn>) {
+    fn discard(&mut self, records: Vec<Lsn>) {
         self.obsolete.extend(records);
     }
 
@@ -454,13 +446,13 @@ impl DurableState {
 
 impl AcceptorState {
     /// Returns the Takes in the votes and in the latest promise.
-    pub(super) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
+    pub(crate) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
         let promised = self.promise.iter().flat_map(|(_, takes)| takes);
         self.first.iter().chain(&self.prepared).chain(promised)
     }
 
     /// Returns a Take for which the replica gave its first vote or its latest commit vote.
-    pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
+    pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         self.first
             .iter()
             .chain(&self.prepared)

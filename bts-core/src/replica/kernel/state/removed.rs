@@ -12,22 +12,22 @@ use crate::replica::ranges::{RemovedRanges, WriterSession};
 
 /// A decision that is kept, and what peers have said about it.
 #[derive(Debug)]
-pub(in crate::replica) struct Kept {
-    pub(in crate::replica) decided: Arc<DecidedTake>,
+pub(crate) struct Kept {
+    pub(crate) decided: Arc<DecidedTake>,
     /// The number of its record, which is also its number in this replica's stream.
-    pub(in crate::replica) lsn: Lsn,
+    pub(crate) lsn: Lsn,
     /// Peers that have logged it.
-    pub(in crate::replica) applied: ReplicaSet,
+    pub(crate) applied: ReplicaSet,
     /// Peers that no longer have it.
-    pub(in crate::replica) forgot: ReplicaSet,
+    pub(crate) forgot: ReplicaSet,
 }
 
 /// The records that say which entries of a session were forgotten.
 #[derive(Debug, Default)]
 struct RangeRecords {
     needed: Vec<Lsn>,
-    /// Newer records that repeat the ranges in `needed`, and how many ranges they repeat so far. When they repeat all, they
-    /// replace the records in `needed`.
+    /// Newer records that contain only known ranges, and the number of these ranges. Once they cover all ranges of the session,
+    /// they replace the records in `needed`.
     repeating: (Vec<Lsn>, usize),
 }
 
@@ -161,8 +161,7 @@ impl Removed {
         records.needed.extend(repeating.into_iter().chain([lsn]));
     }
 
-    /// Notes a record that repeats this number of known ranges. Returns the records that are no longer needed, because later ones
-    /// have repeated all ranges.
+    /// Notes a record that contains only known ranges, `ranges` in number. Returns the records that it makes obsolete.
     pub(super) fn note_repeating_record(
         &mut self,
         session: &WriterSession,

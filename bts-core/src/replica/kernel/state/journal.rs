@@ -14,7 +14,7 @@ use crate::message::{Cursor, Position};
 use crate::template::Template;
 
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Journal {
+pub(crate) struct Journal {
     spaces: BTreeMap<SpaceName, SpaceJournal>,
     /// The removed contents of all spaces, the oldest first.
     removals: VecDeque<Removal>,
@@ -44,23 +44,23 @@ struct Removal {
 }
 
 /// The writing or the removal of a content.
-pub(in crate::replica) struct JournalItem<'a> {
+pub(crate) struct JournalItem<'a> {
     /// The record that made this change.
-    pub(in crate::replica) at: Lsn,
-    pub(in crate::replica) held: &'a PresentContent,
+    pub(crate) at: Lsn,
+    pub(crate) held: &'a PresentContent,
     /// The record that removed the content, unless the content is present.
-    pub(in crate::replica) removed_at: Option<Lsn>,
+    pub(crate) removed_at: Option<Lsn>,
 }
 
 impl JournalItem<'_> {
-    pub(in crate::replica) fn position(&self) -> Position {
+    pub(crate) fn position(&self) -> Position {
         Position {
             changed_at: self.at,
             written_at: self.held.written_at,
         }
     }
 
-    pub(in crate::replica) fn is_removal(&self) -> bool {
+    pub(crate) fn is_removal(&self) -> bool {
         self.removed_at == Some(self.at)
     }
 }
@@ -74,7 +74,7 @@ impl Journal {
     }
 
     /// Returns the changes of a space after this position, in order.
-    pub(in crate::replica) fn after(
+    pub(crate) fn after(
         &self,
         space: &SpaceName,
         position: Position,
@@ -114,7 +114,7 @@ impl Journal {
 
     /// Checks whether the journal may lack changes that follow this cursor. If so, returns the record after which the journal is
     /// complete.
-    pub(in crate::replica) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
+    pub(crate) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
         let watermark = self
             .spaces
             .get(space)
@@ -126,7 +126,7 @@ impl Journal {
 
     /// Returns whether no match that the client may see has arrived after this record. Returns false if there were too many events
     /// to check.
-    pub(in crate::replica) fn was_empty_since(
+    pub(crate) fn was_empty_since(
         &self,
         since: Lsn,
         space: &SpaceName,
@@ -184,7 +184,7 @@ impl Journal {
     }
 
     /// Notes that a replay lacks this record, which was deleted as obsolete.
-    pub(in crate::replica) fn on_missing_record(&mut self, lsn: Lsn) {
+    pub(in crate::replica::kernel) fn on_missing_record(&mut self, lsn: Lsn) {
         self.is_replay_incomplete = true;
         self.replay_watermark = lsn;
     }
@@ -197,7 +197,7 @@ impl Journal {
         }
     }
 
-    pub(super) fn end_replay(&mut self) {
+    pub(in crate::replica::kernel) fn end_replay(&mut self) {
         self.is_replay_incomplete = false;
     }
 

@@ -5,52 +5,38 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{DurableState, Kept, Observer};
-use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, Seq, TakeNumber};
+use crate::ids::{ClientRef, EntryId, Lsn, Seq, TakeNumber};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
 use crate::replica::ranges::{RemovedRanges, WriterSession};
 
 impl DurableState {
-    pub(in crate::replica) fn kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn kept(&self, id: &EntryId) -> Option<&Kept> {
         self.removed.kept(id)
     }
 
-    /// Notes that peers have logged a kept decision. A restart loses this note, which only delays garbage collection.
-    pub(in crate::replica) fn note_applied_by(
-        &mut self,
-        id: &EntryId,
-        peers: impl IntoIterator<Item = ReplicaId>,
-    ) {
-        if let Some(kept) = self.removed.kept_mut(id) {
-            kept.applied.extend(peers);
-        }
-    }
-
-    /// Notes that a peer has forgotten a kept decision. A restart loses this note too.
-    pub(in crate::replica) fn note_forgotten_by(&mut self, id: &EntryId, peer: ReplicaId) {
-        if let Some(kept) = self.removed.kept_mut(id) {
-            kept.forgot.insert(peer);
-        }
+    pub(in crate::replica::kernel) fn kept_mut(&mut self, id: &EntryId) -> Option<&mut Kept> {
+        self.removed.kept_mut(id)
     }
 
     /// Returns the first kept decision about this version of the entry or a later one.
-    pub(in crate::replica) fn next_kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn next_kept(&self, id: &EntryId) -> Option<&Kept> {
         self.removed.next_kept(id)
     }
 
     /// Returns the decision that ended the entry: a Take without a replacement.
-    pub(in crate::replica) fn end_of(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn end_of(&self, id: &EntryId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
     }
 
     /// Returns the kept decisions in the order of their records, from this one on.
-    pub(in crate::replica) fn numbered(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
+    pub(crate) fn numbered(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
         self.removed.numbered(from)
     }
 
     /// Returns the entries that Takes of this session with these numbers have won, if their decisions are kept.
-    pub(in crate::replica) fn won_between(
+    pub(crate) fn won_between(
         &self,
         winner: &ClientRef,
         numbers: Range<TakeNumber>,
@@ -59,14 +45,14 @@ impl DurableState {
     }
 
     /// Returns the number below which the Takes of a session are settled, as logged.
-    pub(in crate::replica) fn settled(&self, winner: &ClientRef) -> TakeNumber {
+    pub(crate) fn settled(&self, winner: &ClientRef) -> TakeNumber {
         self.settled
             .get(winner)
             .map_or(TakeNumber(0), |(number, _)| *number)
     }
 
     /// Drops the settled numbers of sessions that have won no kept decision.
-    pub(in crate::replica) fn drop_unused_watermarks(&mut self) {
+    pub(in crate::replica::kernel) fn drop_unused_watermarks(&mut self) {
         let (removed, obsolete) = (&self.removed, &mut self.obsolete);
         self.settled.retain(|session, (_, lsn)| {
             let is_idle = !removed.has_won(session);
@@ -78,27 +64,30 @@ impl DurableState {
     }
 
     /// Returns whether the replica keeps a decision that this session has won.
-    pub(in crate::replica) fn has_won(&self, winner: &ClientRef) -> bool {
+    pub(crate) fn has_won(&self, winner: &ClientRef) -> bool {
         self.removed.has_won(winner)
     }
 
     /// Returns whether the replacement of a swap is present. Then the decision is needed as its proof.
-    pub(in crate::replica) fn is_replacement_present(&self, swap: &EntryId) -> bool {
+    pub(in crate::replica::kernel) fn is_replacement_present(&self, swap: &EntryId) -> bool {
         self.present.version_of(swap) == Some(swap.next().version())
     }
 
     /// Returns the removed entries whose last decision is forgotten.
-    pub(in crate::replica) fn forgotten(&self) -> &RemovedRanges {
+    pub(crate) fn forgotten(&self) -> &RemovedRanges {
         self.removed.forgotten()
     }
 
     /// Returns the forgotten ranges of a session if their records should be compacted.
-    pub(in crate::replica) fn scattered(&self, session: &WriterSession) -> Option<Vec<(u64, u64)>> {
+    pub(in crate::replica::kernel) fn scattered(
+        &self,
+        session: &WriterSession,
+    ) -> Option<Vec<(u64, u64)>> {
         self.removed.scattered(session)
     }
 
     /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were skipped.
-    pub(in crate::replica) fn drop_leftovers(&mut self) {
+    pub(in crate::replica::kernel) fn drop_leftovers(&mut self) {
         let gone = |id: &&EntryId| self.is_removed(id);
         let leftovers: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
         leftovers.iter().for_each(|id| self.drop_acceptor(id));
@@ -106,7 +95,7 @@ impl DurableState {
 
     /// Drops a decision. This is not logged. If a replay finds the record of the decision, the replica keeps the decision a
     /// little longer.
-    pub(in crate::replica) fn drop_decision(&mut self, id: &EntryId) {
+    pub(in crate::replica::kernel) fn drop_decision(&mut self, id: &EntryId) {
         let Some((decided, record)) = self.removed.drop_kept(id) else {
             return;
         };

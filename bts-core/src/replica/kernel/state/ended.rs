@@ -73,20 +73,17 @@ impl DurableState {
     }
 
     /// Returns whether the session is known to have ended.
-    pub(in crate::replica) fn has_ended(&self, session: &ClientRef) -> bool {
+    pub(crate) fn has_ended(&self, session: &ClientRef) -> bool {
         self.ends.ended.contains_key(session)
     }
 
     /// Returns the number of unended sessions of this client key.
-    pub(in crate::replica) fn unended_sessions(&self, key: &PublicKey) -> usize {
+    pub(crate) fn unended_sessions(&self, key: &PublicKey) -> usize {
         self.ends.unended.get(key).map_or(0, BTreeSet::len)
     }
 
     /// Returns the unended sessions of this client key, the oldest first.
-    pub(in crate::replica) fn unended_sessions_of(
-        &self,
-        key: PublicKey,
-    ) -> impl Iterator<Item = ClientRef> {
+    pub(crate) fn unended_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientRef> {
         let unended = self.ends.unended.get(&key).into_iter().flatten();
         unended.map(move |session| ClientRef {
             key,

@@ -16,7 +16,7 @@ use crate::tuple::Tuple;
 use crate::verified::Verified;
 
 #[derive(Debug)]
-pub(in crate::replica) struct PresentContent {
+pub(crate) struct PresentContent {
     /// The first 8 bytes of the hash of the entry's id.
     pub(super) id_hash_head: u64,
     /// Whether it was the first content of its entry to arrive.
@@ -38,7 +38,7 @@ pub(super) enum Packed {
 
 /// An entry that was packed before it is inserted. During a replay, other threads can do that.
 #[derive(Debug)]
-pub(in crate::replica) struct PackedWritten {
+pub(super) struct PackedWritten {
     pub(super) entry: PackedEntry,
     pub(super) id_hash_head: u64,
     pub(super) charge: u32,
@@ -47,10 +47,7 @@ pub(in crate::replica) struct PackedWritten {
 
 impl PackedWritten {
     /// Packs an entry of this session.
-    pub(in crate::replica) fn pack(
-        entry: &Verified<EntryPayload>,
-        session: Arc<WriterSession>,
-    ) -> Self {
+    pub(super) fn pack(entry: &Verified<EntryPayload>, session: Arc<WriterSession>) -> Self {
         let encoded = codec::encode(&entry.id);
         Self {
             id_hash_head: id_hash(&encoded).head(),
@@ -60,27 +57,27 @@ impl PackedWritten {
         }
     }
 
-    pub(in crate::replica) fn id(&self) -> EntryId {
+    pub(super) fn id(&self) -> EntryId {
         self.entry.id()
     }
 }
 
 impl PresentContent {
-    pub(in crate::replica) fn content(&self) -> HeldContent {
+    pub(crate) fn content(&self) -> HeldContent {
         match &self.packed {
             Packed::Entry(entry) => HeldContent::from_entry(entry.unpack()),
             Packed::Replacement(_, swap) => swap.replacement().expect("a swap"),
         }
     }
 
-    pub(in crate::replica) fn id(&self) -> EntryId {
+    pub(crate) fn id(&self) -> EntryId {
         match &self.packed {
             Packed::Entry(entry) => entry.id(),
             Packed::Replacement(_, swap) => swap.id().next(),
         }
     }
 
-    pub(in crate::replica) fn hash(&self) -> ContentHash {
+    pub(crate) fn hash(&self) -> ContentHash {
         match &self.packed {
             Packed::Entry(entry) => entry.hash(),
             Packed::Replacement(_, swap) => ContentHash(swap.hash().0),
@@ -88,7 +85,7 @@ impl PresentContent {
     }
 
     /// Returns the client that wrote the content, by `out` or by a swap. Its bytes are charged to this client.
-    pub(in crate::replica) fn author(&self) -> PublicKey {
+    pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().writer,
             Packed::Replacement(_, swap) => swap.take().client,
@@ -114,12 +111,12 @@ impl PresentContent {
         }
     }
 
-    pub(in crate::replica) fn charge(&self) -> u64 {
+    pub(crate) fn charge(&self) -> u64 {
         u64::from(self.charge)
     }
 
     /// Returns its tuple and its attributes, without unpacking the rest.
-    pub(in crate::replica) fn body(&self) -> (Tuple, Option<Attributes>) {
+    pub(crate) fn body(&self) -> (Tuple, Option<Attributes>) {
         match &self.packed {
             Packed::Entry(entry) => entry.body(),
             Packed::Replacement(_, swap) => {
@@ -130,22 +127,22 @@ impl PresentContent {
     }
 
     /// Returns how many bytes it takes in memory, apart from a fixed overhead.
-    pub(in crate::replica) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         match &self.packed {
             Packed::Entry(entry) => entry.bytes(),
             Packed::Replacement(_, swap) => codec::encoded_len(&swap.take().replacement),
         }
     }
 
-    pub(in crate::replica) fn space(&self) -> &SpaceName {
+    pub(crate) fn space(&self) -> &SpaceName {
         &self.place_in_session().0.space
     }
 
-    pub(in crate::replica) fn id_hash_head(&self) -> u64 {
+    pub(crate) fn id_hash_head(&self) -> u64 {
         self.id_hash_head
     }
 
-    pub(in crate::replica) fn is_of_same_entry(&self, other: &Self) -> bool {
+    pub(crate) fn is_of_same_entry(&self, other: &Self) -> bool {
         self.id_parts() == other.id_parts()
     }
 

@@ -1,0 +1,108 @@
+//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it, its winner knows the outcome,
+//! and the replacement of a swap has been removed. `collector.rs` decides when to check that.
+
+use super::Kernel;
+use super::record::Mutation;
+use super::state::Observer;
+use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
+use crate::limits::RANGES_PER_RECORD_MAX;
+use crate::replica::ranges::{RemovedRanges, WriterSession};
+
+/// The reason why a decision is still kept.
+pub(crate) enum WaitsFor {
+    Nothing(Collectable),
+    /// Its record is not durable yet.
+    Disk,
+    /// Too few peers have logged it, or its winner may not know the outcome.
+    Peers,
+    /// The replacement is present, and the decision is its proof.
+    Replacement,
+}
+
+/// A kept decision that nobody needs any more.
+pub(crate) struct Collectable {
+    id: EntryId,
+    is_swap: bool,
+}
+
+impl Kernel {
+    /// Notes that peers have logged a kept decision. A restart loses this note, which only delays garbage collection.
+    pub(crate) fn note_applied_by(
+        &mut self,
+        id: &EntryId,
+        peers: impl IntoIterator<Item = ReplicaId>,
+    ) {
+        if let Some(kept) = self.state.kept_mut(id) {
+            kept.applied.extend(peers);
+        }
+    }
+
+    /// Notes that a peer has forgotten a kept decision. A restart loses this note too.
+    pub(crate) fn note_forgotten_by(&mut self, id: &EntryId, peer: ReplicaId) {
+        if let Some(kept) = self.state.kept_mut(id) {
+            kept.forgot.insert(peer);
+        }
+    }
+
+    /// Returns why the decision about this version is still kept, or `None` if it is not kept. `settled_by` returns the settled
+    /// watermark that a client has reported.
+    pub(crate) fn waits_for(
+        &self,
+        id: &EntryId,
+        settled_by: impl FnOnce(&ClientRef) -> TakeNumber,
+    ) -> Option<WaitsFor> {
+        let kept = self.state.kept(id)?;
+        if kept.lsn > self.durable_lsn() {
+            return Some(WaitsFor::Disk);
+        }
+        let take = kept.decided.take();
+        let is_swap = take.replacement.is_some();
+        if is_swap && self.state.is_replacement_present(id) {
+            return Some(WaitsFor::Replacement);
+        }
+        let (winner, size) = (take.taker(), self.configuration().size());
+        let settled = settled_by(&winner).max(self.state.settled(&winner));
+        // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
+        let is_excluded = !self.configuration().policy().admits(&winner.key);
+        let has_ended = take.is_expiry() || is_excluded || self.state.has_ended(&winner);
+        let is_settled = take.number < settled || has_ended;
+        let logged = kept.applied.len() + 1;
+        let is_logged = logged >= size.promise_quorum();
+        let by_others = kept.forgot.len() >= size.weak_quorum();
+        Some(match by_others || (is_settled && is_logged) {
+            true => WaitsFor::Nothing(Collectable {
+                id: id.clone(),
+                is_swap,
+            }),
+            false => WaitsFor::Peers,
+        })
+    }
+
+    /// Forgets decisions. If a decision ended its entry, logs that the entry stays removed. Forgetting a swap needs no record,
+    /// because a later version shows that the swap happened.
+    pub(crate) fn collect(&mut self, decisions: Vec<Collectable>, observer: &mut dyn Observer) {
+        let mut ended = RemovedRanges::default();
+        for Collectable { id, is_swap } in decisions {
+            if is_swap {
+                self.state.drop_decision(&id);
+            } else {
+                let (session, seq) = WriterSession::of(&id);
+                ended.insert_range(&session, seq.0, seq.0);
+            }
+        }
+        for (session, ranges) in ended.into_ranges() {
+            self.log_observed(&Mutation::Forgot(session.clone(), ranges), observer);
+            // Replaces many small records of the session by a few large ones.
+            let all = self.state.scattered(&session).unwrap_or_default();
+            for part in all.chunks(RANGES_PER_RECORD_MAX) {
+                self.log(&Mutation::Forgot(session.clone(), part.to_vec()));
+            }
+        }
+    }
+
+    /// Drops the settled watermarks of sessions that have won no kept decision, and releases all obsolete records.
+    pub(crate) fn drop_unused_watermarks(&mut self) {
+        self.state.drop_unused_watermarks();
+        self.outbox.discard(self.state.take_obsolete());
+    }
+}

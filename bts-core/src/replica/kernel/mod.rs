@@ -1,0 +1,118 @@
+//! The safety kernel of the replica. It owns the private key, the durable state, and the way to the write-ahead log. Its fields
+//! are private, so other code can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
+//!
+//! | file | guarantee |
+//! |---|---|
+//! | `voting.rs` | Votes and promises follow the rules of the acceptor. |
+//! | `expiry.rs` | An expiry gets a vote only after `q` replicas have announced it. |
+//! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
+//! | `collect.rs` | A decision is forgotten only when nobody needs it. |
+//! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
+//! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
+//!
+//! The kernel trusts its callers for the facts that have no signature: which records the driver has synced, and what a peer or a
+//! client has said on its connection.
+
+mod collect;
+mod expiry;
+mod outbox;
+mod record;
+mod removal;
+mod restore;
+mod state;
+mod voting;
+
+use std::sync::Arc;
+
+use super::options::Options;
+use crate::configuration::Configuration;
+use crate::content::{EndPayload, HeldContent};
+use crate::crypto::sign::Signer;
+use crate::ids::{ClientRef, PublicKey, ReplicaId, TakeNumber};
+use crate::verified::{Verified, Verifier};
+
+pub(crate) use collect::WaitsFor;
+use expiry::AgreedExpiries;
+use outbox::Outbox;
+pub use outbox::Outgoing;
+pub(crate) use outbox::{DurableVote, EntryReply};
+use record::Mutation;
+pub use record::Record;
+pub(crate) use removal::{ForgottenByWeakQuorum, ForgottenClaims, Order};
+pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
+pub(crate) use state::{DurableState, Kept, Observer, PresentContent, VerifiedRecord};
+pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
+
+#[derive(Debug)]
+pub(crate) struct Kernel {
+    me: ReplicaId,
+    signer: Signer,
+    verifier: Verifier,
+    state: DurableState,
+    agreed_expiries: AgreedExpiries,
+    outbox: Outbox,
+}
+
+impl Kernel {
+    /// Creates the kernel of a replica whose write-ahead log is empty.
+    pub(crate) fn new(options: &Options) -> Self {
+        let configuration = Arc::clone(&options.configuration);
+        let context = *configuration.signing_context();
+        let signer = Signer::new(options.key.clone(), context).remembering(options.roots.clone());
+        assert_eq!(
+            configuration.key_of(options.id),
+            Some(signer.public()),
+            "the key of replica {} is not the one in the cluster file",
+            options.id
+        );
+        Self {
+            me: options.id,
+            signer,
+            verifier: Verifier::sharing(configuration, options.roots.clone()),
+            state: DurableState::new(options.limits.journal_removals),
+            agreed_expiries: AgreedExpiries::default(),
+            outbox: Outbox::default(),
+        }
+    }
+
+    pub(crate) fn state(&self) -> &DurableState {
+        &self.state
+    }
+
+    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed. `copied_for` is
+    /// the client key that is charged instead of the writer, if any.
+    pub(crate) fn insert(
+        &mut self,
+        content: HeldContent,
+        copied_for: Option<PublicKey>,
+        observer: &mut dyn Observer,
+    ) {
+        self.log_observed(&Mutation::Entry(content, copied_for), observer);
+    }
+
+    /// Stores that the Takes of a session with numbers less than `below` are settled.
+    pub(crate) fn settle(&mut self, session: ClientRef, below: TakeNumber) {
+        self.log(&Mutation::Settled(session, below));
+    }
+
+    /// Stores the end of a session.
+    pub(crate) fn end(&mut self, end: Verified<EndPayload>) {
+        self.log(&Mutation::Ended(end));
+    }
+
+    /// Logs and applies a mutation that neither inserts nor removes contents.
+    fn log(&mut self, mutation: &Mutation) {
+        self.log_observed(mutation, &mut ());
+    }
+
+    /// Logs and applies a mutation. No other function does either of the two while the replica runs.
+    fn log_observed(&mut self, mutation: &Mutation, observer: &mut dyn Observer) {
+        let lsn = self.outbox.log(mutation);
+        self.state.apply(lsn, mutation, observer);
+        self.outbox.discard(self.state.take_obsolete());
+    }
+
+    fn configuration(&self) -> &Configuration {
+        self.verifier.configuration()
+    }
+}

@@ -1,0 +1,197 @@
+//! The durability barrier: no message leaves before the records that it depends on are durable. All records and messages
+//! of the replica pass through this file.
+
+use std::collections::VecDeque;
+
+use super::Kernel;
+use super::record::{Mutation, Record};
+use crate::consensus::certificate::{Statement, VoteKind};
+use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
+use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
+
+/// A message to send.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outgoing {
+    Client(ClientRef, Reply),
+    /// To a peer, on the connection that this replica opened.
+    Peer(ReplicaId, PeerMessage),
+}
+
+impl Outgoing {
+    fn waits_for_disk(&self) -> bool {
+        match self {
+            Self::Client(_, reply) => reply.body.waits_for_disk(),
+            Self::Peer(_, message) => message.waits_for_disk(),
+        }
+    }
+}
+
+/// A reply with entries that match a read.
+#[derive(Debug)]
+pub(crate) enum EntryReply {
+    /// The entries that matched when the request arrived.
+    Found(Vec<Candidate>),
+    /// An entry that arrived later.
+    Push(Box<Candidate>),
+}
+
+/// A vote whose record is durable.
+#[derive(Debug)]
+pub(crate) struct DurableVote(VoteKind, Statement);
+
+impl DurableVote {
+    pub(crate) fn kind(&self) -> VoteKind {
+        self.0
+    }
+
+    pub(crate) fn id(&self) -> &EntryId {
+        &self.1.id
+    }
+
+    pub(super) fn into_parts(self) -> (VoteKind, Statement) {
+        (self.0, self.1)
+    }
+}
+
+/// A message or vote that waits for the disk.
+#[derive(Debug)]
+enum Unsynced {
+    Message(Outgoing),
+    Vote(VoteKind, Statement),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Outbox {
+    /// Records for the driver to append.
+    records: Vec<(Lsn, Record)>,
+    /// Records that the driver may delete.
+    obsolete: Vec<Lsn>,
+    /// Messages that the driver may send.
+    ready: Vec<Outgoing>,
+    last: Lsn,
+    synced: Lsn,
+    /// Messages and votes that wait for the disk, each with the last record that it depends on.
+    held: VecDeque<(Lsn, Unsynced)>,
+    /// Durable votes. They are signed together with others when they leave.
+    votes: Vec<DurableVote>,
+}
+
+impl Outbox {
+    /// Notes a durable record of an earlier run.
+    pub(super) fn on_replayed(&mut self, lsn: Lsn) {
+        (self.last, self.synced) = (lsn, lsn);
+    }
+
+    /// Appends the record of a mutation, and returns its number. A vote is released when its record is durable.
+    pub(super) fn log(&mut self, mutation: &Mutation) -> Lsn {
+        self.last = Lsn(self.last.0 + 1);
+        if let Some(vote) = mutation.vote() {
+            self.hold_vote(vote);
+        }
+        self.records.push((self.last, mutation.to_record()));
+        self.last
+    }
+
+    /// Notes that a restart does not need these records any more.
+    pub(super) fn discard(&mut self, mut records: Vec<Lsn>) {
+        self.obsolete.append(&mut records);
+    }
+
+    /// Sends a message at once. The caller must know that the records behind it are durable.
+    pub(super) fn send_durable(&mut self, message: Outgoing) {
+        self.ready.push(message);
+    }
+
+    pub(super) fn hold_vote(&mut self, (kind, statement): (VoteKind, Statement)) {
+        self.hold(Unsynced::Vote(kind, statement));
+    }
+
+    fn hold(&mut self, held: Unsynced) {
+        match self.last > self.synced {
+            true => self.held.push_back((self.last, held)),
+            false => self.release(held),
+        }
+    }
+
+    fn release(&mut self, held: Unsynced) {
+        match held {
+            Unsynced::Message(message) => self.ready.push(message),
+            Unsynced::Vote(kind, statement) => self.votes.push(DurableVote(kind, statement)),
+        }
+    }
+}
+
+impl Kernel {
+    /// Sends a message. If it must wait for the disk, it leaves when everything logged so far is durable.
+    pub(crate) fn send(&mut self, message: Outgoing) {
+        match message.waits_for_disk() {
+            true => self.outbox.hold(Unsynced::Message(message)),
+            false => self.outbox.ready.push(message),
+        }
+    }
+
+    /// Replies to a read with entries. For an operation that takes an entry, the replies are only hints, so they do not wait for
+    /// the disk. This must hold for both `Push` and `Found`: the client would drop a new match if an older `Found`
+    /// arrived after it.
+    pub(crate) fn send_entries(
+        &mut self,
+        (to, request): (ClientRef, RequestId),
+        mode: ReadMode,
+        reply: EntryReply,
+    ) {
+        let body = match reply {
+            EntryReply::Found(candidates) => ReplyBody::Found {
+                candidates,
+                check: None,
+            },
+            EntryReply::Push(candidate) => ReplyBody::Push(candidate),
+        };
+        let reply = Outgoing::Client(to, Reply { request, body });
+        match mode.is_take() {
+            true => self.outbox.ready.push(reply),
+            false => self.send(reply),
+        }
+    }
+
+    /// Notes that all records up to this one are durable. Releases the messages and votes that depend on no later one.
+    pub(crate) fn on_synced(&mut self, lsn: Lsn) {
+        let (last, outbox) = (self.last_lsn(), &mut self.outbox);
+        assert!(lsn <= last, "{lsn} was never logged, the last was {last}");
+        outbox.synced = outbox.synced.max(lsn);
+        while outbox
+            .held
+            .front()
+            .is_some_and(|(at, _)| *at <= outbox.synced)
+            && let Some((_, held)) = outbox.held.pop_front()
+        {
+            outbox.release(held);
+        }
+    }
+
+    /// Takes the durable votes that were not sent yet.
+    pub(crate) fn take_votes(&mut self) -> Vec<DurableVote> {
+        std::mem::take(&mut self.outbox.votes)
+    }
+
+    /// Moves the new records, the obsolete ones, and the messages that may leave to the lists of the driver.
+    pub(crate) fn drain_into(
+        &mut self,
+        records: &mut Vec<(Lsn, Record)>,
+        obsolete: &mut Vec<Lsn>,
+        messages: &mut Vec<Outgoing>,
+    ) {
+        records.append(&mut self.outbox.records);
+        obsolete.append(&mut self.outbox.obsolete);
+        messages.append(&mut self.outbox.ready);
+    }
+
+    /// Returns the number of the last record.
+    pub(crate) fn last_lsn(&self) -> Lsn {
+        self.outbox.last
+    }
+
+    /// Returns the number of the last record that is known to be durable.
+    pub(super) fn durable_lsn(&self) -> Lsn {
+        self.outbox.synced
+    }
+}

@@ -1,0 +1,105 @@
+//! Restores the kernel from its write-ahead log. It never contradicts a message that it sent before the restart, because
+//! it had logged the records behind the message.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+
+use super::Kernel;
+use super::expiry::AgreedExpiries;
+use super::record::Record;
+use super::state::VerifiedRecord;
+use crate::configuration::Configuration;
+use crate::ids::{EntryId, Lsn};
+use crate::invalid::InvalidMessage;
+use crate::replica::options::Options;
+use crate::replica::ranges::WriterSession;
+use crate::verified::Verifier;
+
+/// The reason why a write-ahead log cannot be replayed. The log belongs to another configuration, or it is damaged.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("record {lsn} of the write-ahead log cannot be replayed: {why}")]
+pub struct Unreplayable {
+    pub lsn: Lsn,
+    pub why: BadRecord,
+}
+
+/// A fault in a record.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum BadRecord {
+    /// It is not a valid record of this configuration.
+    #[error(transparent)]
+    Forged(#[from] InvalidMessage),
+    /// Its number is not higher than that of the record before it.
+    #[error("it comes after record {0}")]
+    OutOfOrder(Lsn),
+    /// It contradicts the records before it.
+    #[error("it contradicts the records before it: {0}")]
+    Contradicts(&'static str),
+}
+
+/// Reads the records of a log, which is most of the work of a replay. Their signatures are not verified again, because the
+/// replica did that before it wrote them. Each record can be read on its own, so several threads can share the work.
+#[derive(Debug)]
+pub struct WalReader {
+    verifier: Verifier,
+    /// The session that wrote the last entry.
+    session: Option<Arc<WriterSession>>,
+}
+
+/// A record that was read, or what is wrong with it.
+#[derive(Debug)]
+pub struct Logged(Result<VerifiedRecord, InvalidMessage>);
+
+impl WalReader {
+    /// Creates a reader for logs of this configuration.
+    pub fn new(configuration: Arc<Configuration>) -> Self {
+        Self {
+            verifier: Verifier::without_signature_checks(configuration),
+            session: None,
+        }
+    }
+
+    pub fn read(&mut self, record: Record) -> Logged {
+        Logged(VerifiedRecord::sharing(
+            &self.verifier,
+            record,
+            &mut self.session,
+        ))
+    }
+}
+
+impl Kernel {
+    /// Restores a kernel from durable records. Also returns the records and the versions of all decisions among them.
+    pub(crate) fn restore(
+        options: &Options,
+        log: impl IntoIterator<Item = (Lsn, Logged)>,
+    ) -> Result<(Self, Vec<(Lsn, EntryId)>), Unreplayable> {
+        let (mut kernel, mut decisions) = (Self::new(options), Vec::new());
+        for (lsn, logged) in log {
+            let decision = logged.0.as_ref().ok().and_then(VerifiedRecord::decision);
+            decisions.extend(decision.map(|decided| (lsn, decided.id().clone())));
+            let replayed = kernel.replay(lsn, logged);
+            replayed.map_err(|why| Unreplayable { lsn, why })?;
+        }
+        kernel.state.journal.end_replay();
+        kernel.drop_leftovers();
+        kernel.drop_unused_watermarks();
+        kernel.agreed_expiries = AgreedExpiries::logged_in(&kernel.state);
+        Ok((kernel, decisions))
+    }
+
+    fn replay(&mut self, lsn: Lsn, Logged(record): Logged) -> Result<(), BadRecord> {
+        let last = self.last_lsn();
+        if lsn <= last {
+            return Err(BadRecord::OutOfOrder(last));
+        }
+        self.outbox.on_replayed(lsn);
+        if lsn.0 > last.0 + 1 {
+            self.state.journal.on_missing_record(Lsn(lsn.0 - 1));
+        }
+        self.state
+            .fold(lsn, record?)
+            .map_err(BadRecord::Contradicts)
+    }
+}

@@ -1,0 +1,45 @@
+//! Restart. The kernel restores the durable state, and the other components derive their state from it. Sessions, absence
+//! checks, blocked operations and reservations are lost. So are the received messages about pending instances, but clients and
+//! peers repeat them.
+
+use super::kernel::{Kernel, Logged, Record, Unreplayable, WalReader};
+use super::{Options, Outputs, Replica};
+use crate::ids::Lsn;
+use crate::time::Time;
+
+impl Replica {
+    /// Restores a replica from the records of its write-ahead log. All of them must be durable.
+    pub fn restore(
+        options: Options,
+        now: Time,
+        log: impl IntoIterator<Item = (Lsn, Record)>,
+        out: &mut Outputs,
+    ) -> Result<Self, Unreplayable> {
+        let mut reader = WalReader::new(options.configuration.clone());
+        let log = log.into_iter();
+        let read = log.map(|(lsn, record)| (lsn, reader.read(record)));
+        Self::restore_read(options, now, read, out)
+    }
+
+    /// Restores a replica from records that a [`WalReader`] has read, in the order of the log.
+    pub fn restore_read(
+        options: Options,
+        now: Time,
+        log: impl IntoIterator<Item = (Lsn, Logged)>,
+        out: &mut Outputs,
+    ) -> Result<Self, Unreplayable> {
+        let (kernel, decisions) = Kernel::restore(&options, log)?;
+        let mut replica = Self::with_kernel(kernel, options);
+        replica.ctx.now = now;
+        for (lsn, id) in decisions {
+            replica.streams.continue_after(lsn);
+            replica.collector.check_soon(&mut replica.ctx, id);
+        }
+        replica.ctx.count("restart");
+        replica.restart_expiry_timers();
+        replica.instances.reopen(&mut replica.ctx);
+        replica.run_until_idle();
+        replica.ctx.drain_into(out);
+        Ok(replica)
+    }
+}
