@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::deferred::Deferred;
+use super::context::{Deferred, Need};
 use super::kernel::{ForgottenByWeakQuorum, Order};
 use super::timers::Timer;
 use super::{Principal, Replica};
@@ -36,7 +36,8 @@ impl Replica {
         match by {
             Principal::Replica(peer) => {
                 let decide = PeerMessage::Decide(decided.to_wire());
-                self.defer_until(earlier, Deferred::Peer(peer, decide));
+                self.ctx
+                    .wait(&earlier, Need::Decision, Deferred::Peer(peer, decide));
             }
             // The caller defers the request that contains the decision.
             Principal::Client(_) => self.ctx.fetch(FetchTarget::Decision(earlier), by),
@@ -105,13 +106,6 @@ impl Replica {
         self.readers.announce(&mut self.ctx, content);
         self.track_expiry(content);
         self.ctx.deferred_for_entry.wake(&content.id);
-    }
-
-    /// Defers a message until an earlier version of its entry is gone here too, and fetches the decision about that version.
-    pub(super) fn defer_until(&mut self, earlier: EntryId, message: Deferred) {
-        let by = message.sender();
-        self.ctx.deferred_for_entry.keep(&earlier, message);
-        self.ctx.fetch(FetchTarget::Decision(earlier), by);
     }
 
     /// Returns the proof that `f+1` peers have forgotten the decision about this version, if they have said so.

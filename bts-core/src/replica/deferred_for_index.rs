@@ -1,11 +1,11 @@
-//! Builds indexes for the [deferred](super::deferred) reads that wait for them. If a read uses a new template shape in a large
+//! Builds indexes for the [deferred](Deferred) reads that wait for them. If a read uses a new template shape in a large
 //! space, the replica first builds an index for this shape, in chunks, and handles other inputs in between. A late answer is still
 //! correct, because it describes the state at the time when it is given.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::Replica;
-use super::deferred::Deferred;
+use super::context::Deferred;
 use super::index::Shape;
 use super::round_robin;
 use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};

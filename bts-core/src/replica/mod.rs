@@ -6,7 +6,6 @@ mod anti_entropy;
 mod apply;
 mod collector;
 mod context;
-mod deferred;
 mod deferred_for_index;
 mod disclose;
 mod expiries;
@@ -36,7 +35,7 @@ mod streams;
 mod timers;
 mod usage;
 
-use crate::ids::{ClientRef, Lsn, ReplicaId};
+use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId};
 use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
 
@@ -47,8 +46,7 @@ pub use outputs::{Event, Outputs, Principal};
 
 use anti_entropy::AntiEntropy;
 use collector::Collector;
-use context::Context;
-use deferred::{Deferred, Page};
+use context::{Context, Deferred, Page};
 use deferred_for_index::DeferredForIndex;
 use expiries::Expiries;
 use instances::Instances;
@@ -183,7 +181,11 @@ impl Replica {
     fn on_deferred(&mut self, message: Deferred) {
         match message {
             Deferred::Peer(from, message) => self.on_peer(from, message),
-            Deferred::Client(from, message) => self.on_client(from, message),
+            Deferred::Client(from, request, body) => {
+                if !self.refuse_unlogged(from, request, &body) {
+                    self.dispatch(from, request, body);
+                }
+            }
             Deferred::List(from, request, page) => self.on_list(from, request, page),
             Deferred::Get(from, request, version) => self.reply_current(from, request, &version),
         }
@@ -204,13 +206,15 @@ impl Replica {
     }
 
     fn on_client(&mut self, from: ClientRef, message: ClientRequest) {
-        if self.refuse_unlogged(from, &message) {
-            return;
+        if !self.refuse_unlogged(from, message.request, &message.body) {
+            self.collector
+                .on_settled(&mut self.ctx, from, message.settled_below);
+            self.dispatch(from, message.request, message.body);
         }
-        let request = message.request;
-        self.collector
-            .on_settled(&mut self.ctx, from, message.settled_below);
-        match message.body {
+    }
+
+    fn dispatch(&mut self, from: ClientRef, request: RequestId, body: ClientBody) {
+        match body {
             ClientBody::Out { entry } => self.on_out(from, request, entry),
             ClientBody::Read(read) => self.on_read(from, request, read),
             ClientBody::StillEmpty { check, nonce } => {
@@ -220,9 +224,7 @@ impl Replica {
             ClientBody::WriteBack { id, content } => {
                 self.on_write_back(from, request, &id, content);
             }
-            ClientBody::Take(take) => {
-                self.on_take(from, request, take, message.settled_below);
-            }
+            ClientBody::Take(take) => self.on_take(from, request, take),
             ClientBody::Fetch { id, hash } => {
                 self.on_client_fetch(from, request, (id, hash));
             }

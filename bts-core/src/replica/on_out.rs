@@ -1,7 +1,7 @@
 //! New entries (R-4.1, R-4.2b): from the `out` of their writer, from a write-back, from a peer, or with a Take. Quotas limit them
 //!
 
-use super::deferred::Deferred;
+use super::context::{Deferred, Need};
 use super::quota::Quota;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
@@ -102,8 +102,9 @@ impl Replica {
         // The present version is contested, or it is an earlier one.
         let (id, content) = (id.clone(), wire);
         let current = self.ctx.state().current(&id);
-        let again = Deferred::again(from, request, ClientBody::WriteBack { id, content });
-        self.ctx.defer(&current, again, "write-back deferred");
+        let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
+        self.ctx.count("write-back deferred");
+        self.ctx.wait(&current, Need::Outcome, again);
     }
 
     /// Stores an entry that a peer received by a write-back.

@@ -2,7 +2,7 @@
 //! necessary. [`super::readers::Readers`] then finds the entries and replies.
 
 use super::Replica;
-use super::deferred::{Deferred, Page};
+use super::context::{Deferred, Need, Page};
 use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::message::{ClientBody, ReadRequest, ReplyBody};
 
@@ -15,7 +15,7 @@ impl Replica {
             Err(refused) => return self.ctx.refuse(from, request, refused),
         };
         let wanted = (&read.space, &read.template);
-        let again = || Deferred::again(from, request, ClientBody::Read(read.clone()));
+        let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
         if !self.defer_for_index((from, request), wanted, again) {
             self.readers
                 .on_read(&mut self.ctx, from, request, &viewer, read);
@@ -41,7 +41,8 @@ impl Replica {
         let ctx = &mut self.ctx;
         if ctx.state().is_contested(at_arrival) {
             let again = Deferred::Get(from, request, at_arrival.clone());
-            return ctx.defer(at_arrival, again, "get deferred");
+            ctx.count("get deferred");
+            return ctx.wait(at_arrival, Need::Outcome, again);
         }
         let id = ctx.state().current(at_arrival);
         let content = ctx.state().contents(&id).next();

@@ -3,8 +3,8 @@
 
 use super::Replica;
 use super::context::Room;
-use crate::ids::ClientRef;
-use crate::message::{ClientBody, ClientRequest, PeerMessage, Refused};
+use crate::ids::{ClientRef, RequestId};
+use crate::message::{ClientBody, PeerMessage, Refused};
 
 impl Replica {
     /// Handles a change of the room on the disk.
@@ -25,17 +25,22 @@ impl Replica {
     }
 
     /// Refuses a request that changes something if nothing can be logged. Returns whether it did.
-    pub(super) fn refuse_unlogged(&mut self, from: ClientRef, message: &ClientRequest) -> bool {
+    pub(super) fn refuse_unlogged(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        body: &ClientBody,
+    ) -> bool {
         let Room::Nothing(why) = &self.ctx.room else {
             return false;
         };
-        if !message.body.asks_for_change() {
+        if !body.asks_for_change() {
             return false;
         }
         // A client expects no answer to `Dropped`.
-        if !matches!(message.body, ClientBody::Dropped { .. }) {
+        if !matches!(body, ClientBody::Dropped { .. }) {
             let refused = Refused::NoRoom(why.clone());
-            self.ctx.refuse(from, message.request, refused);
+            self.ctx.refuse(from, request, refused);
         }
         true
     }

@@ -1,16 +1,15 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
-use super::deferred::Deferred;
+use super::context::{Deferred, Need};
 use super::kernel::{AllowedTake, FirstVoteOutcome};
 use super::outcome::reply_outcome;
-use super::streams::EXPECT_WITHIN;
 use super::{Principal, Replica};
 use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
 use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
-use crate::message::{ClientBody, FetchTarget, Refused, ReplyBody, TakeRequest};
+use crate::message::{ClientBody, Refused, ReplyBody, TakeRequest};
 use crate::verified::Verified;
 
 /// The reason why a Take gets no vote now.
@@ -34,14 +33,7 @@ impl From<Refused> for NoVote {
 impl Replica {
     /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another Take of this
     /// entry, and if policy and limits allow the Take (R-4.3a).
-    pub(super) fn on_take(
-        &mut self,
-        from: ClientRef,
-        request: RequestId,
-        message: TakeRequest,
-        settled_below: TakeNumber,
-    ) {
-        let settled_below = settled_below.max(self.collector.settled_by(&from));
+    pub(super) fn on_take(&mut self, from: ClientRef, request: RequestId, message: TakeRequest) {
         let take = match self.ctx.verifier.take(message.take) {
             Ok(take) => take,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
@@ -52,7 +44,7 @@ impl Replica {
         if !has_won && self.ctx.hides_key(&from, &take.id) {
             return self.ctx.refuse_key(from, request, &take.id);
         }
-        let take = match self.admit_take(from, take, message.content, settled_below) {
+        let take = match self.admit_take(from, take, message.content) {
             Ok(take) => take,
             Err(why) => return self.answer_without_vote(from, request, why),
         };
@@ -84,7 +76,6 @@ impl Replica {
         from: ClientRef,
         take: Verified<TakePayload>,
         content: Option<Content>,
-        settled_below: TakeNumber,
     ) -> Result<AllowedTake, NoVote> {
         let is_lacking =
             !self.ctx.kernel.is_votable(&take) && !self.ctx.state().is_removed(&take.id);
@@ -118,7 +109,7 @@ impl Replica {
             let why = "a client can only send takes that it signed".to_owned();
             return Err(Refused::Malformed(why).into());
         }
-        match self.over_limit(&take, settled_below) {
+        match self.over_limit(&take) {
             Some(refused) => Err(refused.into()),
             None => Ok(allowed),
         }
@@ -159,21 +150,15 @@ impl Replica {
             NoVote::After(earlier, take, content) => {
                 let (take, content) = (take.signed().clone(), content.map(|it| *it));
                 let body = ClientBody::Take(TakeRequest { take, content });
-                ctx.deferred_for_entry
-                    .keep(&earlier, Deferred::again(from, request, body));
-                ctx.mark_urgent(&earlier);
-                ctx.fetch_after(
-                    FetchTarget::Decision(earlier),
-                    Principal::Client(from),
-                    EXPECT_WITHIN,
-                );
+                let again = Deferred::Client(from, request, body);
+                ctx.wait(&earlier, Need::OutcomeOrDecision, again);
             }
         }
     }
 
     /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,
     /// because refusing a first vote is always safe (C6).
-    fn over_limit(&self, take: &Verified<TakePayload>, settled: TakeNumber) -> Option<Refused> {
+    fn over_limit(&self, take: &Verified<TakePayload>) -> Option<Refused> {
         if self.ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
             return None;
         }
@@ -181,6 +166,7 @@ impl Replica {
             return Some(refusal);
         }
         let limits = &self.ctx.options.limits;
+        let settled = self.collector.settled_by(&take.taker());
         if take.number.0 >= settled.0.saturating_add(UNSETTLED_TAKES_MAX) {
             let why = format!("at most {UNSETTLED_TAKES_MAX} unfinished takes for each session");
             return Some(Refused::Limit(why));

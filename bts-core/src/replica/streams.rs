@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::Principal;
 use super::collector::Collector;
-use super::context::{Context, FetchOutcome};
+use super::context::{Context, EXPECT_WITHIN, FetchOutcome};
 use super::kernel::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
@@ -15,8 +15,6 @@ use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::Span;
 
-/// After a peer has announced a decision, the replica waits this long for the votes. Then it fetches the decision.
-pub(super) const EXPECT_WITHIN: Span = Span::from_millis(50);
 /// Delay before the replica reports the end of its stream and write-ahead log. Peers use the report to detect lost messages and
 /// old copies of this log. It is repeated twice, at growing intervals.
 const POSITION_AFTER: Span = Span::from_millis(500);

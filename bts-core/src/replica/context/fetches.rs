@@ -14,6 +14,8 @@ use crate::replica::timers::Timer;
 use crate::replica::usage::Usage;
 use crate::time::{Span, Time};
 
+/// How long the replica waits for the votes of a decision that others know of. Then it fetches the decision.
+pub(in crate::replica) const EXPECT_WITHIN: Span = Span::from_millis(50);
 /// Time until a fetch is repeated. It doubles with each repetition.
 const FETCH_AGAIN: Span = Span::from_millis(100);
 /// Paused streams resume this long after a fetch ended, so that several fetches can end first.
@@ -91,6 +93,17 @@ impl Context {
             Principal::Replica(_) | Principal::Client(_) => {
                 self.send_peers(&self.peers(), &PeerMessage::Fetch(key));
             }
+        }
+    }
+
+    pub(in crate::replica) fn fetch_contents(
+        &mut self,
+        id: &EntryId,
+        hashes: Vec<ContentHash>,
+        by: Principal,
+    ) {
+        for hash in hashes {
+            self.fetch(FetchTarget::Content(id.clone(), hash), by);
         }
     }
 

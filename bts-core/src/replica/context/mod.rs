@@ -3,8 +3,9 @@
 //! - facts: the options, the time, the connections, and the room on the disk (`room.rs`);
 //! - the kernel, which holds the durable state and sends all messages, and the indexes of this state;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
-//! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages, and urgent instances.
+//! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
 
+mod deferred;
 mod fetches;
 mod rejections;
 mod room;
@@ -12,7 +13,6 @@ mod room;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::deferred::{Deferred, DeferredForEntry};
 use super::index::Indexes;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
@@ -23,8 +23,10 @@ use crate::quorum::ClusterSize;
 use crate::time::Time;
 use crate::verified::Verifier;
 
-pub(super) use fetches::FetchOutcome;
+use deferred::DeferredForEntry;
+pub(super) use deferred::{Deferred, Need, Page};
 use fetches::Fetches;
+pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;
 pub use room::Room;
 
@@ -122,14 +124,6 @@ impl Context {
 
     pub(super) fn count(&mut self, what: &'static str) {
         self.effects.count(what, 1);
-    }
-
-    /// Defers a request until this instance has ended (R-4.2d). Until then, the replica cannot say whether the entry is present,
-    /// or what replaces it.
-    pub(super) fn defer(&mut self, id: &EntryId, request: Deferred, counter: &'static str) {
-        self.count(counter);
-        self.deferred_for_entry.keep(id, request);
-        self.mark_urgent(id);
     }
 
     /// Notes that a client or a read waits for the end of this instance. Does nothing if the disk is full, because the replica

@@ -14,10 +14,9 @@ use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
-use crate::message::{FetchTarget, PeerMessage, Proposal};
+use crate::message::{PeerMessage, Proposal};
 use crate::replica::Principal;
-use crate::replica::context::Context;
-use crate::replica::deferred::Deferred;
+use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
@@ -93,16 +92,14 @@ impl Instances {
         let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
         let lacking = verified.iter().filter(|take| !ctx.kernel.is_votable(take));
-        let lacking: Vec<_> = lacking
-            .map(|take| FetchTarget::Content(id.clone(), take.content))
-            .collect();
-        if !is_valid && !lacking.is_empty() {
-            let message = PeerMessage::Promise { promise, takes };
-            ctx.deferred_for_entry
-                .keep(&id, Deferred::Peer(from, message));
+        let lacking: Vec<_> = lacking.map(|take| take.content).collect();
+        if is_valid || lacking.is_empty() {
+            // The proposer and the replicas that check its proposal need the same Takes.
+            ctx.fetch_contents(&id, lacking, by);
+        } else {
+            let again = Deferred::Peer(from, PeerMessage::Promise { promise, takes });
+            ctx.wait(&id, Need::Contents(lacking), again);
         }
-        // This also applies to a valid promise, because the proposer and the replicas that check its proposal need the same Takes.
-        lacking.into_iter().for_each(|key| ctx.fetch(key, by));
         self.advance(ctx, &id);
     }
 

@@ -12,10 +12,9 @@ use crate::content::TakePayload;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
-use crate::message::{FetchTarget, PeerMessage, Proposal};
+use crate::message::{PeerMessage, Proposal};
 use crate::replica::Principal;
-use crate::replica::context::Context;
-use crate::replica::deferred::Deferred;
+use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::kernel::VotableTake;
 use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
@@ -88,11 +87,8 @@ impl Instances {
             }
         }
         let id = id.clone();
-        ctx.deferred_for_entry
-            .keep(&id, Deferred::Peer(from, PeerMessage::Propose(proposal)));
-        for content in lacks {
-            ctx.fetch(FetchTarget::Content(id.clone(), content), by);
-        }
+        let again = Deferred::Peer(from, PeerMessage::Propose(proposal));
+        ctx.wait(&id, Need::Contents(lacks), again);
     }
 
     fn accept_proposal(

@@ -11,8 +11,7 @@ use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
 use crate::limits::{CANDIDATES_MAX, PUSHES_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
-use crate::replica::context::Context;
-use crate::replica::deferred::{Deferred, Page};
+use crate::replica::context::{Context, Deferred, Need, Page};
 use crate::replica::index::Viewer;
 use crate::replica::kernel::EntryReply;
 use crate::template::Template;
@@ -55,8 +54,9 @@ impl Readers {
             let swap = || undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn());
             return match contested.or_else(swap) {
                 Some(id) => {
-                    let again = Deferred::again(from, request, ClientBody::Read(read));
-                    ctx.defer(&id, again, READ_DEFERRED);
+                    let again = Deferred::Client(from, request, ClientBody::Read(read));
+                    ctx.count(READ_DEFERRED);
+                    ctx.wait(&id, Need::Outcome, again);
                 }
                 None => self.answer_empty(ctx, from, request, read),
             };
@@ -155,7 +155,8 @@ impl Readers {
         let (space, template, after) = (&asked.space, &asked.template, asked.after);
         let swap = undecided_swap(ctx, &from, (space, template, false), asked.arrived);
         if let Some(id) = swap {
-            return ctx.defer(&id, Deferred::List(from, request, asked), READ_DEFERRED);
+            ctx.count(READ_DEFERRED);
+            return ctx.wait(&id, Need::Outcome, Deferred::List(from, request, asked));
         }
         let (entries_max, bytes_max) = {
             let limits = &ctx.options.limits;

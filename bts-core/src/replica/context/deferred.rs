@@ -14,63 +14,84 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::outputs::Principal;
+use super::Context;
+use super::fetches::EXPECT_WITHIN;
 use crate::codec;
 use crate::hash::Digest;
-use crate::ids::{ClientRef, EntryId, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, TakeNumber};
+use crate::ids::{
+    ClientRef, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, RequestId, SpaceName,
+};
 use crate::limits::{CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX};
-use crate::message::{ClientBody, ClientRequest, PeerMessage};
+use crate::message::{ClientBody, FetchTarget, PeerMessage};
+use crate::replica::outputs::Principal;
 use crate::template::Template;
 
 /// A request for one page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Page {
-    pub(super) space: SpaceName,
-    pub(super) template: Template,
+pub(in crate::replica) struct Page {
+    pub(in crate::replica) space: SpaceName,
+    pub(in crate::replica) template: Template,
     /// Where the last page ended.
-    pub(super) after: Option<Digest>,
+    pub(in crate::replica) after: Option<Digest>,
     /// The last record that was logged when the request arrived.
-    pub(super) arrived: Lsn,
+    pub(in crate::replica) arrived: Lsn,
 }
 
 /// A message that the replica handles again later.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Deferred {
+pub(in crate::replica) enum Deferred {
     Peer(ReplicaId, PeerMessage),
-    Client(ClientRef, ClientRequest),
+    Client(ClientRef, RequestId, ClientBody),
     List(ClientRef, RequestId, Page),
-    /// The read of a key, with the version that was present when the request arrived.
+    /// The read of a key, with the version that was current when the request arrived.
     Get(ClientRef, RequestId, EntryId),
 }
 
-impl Deferred {
-    /// Creates a request to handle later. Its `settled_below` is 0, because the replica has already processed that field.
-    pub(super) fn again(from: ClientRef, request: RequestId, body: ClientBody) -> Self {
-        let settled_below = TakeNumber(0);
-        Self::Client(
-            from,
-            ClientRequest {
-                request,
-                settled_below,
-                body,
-            },
-        )
-    }
+/// What a deferred message needs of an entry. It determines how the replica gets that.
+#[derive(Debug)]
+pub(in crate::replica) enum Need {
+    /// The end of the entry's instance, in which this replica takes part (R-4.2d).
+    Outcome,
+    /// The decision about the entry, which is known to exist.
+    Decision,
+    /// The decision about the entry, which may still be pending. The replica first waits for the votes.
+    OutcomeOrDecision,
+    /// These contents of the entry.
+    Contents(Vec<ContentHash>),
+}
 
+impl Context {
+    /// Defers a message until something happens to the entry `id`, and takes the steps that make it happen.
+    pub(in crate::replica) fn wait(&mut self, id: &EntryId, need: Need, message: Deferred) {
+        let by = message.sender();
+        self.deferred_for_entry.keep(id, message);
+        match need {
+            Need::Outcome => self.mark_urgent(id),
+            Need::Decision => self.fetch(FetchTarget::Decision(id.clone()), by),
+            Need::OutcomeOrDecision => {
+                self.mark_urgent(id);
+                self.fetch_after(FetchTarget::Decision(id.clone()), by, EXPECT_WITHIN);
+            }
+            Need::Contents(hashes) => self.fetch_contents(id, hashes, by),
+        }
+    }
+}
+
+impl Deferred {
     /// Returns the length of the message. In a request for a page, only the template can be long.
     fn bytes(&self) -> usize {
         match self {
             Self::Peer(_, message) => codec::encoded_len(message),
-            Self::Client(_, message) => codec::encoded_len(message),
+            Self::Client(.., body) => codec::encoded_len(body),
             Self::List(.., page) => codec::encoded_len(&page.template),
             Self::Get(..) => 0,
         }
     }
 
-    pub(super) fn sender(&self) -> Principal {
+    fn sender(&self) -> Principal {
         match self {
             Self::Peer(replica, _) => Principal::Replica(*replica),
-            Self::Client(client, _) | Self::List(client, ..) | Self::Get(client, ..) => {
+            Self::Client(client, ..) | Self::List(client, ..) | Self::Get(client, ..) => {
                 Principal::Client(*client)
             }
         }
@@ -79,7 +100,7 @@ impl Deferred {
 
 /// The deferred messages that wait for an entry. Their number and their bytes are limited for each sender.
 #[derive(Debug, Default)]
-pub(super) struct DeferredForEntry {
+pub(in crate::replica) struct DeferredForEntry {
     /// The messages that wait for each entry, by sender.
     waiting: BTreeMap<EntryId, BTreeMap<Principal, Vec<Deferred>>>,
     /// The messages of each peer or client key, the oldest first.
@@ -114,7 +135,7 @@ impl From<Principal> for SenderKey {
 impl DeferredForEntry {
     /// Keeps a message until something happens to `id`. A repetition is not kept twice. Above the sender's limit,
     /// drops its oldest messages.
-    pub(super) fn keep(&mut self, id: &EntryId, message: Deferred) {
+    fn keep(&mut self, id: &EntryId, message: Deferred) {
         let sender = message.sender();
         let waiting = self.waiting.entry(id.clone()).or_default();
         let of_sender = waiting.entry(sender).or_default();
@@ -146,7 +167,7 @@ impl DeferredForEntry {
     }
 
     /// Releases the messages that wait for this entry.
-    pub(super) fn wake(&mut self, id: &EntryId) {
+    pub(in crate::replica) fn wake(&mut self, id: &EntryId) {
         for (sender, messages) in self.waiting.remove(id).unwrap_or_default() {
             let key = SenderKey::from(sender);
             if let Some(order) = self.order.get_mut(&key) {
@@ -160,11 +181,11 @@ impl DeferredForEntry {
     }
 
     /// Returns the next message that can be handled.
-    pub(super) fn next(&mut self) -> Option<Deferred> {
+    pub(in crate::replica) fn next(&mut self) -> Option<Deferred> {
         self.ready.pop_front()
     }
 
-    pub(super) fn forget(&mut self, sender: Principal) {
+    pub(in crate::replica) fn forget(&mut self, sender: Principal) {
         let key = SenderKey::from(sender);
         let Some(order) = self.order.get_mut(&key) else {
             return;
@@ -274,7 +295,7 @@ mod tests {
             let client = ClientRef { key, session };
             deferred.keep(
                 &id(0),
-                Deferred::again(client, RequestId(1), ClientBody::Inspect),
+                Deferred::Client(client, RequestId(1), ClientBody::Inspect),
             );
         }
         deferred.wake(&id(0));
