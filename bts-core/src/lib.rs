@@ -17,11 +17,10 @@ pub mod limits;
 pub mod message;
 pub mod peer_wals;
 pub mod quorum;
+pub mod reconfiguration;
 pub mod replica;
 mod stragglers;
 pub mod template;
 pub mod time;
 pub mod tuple;
 pub mod verified;
-
-pub use replica::reconfiguration;

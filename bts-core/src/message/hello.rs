@@ -33,7 +33,7 @@ pub enum HelloRole {
         /// Identifies the run of its process, as in [`Presented`](crate::peer_wals::Presented).
         run: u64,
     },
-    /// An operator or a replica that sends [requests](crate::replica::reconfiguration::Request) about changes. Its
+    /// An operator or a replica that sends [requests](crate::reconfiguration::Request) about changes. Its
     /// configuration may differ. It gets no reply to the Hello.
     Reconfiguration,
 }
@@ -56,7 +56,7 @@ pub enum HelloReply {
     Refused(String),
     /// The replica refuses the connection, because the sender has lost its write-ahead log or a part of it (A8).
     WalRejected(String),
-    /// The sender's configuration has ended with this encoded [`Transition`](crate::replica::reconfiguration::Transition).
+    /// The sender's configuration has ended with this encoded [`Transition`](crate::reconfiguration::Transition).
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
     /// The replica waits for a change of the configuration. The sender should try again.
     Changing,

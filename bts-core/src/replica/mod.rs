@@ -27,7 +27,6 @@ mod outputs;
 mod quota;
 pub mod ranges;
 mod readers;
-pub mod reconfiguration;
 mod report;
 mod restart;
 mod round_robin;

@@ -11,9 +11,9 @@ use bts_core::ids::{EntryId, SpaceName, TakeNumber};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody};
+use bts_core::reconfiguration::{InitialState, MergedState};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
-use bts_core::replica::reconfiguration::{InitialState, MergedState};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 

@@ -6,10 +6,10 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::message::ClientBody;
-use bts_core::replica::Record;
-use bts_core::replica::reconfiguration::{
+use bts_core::reconfiguration::{
     InvalidSnapshot, MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
+use bts_core::replica::Record;
 use bts_core::time::Span;
 use bts_test_signing::statement;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::{EntryId, Seq};
+use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
-use bts_core::replica::reconfiguration::{InvalidSnapshot, MergedState};
 
 use crate::merge::{log_of, merged, snapshot};
 use crate::random_history::{Dice, RandomHistory, Truth, said};

@@ -11,7 +11,7 @@ use bts_core::ids::{
     ClientRef, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
 };
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
-use bts_core::replica::reconfiguration::InitialState;
+use bts_core::reconfiguration::InitialState;
 use bts_core::replica::{Event, Input, Limits, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;

@@ -6,9 +6,9 @@ use bts_core::consensus::certificate::Statement;
 use bts_core::content::{EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{EntryId, Session, TakeNumber};
+use bts_core::reconfiguration::encode_records;
 use bts_core::replica::Record;
 use bts_core::replica::ranges::WriterSession;
-use bts_core::replica::reconfiguration::encode_records;
 use ed25519_dalek::SigningKey;
 
 use super::forge::ClientForge;

@@ -8,6 +8,8 @@ use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
 use super::change::{Successor, Transition};
+use super::instance::{AnySuccessor, instance};
+use crate::codec;
 use crate::configuration::Configuration;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
@@ -15,16 +17,13 @@ use crate::consensus::choose::Choice;
 use crate::consensus::promise::{PromisePayload, ValidPromise};
 use crate::consensus::proposal::choice_of;
 use crate::consensus::tally::Votes;
-use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::hash::Digest;
-use crate::ids::{Ballot, EntryId, PublicKey, ReplicaId, SpaceName, TakeHash};
+use crate::ids::{Ballot, ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::REPLICAS_MAX;
 use crate::quorum::{ClusterSize, reached_by};
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
-use crate::{codec, key};
 
 /// The timeout of the first ballots, if there is little data.
 const BALLOT_TIMEOUT: Span = Span::from_millis(500);
@@ -81,13 +80,6 @@ pub(super) struct Agreement {
     /// The value of each replica's last commit vote.
     committed: BTreeMap<ReplicaId, Successor>,
 }
-
-/// The value that each promise names. It stands for every successor that replicas accept. A promise cannot name a particular one,
-/// because it is signed before the snapshots arrive.
-#[derive(Clone, Debug)]
-struct AnySuccessor(EntryId);
-
-const ANY: TakeHash = TakeHash(Digest([0; 32]));
 
 impl Agreement {
     /// Begins the instance, or continues it after a restart.
@@ -174,7 +166,7 @@ impl Agreement {
         let Ok(signed) = self.verifier.signed_promise(signed) else {
             return;
         };
-        let known = |hash: &TakeHash| (*hash == ANY).then(|| AnySuccessor(instance()));
+        let known = |hash: &TakeHash| AnySuccessor::by_hash().remove(hash);
         let Ok(promise) = ValidPromise::new(&self.verifier, signed, known, |_| true) else {
             return;
         };
@@ -212,7 +204,12 @@ impl Agreement {
     }
 
     fn enter(&mut self, ballot: Ballot) {
-        let payload = PromisePayload::of(&instance(), &self.acceptor, ballot, vec![ANY]);
+        let payload = PromisePayload::of(
+            &instance(),
+            &self.acceptor,
+            ballot,
+            vec![AnySuccessor::HASH],
+        );
         self.acceptor.enter(ballot);
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let value = self.own.commit.as_ref().map(|(.., value)| value.clone());
@@ -277,7 +274,7 @@ impl Agreement {
 
     /// Returns the choice that promises leave in the current ballot, or `None` unless they are exactly `P` valid ones.
     fn choice(&self, promises: &[SignedBytes]) -> Option<Choice<AnySuccessor>> {
-        let (id, values) = (instance(), [(ANY, AnySuccessor(instance()))].into());
+        let (id, values) = (instance(), AnySuccessor::by_hash());
         choice_of(
             &self.verifier,
             (&id, self.ballot()),
@@ -326,20 +323,6 @@ impl Agreement {
     }
 }
 
-impl Value for AnySuccessor {
-    fn instance(&self) -> &EntryId {
-        &self.0
-    }
-
-    fn hash(&self) -> TakeHash {
-        ANY
-    }
-
-    fn signer(&self) -> &PublicKey {
-        &SignedBytes::NOBODY
-    }
-}
-
 /// Returns the acceptor that has given this promise and these votes.
 fn restore(verifier: &Verifier, own: &Ballots) -> Result<Acceptor, InvalidMessage> {
     let promise = own
@@ -360,11 +343,4 @@ fn restore(verifier: &Verifier, own: &Ballots) -> Result<Acceptor, InvalidMessag
         voted,
         prepared.transpose()?,
     ))
-}
-
-/// Returns the id that the votes name. They cannot pass for votes about an entry, because they are signed for
-/// [`Configuration::for_agreement`].
-fn instance() -> EntryId {
-    let space = SpaceName::new("cluster").expect("a legal name");
-    key::id(&space, "successor", 0)
 }

@@ -5,10 +5,10 @@
 //! | Operators approve a change. | `change.rs` |
 //! | The replicas stop, and exchange snapshots of their write-ahead logs. | `snapshot.rs`, `snapshots.rs` |
 //! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `initial_state.rs` |
-//! | The replicas agree on one change and one initial state. | `agreement.rs` |
+//! | The replicas agree on one change and one initial state. | `agreement.rs`, `instance.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs` |
 //!
-//! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](super::Replica), which knows
+//! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which knows
 //! nothing about changes: the driver stops it, and starts another one.
 
 mod agreement;
@@ -16,6 +16,7 @@ mod change;
 mod effects;
 mod files;
 mod initial_state;
+mod instance;
 mod merge;
 mod reconfigurer;
 mod snapshot;
