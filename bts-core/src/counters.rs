@@ -1,4 +1,4 @@
-//! The names of the counters in a [`StatusReport`](crate::message::Report) that other packages look up.
+//! The names of the replica's counters in a [`StatusReport`](crate::message::StatusReport). Other packages look up the public ones.
 
 /// Counts decisions that the replica has applied.
 pub const DECIDED: &str = "decided";
@@ -30,8 +30,92 @@ pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
 /// Counts the requests of clients, except those for a report. The server adds this counter and the next two.
 pub const REQUESTS: &str = "requests";
 
-/// The present length of the write-ahead log, which the setting `store_bytes` limits.
+/// The current length of the write-ahead log, which the setting `store_bytes` limits.
 pub const STORE_BYTES: &str = "store_bytes";
 
 /// The resident memory of the process, at most a second ago. Only replicas on Linux report it.
 pub const MEMORY_BYTES: &str = "memory_bytes";
+
+// Instances.
+
+/// Counts ballots that the replica has entered because `f+1` others had.
+pub(crate) const BALLOT_FOLLOWED: &str = "ballot: followed f+1";
+/// Counts signed batches of votes.
+pub(crate) const VOTES_SENT: &str = "votes sent";
+/// Counts instances in which the replica stopped waiting for first votes.
+pub(crate) const VOTES_LATE: &str = "votes late";
+/// Counts proposals of a Take that may have been decided.
+pub(crate) const PROPOSED_FORCED: &str = "proposed forced";
+/// Counts proposals in which the replica could choose the Take.
+pub(crate) const PROPOSED_FREE: &str = "proposed free";
+/// Counts attempts to propose a Take that the replica does not know.
+pub(crate) const PROPOSAL_LACKS_TAKE: &str = "proposal lacks its take";
+/// Counts justified proposals that the acceptor refused.
+pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
+/// Counts proposals of a Take that is not among the choices which this replica finds.
+pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
+/// Counts proposals that got no vote, because they would use the reserve of the disk.
+pub(crate) const FREE_CHOICE_WITHOUT_ROOM: &str = "free choice without room";
+/// Counts promises that the replica could not validate.
+pub(crate) const PROMISE_NOT_VALID: &str = "promise not valid";
+/// Counts promises that exceeded the limit of their sender.
+pub(crate) const PROMISE_OVER_LIMIT: &str = "promise over the limit";
+/// Counts votes that exceeded the limit of their sender.
+pub(crate) const VOTE_OVER_LIMIT: &str = "vote over the limit";
+/// Counts Takes that would have opened too many instances.
+pub(crate) const INSTANCE_OVER_LIMIT: &str = "instance over the limit";
+/// Counts expiries for which the replica tried to vote.
+pub(crate) const EXPIRED: &str = "expired";
+
+// Reads.
+
+/// Counts reads of keys that wait for the end of an instance.
+pub(crate) const GET_DEFERRED: &str = "get deferred";
+/// Counts write-backs that wait for the end of an instance.
+pub(crate) const WRITE_BACK_DEFERRED: &str = "write-back deferred";
+/// Counts write-backs of a content that the replica lacked.
+pub(crate) const WRITE_BACK_STORED: &str = "write-back stored";
+/// Counts new matches that were sent to blocked operations.
+pub(crate) const NEW_MATCHES_SENT: &str = "pushed";
+
+// Catching up, and garbage collection.
+
+/// Counts repetitions of fetches.
+pub(crate) const FETCH_REPEATED: &str = "fetch";
+/// Counts gaps in the streams of peers.
+pub(crate) const STREAM_GAP: &str = "stream gap";
+/// Counts streams that were paused at the limit on fetches.
+pub(crate) const STREAM_PAUSED: &str = "stream paused";
+/// Counts announcements that contradict a kept decision.
+pub(crate) const OTHER_DECISION_APPLIED: &str = "peer applied another decision";
+/// Counts ranges that anti-entropy has compared.
+pub(crate) const RANGES_COMPARED: &str = "ranges compared";
+/// Counts the compared ranges that differed.
+pub(crate) const RANGES_DIFFERED: &str = "ranges that differed";
+/// Counts digests that exceeded a peer's request rate.
+pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
+/// Counts ranges that a peer sent without a matching request.
+pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
+/// Counts entries that a peer lacked, and whose decisions the replica requested.
+pub(crate) const ASKED_WHETHER_REMOVED: &str = "anti-entropy: asked whether removed";
+/// Counts entries that the replica removed without their decisions.
+pub(crate) const SKIPPED: &str = "skipped";
+/// Counts decisions that the replica has forgotten.
+pub(crate) const FORGOTTEN: &str = "forgotten";
+/// Counts requests to peers about decisions that are kept for long.
+pub(crate) const ASKED_TO_FORGET: &str = "asked to forget";
+
+// The disk.
+
+/// Counts restarts from the write-ahead log, so it is at most 1.
+pub(crate) const RESTART: &str = "restart";
+/// Counts reports that the disk has room again.
+pub(crate) const ROOM_ENOUGH: &str = "room: enough";
+/// Counts reports that only the reserve of the disk is left.
+pub(crate) const ROOM_RESERVE: &str = "room: only the reserve";
+/// Counts reports that the disk is full.
+pub(crate) const ROOM_NOTHING: &str = "room: nothing";
+/// Counts messages of peers that were dropped while the disk was full.
+pub(crate) const DROPPED_WITHOUT_ROOM: &str = "dropped, no room";
+/// Counts copies of entries that were refused for lack of room.
+pub(crate) const NO_ROOM_FOR_COPY: &str = "no room for a copy";

@@ -118,7 +118,7 @@ impl Replica {
     pub(super) fn drop_entry(&mut self, id: &EntryId, forgotten: &ForgottenByWeakQuorum) {
         self.readers.announce_removal(&self.ctx, id);
         self.ctx.kernel.skip(forgotten, &mut self.ctx.indexes);
-        self.ctx.count("skipped");
+        self.ctx.count(counters::SKIPPED);
         self.skip_versions(id, u64::MAX);
     }
 

@@ -7,6 +7,7 @@ use super::context::Context;
 use super::id_map::{HashedId, IdMap};
 use super::kernel::WaitsFor;
 use super::timers::Timer;
+use crate::counters;
 use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
@@ -102,7 +103,7 @@ impl Collector {
             sessions.insert(kept.decided.take().taker());
             match self.waits_for(ctx, id.id()) {
                 Some(WaitsFor::Nothing(decision)) => {
-                    ctx.count("forgotten");
+                    ctx.count(counters::FORGOTTEN);
                     self.ask_no_more(id.id());
                     collectable.push(decision);
                 }
@@ -189,7 +190,7 @@ impl Collector {
                     ctx.send_peer(peer, request);
                 }
             }
-            ctx.count("asked to forget");
+            ctx.count(counters::ASKED_TO_FORGET);
             self.ask_at(ctx, id, after.doubled(1).min(ASK_AFTER_MAX));
         }
     }

@@ -4,6 +4,7 @@
 use super::Replica;
 use super::timers::Timer;
 use crate::content::HeldContent;
+use crate::counters;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
 use crate::message::PeerMessage;
 use crate::time::{Span, Time};
@@ -115,7 +116,7 @@ impl Replica {
         else {
             return;
         };
-        ctx.count("expired");
+        ctx.count(counters::EXPIRED);
         instances.add_take(ctx, take.clone(), None);
         ctx.kernel.first_vote(&take);
         instances.advance(ctx, id);

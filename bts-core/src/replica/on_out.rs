@@ -5,6 +5,7 @@ use super::context::{Deferred, Need};
 use super::quota::Quota;
 use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
+use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
@@ -76,7 +77,7 @@ impl Replica {
             if let Err(refused) = self.store_copy(Principal::Client(from), held) {
                 return self.ctx.refuse(from, request, refused);
             }
-            self.ctx.count("write-back stored");
+            self.ctx.count(counters::WRITE_BACK_STORED);
             // Relaying causes work at the peers that no quota limits. So a client that signs many contents must not get all of them
             // relayed. Anti-entropy finds the others.
             if let ContentProof::Entry(entry) = proof
@@ -103,7 +104,7 @@ impl Replica {
         let (id, content) = (id.clone(), wire);
         let current = self.ctx.state().current(&id);
         let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
-        self.ctx.count("write-back deferred");
+        self.ctx.count(counters::WRITE_BACK_DEFERRED);
         self.ctx.wait(&current, Need::Outcome, again);
     }
 
@@ -179,7 +180,7 @@ impl Replica {
                 Principal::Replica(_) => writer,
             };
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Copies(key), bytes) {
-                self.ctx.count("no room for a copy");
+                self.ctx.count(counters::NO_ROOM_FOR_COPY);
                 return Err(refused);
             }
             copied_for = Some(key);

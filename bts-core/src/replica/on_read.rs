@@ -3,6 +3,7 @@
 
 use super::Replica;
 use super::context::{Deferred, Need, Page};
+use crate::counters;
 use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::message::{ClientBody, ReadRequest, ReplyBody};
 
@@ -41,7 +42,7 @@ impl Replica {
         let ctx = &mut self.ctx;
         if ctx.state().is_contested(at_arrival) {
             let again = Deferred::Get(from, request, at_arrival.clone());
-            ctx.count("get deferred");
+            ctx.count(counters::GET_DEFERRED);
             return ctx.wait(at_arrival, Need::Outcome, again);
         }
         let id = ctx.state().current(at_arrival);

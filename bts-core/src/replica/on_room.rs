@@ -3,6 +3,7 @@
 
 use super::Replica;
 use super::context::Room;
+use crate::counters;
 use crate::ids::{ClientRef, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 
@@ -11,9 +12,9 @@ impl Replica {
     pub(super) fn on_room_changed(&mut self, room: Room) {
         let had_enough = self.ctx.room == Room::Enough;
         self.ctx.count(match room {
-            Room::Enough => "room: enough",
-            Room::Reserve(_) => "room: only the reserve",
-            Room::Nothing(_) => "room: nothing",
+            Room::Enough => counters::ROOM_ENOUGH,
+            Room::Reserve(_) => counters::ROOM_RESERVE,
+            Room::Nothing(_) => counters::ROOM_NOTHING,
         });
         self.ctx.room = room;
         if self.ctx.room == Room::Enough && !had_enough {
@@ -50,7 +51,7 @@ impl Replica {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
         let drops = !self.ctx.can_log() && !is_request;
         if drops {
-            self.ctx.count("dropped, no room");
+            self.ctx.count(counters::DROPPED_WITHOUT_ROOM);
         }
         drops
     }

@@ -4,6 +4,7 @@
 
 use super::kernel::{Kernel, Logged, Record, Unreplayable, WalReader};
 use super::{Options, Outputs, Replica};
+use crate::counters;
 use crate::ids::Lsn;
 use crate::time::Time;
 
@@ -35,7 +36,7 @@ impl Replica {
             replica.streams.continue_after(lsn);
             replica.collector.check_soon(&mut replica.ctx, id);
         }
-        replica.ctx.count("restart");
+        replica.ctx.count(counters::RESTART);
         replica.restart_expiry_timers();
         replica.instances.reopen(&mut replica.ctx);
         replica.run_until_idle();

@@ -10,6 +10,7 @@ use super::context::{Context, EXPECT_WITHIN, FetchOutcome};
 use super::kernel::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
+use crate::counters;
 use crate::ids::{EntryId, Lsn, ReplicaId, TakeHash};
 use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchTarget, PeerMessage};
@@ -108,7 +109,7 @@ impl Streams {
     ) {
         let mut next = self.expected_next(from);
         if after >= next.max(1) {
-            ctx.count("stream gap");
+            ctx.count(counters::STREAM_GAP);
             if !ctx.fetches.paused.contains(from) {
                 ctx.send_peer(from, PeerMessage::Resume { next });
             }
@@ -121,7 +122,7 @@ impl Streams {
                 continue;
             }
             if !self.note_applied(ctx, collector, from, &id, hash) {
-                ctx.count("stream paused");
+                ctx.count(counters::STREAM_PAUSED);
                 ctx.fetches.paused.insert(from);
                 break;
             }
@@ -177,7 +178,7 @@ impl Streams {
         let known = ctx.state().decision(id).map(|decided| decided.hash());
         match known {
             Some(known) if known == hash => collector.on_peer_applied(ctx, id, from),
-            Some(_) => ctx.count("peer applied another decision"),
+            Some(_) => ctx.count(counters::OTHER_DECISION_APPLIED),
             None => {}
         }
         known.is_some()

@@ -140,7 +140,7 @@ impl AntiEntropy {
         digest: RangeDigest,
     ) {
         if !self.passes.entry(from).or_default().may_ask(ctx.now) {
-            return ctx.count("anti-entropy: asked too often");
+            return ctx.count(counters::DIGEST_TOO_OFTEN);
         }
         let range = OwnRange::new(ctx.state(), digest.from.as_ref(), digest.to.as_ref());
         let is_same = range.digest() == digest;
@@ -164,9 +164,9 @@ impl AntiEntropy {
             return;
         };
         if !pass.expects(&answer) {
-            return ctx.count("anti-entropy: not what was asked");
+            return ctx.count(counters::RANGE_NOT_ASKED);
         }
-        ctx.count("ranges compared");
+        ctx.count(counters::RANGES_COMPARED);
         let upto = answer.upto;
         let own = ctx.state().live_after(pass.after.as_ref());
         let own = own.map(|(id, _)| id);
@@ -178,7 +178,7 @@ impl AntiEntropy {
             ..Fetching::default()
         };
         if let Some(items) = answer.items {
-            ctx.count("ranges that differed");
+            ctx.count(counters::RANGES_DIFFERED);
             let is_listed = |id: &EntryId| items.binary_search_by(|(of, _)| of.cmp(id)).is_ok();
             let unlisted: Vec<_> = own.into_iter().filter(|id| !is_listed(id)).collect();
             if !unlisted.is_empty() {
@@ -306,7 +306,7 @@ impl AntiEntropy {
                 .arm(Timer::MaybeRemoved(peer), ctx.now + IN_FLIGHT);
         }
         ctx.effects
-            .count("anti-entropy: asked whether removed", ids.len() as u64);
+            .count(counters::ASKED_WHETHER_REMOVED, ids.len() as u64);
         for id in ids {
             ctx.send_peer(peer, PeerMessage::Fetch(FetchTarget::Decision(id)));
         }

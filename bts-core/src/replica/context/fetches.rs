@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Context;
+use crate::counters;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
 use crate::limits::FETCHES_PER_SENDER_MAX;
@@ -194,7 +195,7 @@ impl Context {
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);
         let at = fetch.again_at;
         self.effects.arm(Timer::Fetch(key.clone()), at);
-        self.count("fetch");
+        self.count(counters::FETCH_REPEATED);
         self.send_peers(&self.peers(), &PeerMessage::Fetch(key.clone()));
     }
 }

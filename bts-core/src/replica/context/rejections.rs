@@ -1,5 +1,5 @@
 //! Refused requests, invalid messages and equivocations. The replica reports each of them as an event, and counts them for its
-//! [`StatusReport`](crate::message::Report).
+//! [`StatusReport`](crate::message::StatusReport).
 
 use std::collections::BTreeMap;
 

@@ -118,7 +118,7 @@ impl Instances {
         let new = takes.iter().filter(is_new);
         let bytes: usize = new.map(|take| take.signed().payload.len()).sum();
         if self.promised.of(&replica) + bytes > ctx.options.limits.promised_bytes_per_replica {
-            ctx.count("promise over the limit");
+            ctx.count(counters::PROMISE_OVER_LIMIT);
             return false;
         }
         let sent = |hash: &TakeHash| takes.iter().find(|take| take.hash() == *hash).cloned();
@@ -128,7 +128,7 @@ impl Instances {
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
             Err(fault) => {
-                ctx.count("promise not valid");
+                ctx.count(counters::PROMISE_NOT_VALID);
                 if let PromiseFault::BadCertificate(invalid) = fault {
                     ctx.report_invalid(Principal::Replica(replica), invalid);
                 }
@@ -190,11 +190,11 @@ impl Instances {
         let hash = choice.pick(|take| rank(ctx, take));
         let takes = self.takes_behind(ctx, id, &promises, hash);
         if !takes.contains_key(&hash) {
-            return ctx.count("proposal lacks its take");
+            return ctx.count(counters::PROPOSAL_LACKS_TAKE);
         }
         ctx.count(match choice {
-            Choice::Forced(_) => "proposed forced",
-            Choice::Free(_) => "proposed free",
+            Choice::Forced(_) => counters::PROPOSED_FORCED,
+            Choice::Free(_) => counters::PROPOSED_FREE,
         });
         let signed = promises.iter().map(|promise| promise.signed().clone());
         let proposal = Proposal {

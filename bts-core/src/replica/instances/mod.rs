@@ -19,6 +19,7 @@ use super::usage::Usage;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakePayload};
+use crate::counters;
 use crate::ids::{Ballot, ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
 use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span};
@@ -86,7 +87,7 @@ impl Instances {
         let times_out_at = ctx.now + self.timeout_of(ctx, Ballot::ZERO);
         let limit = ctx.options.limits.open_votes_per_client;
         let Some(pending) = self.open(ctx, &id, opener, limit) else {
-            ctx.count("instance over the limit");
+            ctx.count(counters::INSTANCE_OVER_LIMIT);
             return false;
         };
         if pending.takes.is_empty() {

@@ -92,7 +92,7 @@ impl Pending {
         let next = Ballot(promised.0 + 1);
         let reached = self.nth_highest(size.weak_quorum());
         if let Some(reached) = reached.filter(|reached| *reached > promised) {
-            return Some((reached, "ballot: followed f+1"));
+            return Some((reached, counters::BALLOT_FOLLOWED));
         }
         if self.times_out_at.is_some_and(|ends| ends <= now) {
             return Some((next, counters::BALLOT_AFTER_TIMEOUT));

@@ -9,6 +9,7 @@ use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
 use crate::consensus::proposal::{JustifiedProposal, Unjustified, justify};
 use crate::content::TakePayload;
+use crate::counters;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_PROMISE_MAX;
@@ -73,7 +74,7 @@ impl Instances {
             proposed.and_then(|take| ctx.kernel.votable(take)),
         ) {
             (Ok((_, Choice::Free(_))), _) if exceeds_reserve => {
-                return ctx.count("free choice without room");
+                return ctx.count(counters::FREE_CHOICE_WITHOUT_ROOM);
             }
             (Ok((justified, _)), Some(take)) => {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
@@ -81,7 +82,7 @@ impl Instances {
             (Err(Unjustified::Forged(invalid)), _) => return ctx.report_invalid(by, invalid),
             // The policy can judge a Take only if its entry is held.
             _ if !lacks.is_empty() => {}
-            (Err(Unjustified::OtherValues), _) => return ctx.count("free choice differs"),
+            (Err(Unjustified::OtherValues), _) => return ctx.count(counters::FREE_CHOICE_DIFFERS),
             (Ok(_) | Err(Unjustified::NothingAllowed), _) => {
                 return ctx.report_invalid(by, InvalidMessage::TakeMissing);
             }
@@ -108,7 +109,7 @@ impl Instances {
             self.enter(ctx, id, ballot);
         }
         if !ctx.kernel.prepare_vote(proposal, proposed) {
-            ctx.count("proposal refused");
+            ctx.count(counters::PROPOSAL_REFUSED);
         }
     }
 }

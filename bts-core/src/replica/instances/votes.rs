@@ -47,7 +47,7 @@ impl Instances {
         }
         let votes = std::mem::take(&mut self.unsent.votes);
         let own = ctx.kernel.send_votes(votes);
-        ctx.count("votes sent");
+        ctx.count(counters::VOTES_SENT);
         self.count_votes(ctx, ctx.options.id, own);
         true
     }
@@ -101,7 +101,7 @@ impl Instances {
             }
             let pending = self.open(ctx, &id, opener, VOTED_INSTANCES_PER_REPLICA_MAX);
             let Some(pending) = pending else {
-                ctx.count("vote over the limit");
+                ctx.count(counters::VOTE_OVER_LIMIT);
                 continue;
             };
             let is_in_time = vote.signed().kind == VoteKind::First && !pending.are_votes_late;
@@ -188,7 +188,7 @@ impl Instances {
             // The timeout begins again, to leave time for the commit votes.
             pending.times_out_at = pending.times_out_at.map(|_| times_out_at);
         }
-        ctx.count("votes late");
+        ctx.count(counters::VOTES_LATE);
     }
 
     /// Returns the replicas whose first votes are missing, and may arrive in time.

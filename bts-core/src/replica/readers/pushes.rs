@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::Readers;
 use super::waiters::{WaiterKey, WaiterKind};
 use crate::codec;
+use crate::counters;
 use crate::ids::{ContentHash, EntryId, PublicKey};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
@@ -108,7 +109,7 @@ impl Readers {
         let Some(candidate) = self.describe(ctx, &to.0, named, full).pop() else {
             return 0;
         };
-        ctx.count("pushed");
+        ctx.count(counters::NEW_MATCHES_SENT);
         let bytes = codec::encoded_len(&candidate);
         ctx.kernel
             .send_entries(to, mode, EntryReply::Push(Box::new(candidate)));

@@ -6,7 +6,7 @@ use super::waiters::{Waiter, WaiterKind};
 use super::{AbsenceCheck, Readers};
 use crate::codec;
 use crate::content::{Attributes, NewTuple};
-use crate::counters::READ_DEFERRED;
+use crate::counters;
 use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
 use crate::limits::{CANDIDATES_MAX, PUSHES_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
@@ -55,7 +55,7 @@ impl Readers {
             return match contested.or_else(swap) {
                 Some(id) => {
                     let again = Deferred::Client(from, request, ClientBody::Read(read));
-                    ctx.count(READ_DEFERRED);
+                    ctx.count(counters::READ_DEFERRED);
                     ctx.wait(&id, Need::Outcome, again);
                 }
                 None => self.answer_empty(ctx, from, request, read),
@@ -155,7 +155,7 @@ impl Readers {
         let (space, template, after) = (&asked.space, &asked.template, asked.after);
         let swap = undecided_swap(ctx, &from, (space, template, false), asked.arrived);
         if let Some(id) = swap {
-            ctx.count(READ_DEFERRED);
+            ctx.count(counters::READ_DEFERRED);
             return ctx.wait(&id, Need::Outcome, Deferred::List(from, request, asked));
         }
         let (entries_max, bytes_max) = {
