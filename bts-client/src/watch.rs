@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bts_core::client::{Op, WatchEvent};
-use bts_core::message::TupleChange;
+use bts_core::message::JournalEvent;
 use bts_core::template::Template;
 use tokio::sync::mpsc;
 
@@ -27,7 +27,7 @@ pub struct WatchOptions {
 
 /// An event of a [`Watch`].
 pub(crate) enum Observed {
-    Change(TupleChange),
+    Change(JournalEvent),
     /// The watch may have missed changes.
     Missed,
 }

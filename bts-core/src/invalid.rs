@@ -55,7 +55,7 @@ pub enum Malformed {
     #[error("the signer is not the client that the message names")]
     ForeignSigner,
     /// A signed entry has a version other than 0. Only swaps create further versions.
-    #[error("only a swap can put version {0} of an entry")]
+    #[error("only a swap can create version {0} of an entry")]
     NotTheFirstVersion(u64),
     #[error("invalid tuple: {0}")]
     BadTuple(String),
@@ -69,7 +69,7 @@ pub enum Malformed {
         "a space whose name ends in #keys holds only keys: use the operations on keys, or another space"
     )]
     TupleAmongKeys,
-    #[error("the new tuple is not a value of this key")]
+    #[error("the replacement is not a valid value for this key")]
     NotThisKey,
     #[error("a key cannot have a list of readers: restrict the rights for its space instead")]
     KeyWithReadList,

@@ -61,7 +61,7 @@ pub const REPORTED_BLOCKED_MAX: usize = 128;
 /// Maximum number of template shapes of one client key's blocked operations in a space.
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
 /// Maximum number of entries that a replica reports to a blocked operation before its client repeats the request.
-pub const PUSHES_PER_WAITER_MAX: u32 = 16;
+pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
 /// Maximum number of absence checks of a session. A new one replaces the oldest.
 pub const ABSENCE_CHECKS_PER_SESSION_MAX: usize = 4096;
 /// Maximum number of reservations of a session.
@@ -107,7 +107,7 @@ pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of disconnected sessions of one client key that have not ended. Only sessions that won a kept decision count. At
 /// this number, Takes of new sessions get no first vote.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// Time for which a session counts as present after its last connection has ended, in milliseconds.
+/// Time for which a session counts as live after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;
 /// Maximum number of ended sessions that a replica remembers for one client key. Sessions that won a kept decision do not count. A
 /// new one replaces the oldest.

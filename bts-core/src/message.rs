@@ -29,7 +29,7 @@ pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub use kind::RequestKind;
 pub use report::{Blocked, StatusReport};
-pub use watch::{Cursor, JournalPage, Position, TupleChange, WatchRequest};
+pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ pub struct ClientRequest {
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
     Out { entry: SignedBytes },
-    /// Requests the entries that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `Push` until the
+    /// Requests the entries that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until the
     /// request is cancelled.
     Read(ReadRequest),
     /// Begins round 2 of the proof that nothing matches. The replica replies `EmptySince`.
@@ -84,9 +84,9 @@ pub enum ClientBody {
     EndSession(SignedBytes),
     /// Requests the sessions of the client key. The replica replies `Sessions`.
     Sessions,
-    /// Requests the present version of a key. The replica replies `Current`.
+    /// Requests the current version of a key. The replica replies `Current`.
     Get { id: EntryId },
-    /// Requests the next changes that match a template. The replica replies `Journal`. After the last page, it sends `Changed`
+    /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
     /// when there is more.
     Watch(WatchRequest),
 }
@@ -113,7 +113,7 @@ impl ClientBody {
     }
 
     /// Returns whether a replica may have to store a record to handle this request.
-    pub(crate) fn asks_for_change(&self) -> bool {
+    pub(crate) fn mutates(&self) -> bool {
         match self {
             Self::Out { .. }
             | Self::WriteBack { .. }
@@ -228,7 +228,7 @@ pub enum ReplyBody {
     /// This Take took the entry.
     Won,
     /// An entry that matches a blocked `rd` or `in`.
-    Push(Box<Candidate>),
+    NewMatch(Box<Candidate>),
     /// The entry is gone, and this client's Take did not take it.
     Removed {
         id: EntryId,
@@ -254,15 +254,15 @@ pub enum ReplyBody {
     /// The sessions of the client key.
     Sessions {
         /// Sessions that are connected to this replica, or were within the last minute.
-        present: Vec<Session>,
+        live: Vec<Session>,
         /// Other sessions that have not ended, and for which the replica keeps decisions. The oldest come first.
         gone: Vec<Session>,
     },
-    /// The number and the content of the present version of a key, or `None` if nobody has written the key.
+    /// The number and the content of the current version of a key, or `None` if nobody has written the key.
     Current(Option<(u64, Disclosed<Content>)>),
     Journal(Box<JournalPage>),
-    /// The journal has a new change that matches a watch.
-    Changed,
+    /// The journal has a new event that matches a watch.
+    NewEvents,
 }
 
 impl ReplyBody {
@@ -277,11 +277,11 @@ impl ReplyBody {
             | Self::Found { .. }
             | Self::FetchReply { .. }
             | Self::Page { .. }
-            | Self::Push(_)
+            | Self::NewMatch(_)
             | Self::Removed { .. }
             | Self::Voted
             | Self::Journal(_)
-            | Self::Changed
+            | Self::NewEvents
             | Self::Won => true,
             Self::EmptySince { .. }
             | Self::NotHeld { .. }

@@ -4,13 +4,7 @@ use thiserror::Error;
 
 use crate::limits::REPLICAS_MAX;
 
-/// How many replicas a cluster has and how many of them may be Byzantine.
-///
-/// | name | symbol | value |
-/// |---|---|---|
-/// | [`quorum`](Self::quorum) | q | ceil((n+f+1)/2) |
-/// | [`fast_quorum`](Self::fast_quorum) | F | floor((n+3f)/2)+1 |
-/// | [`promise_quorum`](Self::promise_quorum) | P | n-f |
+/// How many replicas a cluster has and how many of them may be Byzantine. in docs/protocol.md has a table of the sizes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterSize {
     n: usize,
@@ -32,7 +26,7 @@ pub enum ClusterSizeError {
 }
 
 impl ClusterSize {
-    /// Checks the sizes of a cluster of `n` replicas, of which `f` may be Byzantine.
+    /// Checks the sizes of a cluster of `n` replicas, of which `f` may be Byzantine. in docs/protocol.md has a table of the sizes.
     pub fn new(n: usize, f: usize) -> Result<Self, ClusterSizeError> {
         if n == 0 || n > REPLICAS_MAX {
             return Err(ClusterSizeError::OutOfRange { n });

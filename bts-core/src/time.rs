@@ -1,4 +1,4 @@
-//! Time for the state machines. They have no clock: each input brings the present time.
+//! Time for the state machines. They have no clock: each input brings the current time.
 
 use std::fmt;
 use std::ops::Add;

@@ -109,7 +109,7 @@ fn hide_data(reply: &mut ReplyBody) {
             candidates.clear();
         }
         ReplyBody::Current(version) => *version = None,
-        ReplyBody::Journal(page) => page.changes.clear(),
+        ReplyBody::Journal(page) => page.events.clear(),
         _ => {}
     }
 }

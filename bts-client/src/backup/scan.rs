@@ -12,7 +12,7 @@ use bts_core::codec;
 use bts_core::content::NewTuple;
 use bts_core::ids::{EntryId, PublicKey};
 use bts_core::limits::FIELDS_MAX;
-use bts_core::message::{FoundEntry, TupleChange};
+use bts_core::message::{FoundEntry, JournalEvent};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
@@ -65,7 +65,7 @@ pub(super) async fn scan(
         Ok(())
     };
     let mut changed = BTreeMap::new();
-    let note = |change: TupleChange| {
+    let note = |change: JournalEvent| {
         if change.id.version() > 0 && changed.len() < CHANGED_TASKS_MAX {
             changed.extend(tasks::template_of(&change.tuple).map(|it| (change.id.at(0), it)));
         }
@@ -102,7 +102,7 @@ async fn scan_keys(
         }
         Ok(())
     };
-    let note = |change: TupleChange| changed.extend([change.id.at(0)]);
+    let note = |change: JournalEvent| changed.extend([change.id.at(0)]);
     while_watching(space, KEY_FIELDS, note, listing).await?;
     ids.append(&mut changed);
     let ids = without_gaps(ids);
@@ -134,7 +134,7 @@ fn without_gaps(ids: BTreeSet<EntryId>) -> Vec<EntryId> {
 async fn while_watching(
     space: &Entries,
     length: usize,
-    mut note: impl FnMut(TupleChange),
+    mut note: impl FnMut(JournalEvent),
     listing: impl Future<Output = Result<(), BackupError>>,
 ) -> Result<(), BackupError> {
     let timeout = match space.timeout {

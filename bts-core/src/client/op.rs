@@ -7,7 +7,7 @@ use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
 use crate::key;
-use crate::message::{FoundEntry, Refused, StatusReport, TupleChange};
+use crate::message::{FoundEntry, JournalEvent, Refused, StatusReport};
 use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Field;
@@ -223,7 +223,7 @@ impl KeyVersion {
 pub enum WatchEvent {
     /// The first event. The watch reports the changes of all operations that begin from now on.
     Started,
-    Changed(TupleChange),
+    Changed(JournalEvent),
     /// The watch may have left out changes that happened before now.
     Missed,
 }

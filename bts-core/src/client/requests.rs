@@ -183,7 +183,7 @@ impl Requests {
         let is_logged = exchange
             .bodies
             .get(&replica)
-            .is_some_and(|body| body.asks_for_change());
+            .is_some_and(|body| body.mutates());
         let asked = |at| Asked { at, is_logged };
         Some((operation, exchange.sent_at.filter(|_| tells).map(asked)))
     }
@@ -304,7 +304,7 @@ fn repeat_after(every: Span, now: Time) -> Backoff {
 /// Returns whether a reply answers the request. Temporary refusals do not, and a push may arrive before the answer.
 fn is_final(body: &ReplyBody) -> bool {
     match body {
-        ReplyBody::Push(_) | ReplyBody::Changed => false,
+        ReplyBody::NewMatch(_) | ReplyBody::NewEvents => false,
         ReplyBody::Refused(refused) => !refused.is_temporary(),
         _ => true,
     }

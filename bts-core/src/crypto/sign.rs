@@ -36,7 +36,7 @@ pub enum Kind {
     /// The snapshot of a stopped replica.
     Snapshot = 7,
     /// A decision of an earlier configuration. It has no signature. It is a leaf of the Merkle tree whose root is part of the
-    /// present configuration.
+    /// current configuration.
     Inherited = 8,
     /// The approval of a change, by an operator.
     Approval = 9,
@@ -52,7 +52,7 @@ pub struct SigningContext {
 }
 
 impl SigningContext {
-    /// Returns the leaf of a decision of an earlier configuration. It does not cover the present configuration, which contains
+    /// Returns the leaf of a decision of an earlier configuration. It does not cover the current configuration, which contains
     /// the root above this leaf.
     pub fn inherited_leaf(&self, statement: &[u8]) -> Digest {
         self.leaf(Kind::Inherited, &PublicKey([0; 32]), statement)

@@ -1,4 +1,4 @@
-//! The messages of a watch. The client reads each replica's journal of changes, one page after the other.
+//! The messages of a watch. The client reads each replica's journal of events, one page after the other.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,22 +8,22 @@ use crate::limits::PAGE_ENTRIES_MAX;
 use crate::template::Template;
 use crate::tuple::Tuple;
 
-/// A request for the next changes that match a template.
+/// A request for the next events that match a template.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchRequest {
     pub space: SpaceName,
     pub template: Template,
     /// Whether the client also wants to know which tuples were taken.
     pub with_taken: bool,
-    /// Where the last page ended. With `None`, the replica replies with an empty page that ends at the present instant.
+    /// Where the last page ended. With `None`, the replica replies with an empty page that ends at the current instant.
     pub cursor: Option<Cursor>,
 }
 
-/// The position of a change in the journal of one replica. One record can make several changes, such as the two of a swap.
+/// The position of an event in the journal of one replica. One record can cause several events, such as the two of a swap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// The record that made the change.
-    pub changed_at: Lsn,
+    /// The record that caused the event.
+    pub happened_at: Lsn,
     /// The record that wrote the tuple.
     pub written_at: Lsn,
 }
@@ -32,7 +32,7 @@ impl Position {
     /// Returns the position of the tuple that a record writes. It follows all removals of this record.
     pub fn end_of(lsn: Lsn) -> Self {
         Self {
-            changed_at: lsn,
+            happened_at: lsn,
             written_at: lsn,
         }
     }
@@ -41,14 +41,14 @@ impl Position {
 /// How far a watch has read the journal of one replica. Records keep their numbers, so a cursor survives restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor {
-    /// The last change that was read.
+    /// The last event that was read.
     pub after: Position,
     /// The watch ignores tuples that this record or an earlier one removed.
     pub since: Lsn,
 }
 
 impl Cursor {
-    /// Returns the cursor after all changes of this record.
+    /// Returns the cursor after all events of this record.
     pub fn at(lsn: Lsn) -> Self {
         Self {
             after: Position::end_of(lsn),
@@ -72,7 +72,7 @@ pub struct JournalPage {
     /// The cursor of the request.
     pub from: Option<Cursor>,
     #[serde(deserialize_with = "codec::at_most::<PAGE_ENTRIES_MAX, _, _>")]
-    pub changes: Vec<TupleChange>,
+    pub events: Vec<JournalEvent>,
     pub next: Cursor,
     /// Whether the journal has dropped removed tuples that the client had not read yet.
     pub has_gap: bool,
@@ -82,7 +82,7 @@ pub struct JournalPage {
 
 /// A tuple that was written or taken. It has no proof, because the client waits for `f+1` equal reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TupleChange {
+pub struct JournalEvent {
     pub id: EntryId,
     /// The client that wrote the tuple.
     pub author: PublicKey,

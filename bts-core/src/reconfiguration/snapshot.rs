@@ -117,7 +117,7 @@ impl Snapshot {
 
     /// Returns the present contents of version 0. The decisions contain those of later versions.
     pub(super) fn written(&self) -> impl Iterator<Item = HeldContent> {
-        let written = self.state.live_after(None);
+        let written = self.state.present_after(None);
         let written = written.filter(|(id, _)| id.version() == 0);
         let contents = written.flat_map(|(_, contents)| contents);
         contents.map(|held| held.content())

@@ -158,7 +158,7 @@ impl Replica {
             self.run_until_idle();
             self.anti_entropy.on_answered(&mut self.ctx);
         }
-        self.readers.on_pushes(&mut self.ctx);
+        self.readers.send_notifications(&mut self.ctx);
     }
 
     /// Applies new decisions, handles deferred messages, and sends votes, until none is left.
@@ -194,7 +194,10 @@ impl Replica {
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let timer = self.ctx.effects.timers.next();
         let timer = timer.filter(|_| self.ctx.can_log());
-        let others = [self.deferred_for_index.due(), self.readers.pushes().due()];
+        let others = [
+            self.deferred_for_index.due(),
+            self.readers.notifications().due(),
+        ];
         let others = others.into_iter().flatten();
         timer.into_iter().chain(others).min()
     }
@@ -315,7 +318,7 @@ impl Replica {
         self.collector.forget_session(&self.ctx, &client);
     }
 
-    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If a handler arms a timer for the present instant, the timer runs
+    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If a handler arms a timer for the current instant, the timer runs
     /// after the next input.
     pub(super) fn on_timers(&mut self) {
         let mut due = Vec::new();

@@ -47,14 +47,14 @@ impl Replica {
                 .ctx
                 .reply(from, request, ReplyBody::Refused(Refused::Starting));
         }
-        let present = self.readers.present(&from.key, self.ctx.now, lingers);
+        let live = self.readers.live_sessions(&from.key, self.ctx.now, lingers);
         let open = self.ctx.state().unended_sessions_of(from.key);
         let gone = open.map(|open| open.session);
-        let gone = gone.filter(|session| !present.contains(session));
+        let gone = gone.filter(|session| !live.contains(session));
         let gone = gone.take(SESSIONS_PER_CLIENT_MAX).collect();
-        let present = present.into_iter().collect();
+        let live = live.into_iter().collect();
         self.ctx
-            .reply(from, request, ReplyBody::Sessions { present, gone });
+            .reply(from, request, ReplyBody::Sessions { live, gone });
     }
 
     /// Returns a refusal if Takes of this session get no first vote.

@@ -100,7 +100,7 @@ impl Replica {
         if self.ctx.state().holds(id, &hash) && !self.ctx.state().is_contested(id) {
             return self.ctx.reply(from, request, ReplyBody::Ack);
         }
-        // The present version is contested, or it is an earlier one.
+        // The current version is contested, or it is an earlier one.
         let (id, content) = (id.clone(), wire);
         let current = self.ctx.state().current(&id);
         let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });

@@ -31,7 +31,7 @@ impl Replica {
         self.reply_current(from, request, &self.ctx.state().current(id));
     }
 
-    /// Sends the present version of a key. Waits while the version at the request's arrival is contested, because a client may
+    /// Sends the current version of a key. Waits while the version at the request's arrival is contested, because a client may
     /// already know that it has replaced this version. Does not wait for later writes, so writers cannot starve a reader.
     pub(super) fn reply_current(
         &mut self,

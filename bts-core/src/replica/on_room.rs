@@ -1,4 +1,4 @@
-//! A full disk. When nothing can be logged, the replica answers requests that change nothing, and refuses or drops all
+//! A full disk. When nothing can be logged, the replica answers requests that mutate nothing, and refuses or drops all
 //! others. Clients and peers repeat what was dropped, and the other replicas are a quorum without this one.
 
 use super::Replica;
@@ -8,7 +8,7 @@ use crate::ids::{ClientRef, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 
 impl Replica {
-    /// Handles a change of the room on the disk.
+    /// Handles a report about the room on the disk.
     pub(super) fn on_room_changed(&mut self, room: Room) {
         let had_enough = self.ctx.room == Room::Enough;
         self.ctx.count(match room {
@@ -25,7 +25,7 @@ impl Replica {
         }
     }
 
-    /// Refuses a request that changes something if nothing can be logged. Returns whether it did.
+    /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
     pub(super) fn refuse_unlogged(
         &mut self,
         from: ClientRef,
@@ -35,7 +35,7 @@ impl Replica {
         let Room::Nothing(why) = &self.ctx.room else {
             return false;
         };
-        if !body.asks_for_change() {
+        if !body.mutates() {
             return false;
         }
         // A client expects no answer to `Dropped`.

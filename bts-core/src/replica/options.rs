@@ -70,7 +70,7 @@ pub struct Limits {
     pub stored_bytes_per_client: u64,
     /// Maximum number of disconnected sessions of one client key that have not ended, and for which the replica keeps decisions.
     pub disconnected_sessions_per_client: usize,
-    /// How long a session counts as present after its last connection ended.
+    /// How long a session counts as live after its last connection ended.
     pub session_lingers: Span,
     /// Number of contents that are added to a new index in one step.
     pub index_chunk: usize,

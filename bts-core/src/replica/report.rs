@@ -13,7 +13,7 @@ impl Replica {
         let contents = self
             .ctx
             .state()
-            .live_after(None)
+            .present_after(None)
             .flat_map(|(_, contents)| contents);
         contents.map(|held| (held.id(), held.hash()))
     }

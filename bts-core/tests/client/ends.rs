@@ -9,10 +9,10 @@ use bts_core::message::{ClientBody, Refused, ReplyBody};
 use crate::harness::{Harness, Sent};
 use crate::reports::{in_full, named};
 
-fn told(present: &[u64], gone: &[u64]) -> ReplyBody {
+fn told(live: &[u64], gone: &[u64]) -> ReplyBody {
     let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
     ReplyBody::Sessions {
-        present: sessions(present),
+        live: sessions(live),
         gone: sessions(gone),
     }
 }

@@ -21,7 +21,7 @@ fn blocked_rd(harness: &mut Harness) -> RequestId {
 }
 
 fn push(harness: &mut Harness, from: u16, request: RequestId, candidate: Candidate) {
-    harness.reply(from, request, ReplyBody::Push(Box::new(candidate)));
+    harness.reply(from, request, ReplyBody::NewMatch(Box::new(candidate)));
 }
 
 fn cancels(harness: &mut Harness, waiter: RequestId) -> usize {

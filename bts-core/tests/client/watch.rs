@@ -3,7 +3,7 @@
 use bts_core::client::WatchEvent::{self, Changed, Missed, Started};
 use bts_core::client::{Handle, Input, Op, Outcome};
 use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session};
-use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, TupleChange};
+use bts_core::message::{ClientBody, Cursor, JournalEvent, JournalPage, ReplyBody};
 
 use crate::harness::{Harness, any, space, tuple};
 
@@ -42,22 +42,22 @@ impl Fixture {
     }
 
     /// Sends the last page of a replica, and then a notice, so that the client asks for the next page.
-    fn send(&mut self, from: u16, changes: &[TupleChange], has_gap: bool) -> ReplyBody {
+    fn send(&mut self, from: u16, changes: &[JournalEvent], has_gap: bool) -> ReplyBody {
         let next = Cursor::at(Lsn(self.harness.time().as_micros()));
         let page = ReplyBody::Journal(Box::new(JournalPage {
             from: self.cursors[usize::from(from)].replace(next),
-            changes: changes.to_vec(),
+            events: changes.to_vec(),
             next,
             has_gap,
             has_more: false,
         }));
         self.harness.reply(from, self.request, page.clone());
-        self.harness.reply(from, self.request, ReplyBody::Changed);
+        self.harness.reply(from, self.request, ReplyBody::NewEvents);
         self.harness.pass_ms(2);
         page
     }
 
-    fn report(&mut self, from: u16, changes: &[TupleChange]) -> Vec<WatchEvent> {
+    fn report(&mut self, from: u16, changes: &[JournalEvent]) -> Vec<WatchEvent> {
         self.send(from, changes, false);
         self.events()
     }
@@ -84,8 +84,8 @@ impl Fixture {
     }
 }
 
-fn written(number: u64) -> TupleChange {
-    TupleChange {
+fn written(number: u64) -> JournalEvent {
+    JournalEvent {
         author: PublicKey([5; 32]),
         id: EntryId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
@@ -93,8 +93,8 @@ fn written(number: u64) -> TupleChange {
     }
 }
 
-fn taken(number: u64) -> TupleChange {
-    TupleChange {
+fn taken(number: u64) -> JournalEvent {
+    JournalEvent {
         is_taken: true,
         ..written(number)
     }
@@ -103,7 +103,7 @@ fn taken(number: u64) -> TupleChange {
 #[test]
 fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
     let mut fixture = Fixture::started(4);
-    let forged = TupleChange {
+    let forged = JournalEvent {
         tuple: tuple(9),
         ..written(1)
     };

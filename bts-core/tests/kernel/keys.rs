@@ -8,7 +8,7 @@ use bts_core::ids::{EntryId, Lsn, Session, SpaceName, TakeNumber};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
+    ClientBody, Cursor, Disclosed, JournalEvent, JournalPage, Position, ReplyBody, WatchRequest,
 };
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
@@ -29,7 +29,7 @@ const EXPIRING: Attributes = Attributes {
 };
 const CURSOR: Cursor = Cursor {
     after: Position {
-        changed_at: Lsn(300),
+        happened_at: Lsn(300),
         written_at: Lsn(7),
     },
     since: Lsn(5),
@@ -69,7 +69,7 @@ impl Samples {
     pub(crate) fn key_replies(&self) -> Vec<Named<ReplyBody>> {
         let content = self.key_content();
         let current = ReplyBody::Current(Some((1, Disclosed(content.to_wire()))));
-        let change = TupleChange {
+        let change = JournalEvent {
             author: bts_core::ids::PublicKey([5; 32]),
             id: content.id,
             tuple: content.tuple,
@@ -77,7 +77,7 @@ impl Samples {
         };
         let page = JournalPage {
             from: Some(CURSOR),
-            changes: vec![change],
+            events: vec![change],
             next: Cursor::at(Lsn(301)),
             has_gap: true,
             has_more: false,
@@ -86,7 +86,7 @@ impl Samples {
             ("reply.current", current),
             ("reply.current-unwritten", ReplyBody::Current(None)),
             ("reply.journal", ReplyBody::Journal(Box::new(page))),
-            ("reply.changed", ReplyBody::Changed),
+            ("reply.changed", ReplyBody::NewEvents),
         ]
     }
 

@@ -335,7 +335,10 @@ impl Samples {
             ("reply.found", found),
             ("reply.empty", empty),
             ("reply.empty-since", empty_since),
-            ("reply.push", ReplyBody::Push(Box::new(self.candidate()))),
+            (
+                "reply.push",
+                ReplyBody::NewMatch(Box::new(self.candidate())),
+            ),
             ("reply.page", page),
         ]
     }

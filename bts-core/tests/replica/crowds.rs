@@ -5,7 +5,7 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::content::Attributes;
 use bts_core::ids::{ClientRef, PublicKey, Session, SpaceName};
 use bts_core::limits::{
-    CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, PUSHES_PER_WAITER_MAX,
+    CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX,
     WAITING_SHAPES_PER_CLIENT_MAX,
 };
 use bts_core::message::{Candidate, ClientBody, PeerMessage, ReadMode, Refused, ReplyBody, Since};
@@ -57,7 +57,7 @@ fn shaped(number: usize) -> Template {
 
 pub(crate) fn pushes(world: &World, client: ClientRef) -> usize {
     let push = |(_, to, _, body): &&(u16, ClientRef, _, ReplyBody)| {
-        *to == client && matches!(body, ReplyBody::Push(_))
+        *to == client && matches!(body, ReplyBody::NewMatch(_))
     };
     world.replies.iter().filter(push).count()
 }
@@ -141,7 +141,7 @@ fn crowds_h2_pushes_per_request_are_limited() {
         world.out(&writer, seq, task(seq), &[0]);
     }
     world.pass(Span::from_millis(100));
-    let told = PUSHES_PER_WAITER_MAX as usize;
+    let told = NOTIFICATIONS_PER_WAITER_MAX as usize;
     assert_eq!(pushes(&world, mute.at), told);
     world.send_as(&mute, 0, request, read(any("task"), ReadMode::Rd));
     world.out(&writer, 100, task(100), &[0]);
@@ -283,7 +283,7 @@ fn crowds_h3_shapes_are_limited_for_renewed_reads_too() {
             .collect()
     };
     let mut requests = register(&mut world, 0..limit);
-    for seq in 0..u64::from(PUSHES_PER_WAITER_MAX) {
+    for seq in 0..u64::from(NOTIFICATIONS_PER_WAITER_MAX) {
         world.out(&writer, seq, Tuple(vec![Field::Bool(true); 12]), &[0]);
     }
     world.pass(Span::from_millis(100));
@@ -393,7 +393,7 @@ fn crowds_h5_later_content_reaches_every_waiter() {
         world.pass(RESERVATION.times(4));
         for wait in waits {
             let mut replies = world.replies.iter();
-            let is_told = replies.any(|r| r.2 == wait && matches!(r.3, ReplyBody::Push(_)));
+            let is_told = replies.any(|r| r.2 == wait && matches!(r.3, ReplyBody::NewMatch(_)));
             assert!(is_told, "{kinds:?}");
         }
     }

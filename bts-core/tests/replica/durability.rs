@@ -95,7 +95,7 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
         world.send(&client, 0, ClientBody::Out { entry });
         let pushed = |world: &World| {
             let answer = world.answer(0, &client, waiter);
-            matches!(answer, Some(ReplyBody::Push(_)))
+            matches!(answer, Some(ReplyBody::NewMatch(_)))
         };
         assert_eq!(pushed(&world), !waits, "{mode:?} before the sync");
         world.sync(0);
@@ -124,7 +124,7 @@ fn durability_b4_push_does_not_overtake_an_earlier_answer() {
         let told = world.replies.iter().filter(|(_, _, to, _)| *to == waiter);
         let told: Vec<_> = told.map(|(_, _, _, body)| body).collect();
         assert!(
-            matches!(told[..], [ReplyBody::Found { .. }, ReplyBody::Push(_)]),
+            matches!(told[..], [ReplyBody::Found { .. }, ReplyBody::NewMatch(_)]),
             "{mode:?}: {told:?}"
         );
     }

@@ -249,8 +249,8 @@ fn ends_f4_new_sessions_must_end_old_ones() {
     ));
 }
 
-/// a replica lists the sessions of a key only after it has watched for a while. It reports a session as present if it is
-/// connected or was a moment ago, and as gone if it won something but is not present.
+/// a replica lists the sessions of a key only after it has watched for a while. It reports a session as live if it is
+/// connected or was a moment ago, and as gone if it won something but is not live.
 #[test]
 fn ends_r69_sessions_are_listed_after_a_delay() {
     let mut world = limited(2);
@@ -262,10 +262,10 @@ fn ends_r69_sessions_are_listed_after_a_delay() {
     let starting = Some(ReplyBody::Refused(Refused::Starting));
     assert_eq!(ask(&mut world, &two, 0), starting);
     world.pass(LINGERS);
-    let told = |present: &[u64], gone: &[u64]| {
+    let told = |live: &[u64], gone: &[u64]| {
         let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
-        let (present, gone) = (sessions(present), sessions(gone));
-        Some(ReplyBody::Sessions { present, gone })
+        let (live, gone) = (sessions(live), sessions(gone));
+        Some(ReplyBody::Sessions { live, gone })
     };
     assert_eq!(ask(&mut world, &two, 0), told(&[1, 2], &[]));
     leave(&mut world, &one);

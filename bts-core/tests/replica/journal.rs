@@ -66,8 +66,8 @@ impl Fixture {
         let (mut changes, mut gaps) = (Vec::new(), 0);
         loop {
             let page = self.page(Some(cursor));
-            assert!(page.changes.len() <= 1);
-            for change in page.changes {
+            assert!(page.events.len() <= 1);
+            for change in page.events {
                 let number = (0..10).find(|n| task(*n) == change.tuple).expect("a task") as i64;
                 changes.push(if change.is_taken { -number } else { number });
             }
@@ -170,7 +170,7 @@ fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
     let mut fixture = Fixture::new(10);
     let notices = |fixture: &Fixture| {
         let replies = fixture.world.replies.iter();
-        replies.filter(|it| it.3 == ReplyBody::Changed).count()
+        replies.filter(|it| it.3 == ReplyBody::NewEvents).count()
     };
     let wait = |fixture: &mut Fixture| {
         let body = watch(Some(fixture.end()));

@@ -49,7 +49,7 @@ fn since(world: &mut World, client: &Client, at: u16, check: AbsenceCheckId) -> 
 
 fn pushes(world: &World, client: &Client) -> usize {
     let push = |(_, to, _, body): &&(u16, _, _, ReplyBody)| {
-        *to == client.at && matches!(body, ReplyBody::Push(_))
+        *to == client.at && matches!(body, ReplyBody::NewMatch(_))
     };
     world.replies.iter().filter(push).count()
 }

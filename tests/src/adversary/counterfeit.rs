@@ -25,7 +25,7 @@ pub(super) fn spread_invented(context: &mut LiarContext, input: &Input) -> Vec<O
         },
         ClientBody::Read(_) => {
             let pushed = invented_candidate(context).map(|candidate| {
-                let body = ReplyBody::Push(Box::new(candidate));
+                let body = ReplyBody::NewMatch(Box::new(candidate));
                 answer(*client, request, body)
             });
             pushed.into_iter().collect()

@@ -94,7 +94,7 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
             // Claims that connected sessions are gone.
-            ReplyBody::Sessions { present, gone } => gone.append(present),
+            ReplyBody::Sessions { live, gone } => gone.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }

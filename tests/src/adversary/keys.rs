@@ -125,7 +125,7 @@ pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
 
 /// Withholds, reorders, invents or repeats changes, or claims a gap.
 pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
-    let changes = &mut page.changes;
+    let changes = &mut page.events;
     match context.rng.below(8) {
         0 => changes.clear(),
         1 => changes.retain(|it| it.is_taken),

@@ -110,7 +110,7 @@ impl<'a> RandomMessages<'a> {
             },
             5 => ReplyBody::Voted,
             6 => ReplyBody::Won,
-            7 => ReplyBody::Push(Box::new(self.candidate()?)),
+            7 => ReplyBody::NewMatch(Box::new(self.candidate()?)),
             8 => ReplyBody::Removed { id },
             9 => ReplyBody::FetchReply {
                 content: Disclosed(self.content(&id)?.1),
@@ -129,7 +129,7 @@ impl<'a> RandomMessages<'a> {
                 let from = self.rng.once_in(2).then(|| self.cursor());
                 self.journal(from)
             }
-            _ => ReplyBody::Changed,
+            _ => ReplyBody::NewEvents,
         })
     }
 

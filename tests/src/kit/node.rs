@@ -103,7 +103,7 @@ fn kind_of_reply(body: &ReplyBody) -> &'static str {
         ReplyBody::EmptySince { .. } => "empty since",
         ReplyBody::Voted => "voted",
         ReplyBody::Won => "won",
-        ReplyBody::Push(_) => "push",
+        ReplyBody::NewMatch(_) => "push",
         ReplyBody::Removed { .. } => "removed",
         ReplyBody::FetchReply { .. } => "given",
         ReplyBody::NotHeld { .. } => "not held",
@@ -113,7 +113,7 @@ fn kind_of_reply(body: &ReplyBody) -> &'static str {
         ReplyBody::Report(_) => "report",
         ReplyBody::Current(_) => "current",
         ReplyBody::Journal(_) => "journal",
-        ReplyBody::Changed => "changed",
+        ReplyBody::NewEvents => "changed",
     }
 }
 

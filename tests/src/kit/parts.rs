@@ -95,7 +95,9 @@ impl HasParts for ReplyBody {
                 let contents = candidates.iter_mut().flat_map(|it| &mut it.full);
                 contents.for_each(|it| it.0.visit_mut(see));
             }
-            Self::Push(candidate) => candidate.full.iter_mut().for_each(|it| it.0.visit_mut(see)),
+            Self::NewMatch(candidate) => {
+                candidate.full.iter_mut().for_each(|it| it.0.visit_mut(see))
+            }
             Self::FetchReply { content, .. } | Self::Current(Some((_, content))) => {
                 content.0.visit_mut(see)
             }
@@ -105,7 +107,7 @@ impl HasParts for ReplyBody {
             | Self::Won
             | Self::Current(None)
             | Self::Journal(_)
-            | Self::Changed
+            | Self::NewEvents
             | Self::Removed { .. }
             | Self::NotHeld { .. }
             | Self::Refused(_)

@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Policy;
 use bts_core::content::{Attributes, EntryPayload, TakePayload};
 use bts_core::ids::{EntryId, PublicKey, SpaceName};
-use bts_core::message::{ReplyBody, TupleChange};
+use bts_core::message::{JournalEvent, ReplyBody};
 use bts_core::tuple::Tuple;
 
 use crate::check::history::{Call, Operation, TupleVersion, short};
@@ -110,7 +110,7 @@ impl Secrets {
         if let Message::Reply(reply) = message
             && let ReplyBody::Journal(page) = &reply.body
         {
-            for TupleChange { id, tuple, .. } in &page.changes {
+            for JournalEvent { id, tuple, .. } in &page.events {
                 let may = |attributes: &Option<Attributes>| {
                     self.policy
                         .may_read(client, id.space(), attributes.as_ref())

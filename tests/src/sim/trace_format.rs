@@ -56,14 +56,14 @@ fn reply_body(body: &ReplyBody) -> String {
             check,
             since,
         } => format!("empty-since {check} nonce {nonce} {since:?}"),
-        ReplyBody::Push(pushed) => format!("push {}", candidate(pushed)),
+        ReplyBody::NewMatch(pushed) => format!("push {}", candidate(pushed)),
         ReplyBody::Removed { id } => format!("removed {id}"),
         ReplyBody::FetchReply { id, .. } => format!("given content of {id}"),
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
-        ReplyBody::Sessions { present, gone } => {
-            format!("sessions: present {}, gone {}", list(present), list(gone))
+        ReplyBody::Sessions { live, gone } => {
+            format!("sessions: live {}, gone {}", list(live), list(gone))
         }
         other => format!("{other:?}"),
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bts_core::client::{Handle, Op, WatchEvent};
 use bts_core::configuration::Configuration;
 use bts_core::ids::{EntryId, PublicKey, ReplicaId, SpaceName};
-use bts_core::message::{JournalPage, TupleChange};
+use bts_core::message::{JournalEvent, JournalPage};
 use bts_core::template::Template;
 
 use super::contents::{Contents, Stored};
@@ -17,7 +17,7 @@ const REPORTS_WITHIN_US: u64 = 1_900_000;
 #[derive(Debug)]
 pub struct WatchCheck {
     pub handle: Handle,
-    pub delivered: Vec<TupleChange>,
+    pub delivered: Vec<JournalEvent>,
     pub started_us: Option<u64>,
     /// When the watch last said `Missed`.
     pub missed_us: Option<u64>,
@@ -34,7 +34,7 @@ pub struct WatchCheck {
     /// The correct replicas that have reported a gap, or answered after the start.
     gaps: BTreeSet<ReplicaId>,
     /// The changes that correct replicas have reported.
-    reported: Vec<TupleChange>,
+    reported: Vec<JournalEvent>,
     /// Whether the watch owes the warning about a change of the configuration.
     is_interrupted: bool,
     /// When the watch last resumed after a change, and how many changes it had delivered by then.
@@ -92,7 +92,7 @@ impl WatchCheck {
         if is_late || page.has_gap {
             self.gaps.insert(from);
         }
-        self.reported.extend_from_slice(&page.changes);
+        self.reported.extend_from_slice(&page.events);
     }
 
     /// Checks an event. `faulty` is the number of faulty replicas. Returns the coverage mark of the event.
@@ -148,7 +148,7 @@ impl WatchCheck {
         &self,
         contents: &Contents,
         is_acknowledged: impl Fn(&EntryId) -> bool,
-    ) -> Vec<(u64, TupleChange)> {
+    ) -> Vec<(u64, JournalEvent)> {
         let is_new = |at_us: u64| self.started_us.is_some_and(|started_us| at_us > started_us);
         let mut due = Vec::new();
         for (hash, stored) in contents.stored.iter().filter(|(_, it)| self.sees(it)) {
@@ -157,7 +157,7 @@ impl WatchCheck {
                 .get(&stored.id)
                 .filter(|(of, _)| of == hash);
             let removed_us = removed.map(|(_, at_us)| *at_us);
-            let change = |is_taken| TupleChange {
+            let change = |is_taken| JournalEvent {
                 id: stored.id.clone(),
                 author: stored.author,
                 tuple: stored.new.tuple.clone(),
@@ -176,12 +176,16 @@ impl WatchCheck {
     }
 
     /// Returns whether the watch has delivered a change, or has warned after the change happened.
-    pub(super) fn covers(&self, (at_us, change): &(u64, TupleChange)) -> bool {
+    pub(super) fn covers(&self, (at_us, change): &(u64, JournalEvent)) -> bool {
         self.missed_us >= Some(*at_us) || self.delivered.contains(change)
     }
 
     /// Checks that the watch may deliver a change. Returns when the tuple was first stored.
-    fn check_change(&self, change: &TupleChange, contents: &Contents) -> Result<u64, &'static str> {
+    fn check_change(
+        &self,
+        change: &JournalEvent,
+        contents: &Contents,
+    ) -> Result<u64, &'static str> {
         // A faulty writer can sign several contents with the same tuple.
         let is_equal = |it: &&Stored| {
             (&it.id, it.author) == (&change.id, change.author)

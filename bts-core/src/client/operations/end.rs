@@ -28,7 +28,7 @@ pub(in crate::client) struct EndSessions {
 /// The sessions of this client key that one replica reports.
 #[derive(Debug)]
 struct SessionReport {
-    present: BTreeSet<Session>,
+    live: BTreeSet<Session>,
     gone: BTreeSet<Session>,
 }
 
@@ -67,10 +67,10 @@ impl EndSessions {
             ReplyBody::Ack => {
                 self.sent.get_mut(&reply.request)?.insert(from);
             }
-            ReplyBody::Sessions { present, gone } => {
-                let present = present.into_iter().collect();
+            ReplyBody::Sessions { live, gone } => {
+                let live = live.into_iter().collect();
                 let gone = gone.into_iter().collect();
-                self.reports.insert(from, SessionReport { present, gone });
+                self.reports.insert(from, SessionReport { live, gone });
                 self.end_crashed(step);
             }
             // The replica does not know yet which sessions are connected. A client that closes does not wait for that.
@@ -105,7 +105,7 @@ impl EndSessions {
         let reports = self.reports.values();
         let has_crashed = |session: &Session| {
             let keeping = reports.clone().filter(|r| r.gone.contains(session));
-            let unseen = reports.clone().filter(|r| !r.present.contains(session));
+            let unseen = reports.clone().filter(|r| !r.live.contains(session));
             keeping.count() >= size.weak_quorum() && unseen.count() >= size.quorum()
         };
         let gone: BTreeSet<_> = reports.clone().flat_map(|r| &r.gone).copied().collect();

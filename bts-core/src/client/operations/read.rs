@@ -185,7 +185,7 @@ impl Reading {
             ReplyBody::Found { candidates, check } if is_round_1 => {
                 self.on_found(step, from, candidates, check);
             }
-            ReplyBody::Push(candidate) if is_round_1 => self.on_push(step, from, *candidate),
+            ReplyBody::NewMatch(candidate) if is_round_1 => self.on_push(step, from, *candidate),
             ReplyBody::Refused(refused) if is_round_1 => {
                 let fact = self.refusals.count(from, refused, step.size());
                 self.refused = self.refused.take().or(fact);

@@ -91,7 +91,7 @@ impl Watch {
         match body {
             ReplyBody::Journal(page) if page.from.is_none() => self.on_start(step, from, page.next),
             ReplyBody::Journal(page) => self.on_page(step, from, *page),
-            ReplyBody::Changed => self.journals.get_mut(&from)?.has_more = true,
+            ReplyBody::NewEvents => self.journals.get_mut(&from)?.has_more = true,
             ReplyBody::Refused(refused) => {
                 let refused = self.refusals.count(from, refused, step.size())?;
                 self.close(step);
@@ -182,7 +182,7 @@ impl Watch {
         if page.has_gap {
             self.tally.on_gap(from);
         }
-        for change in page.changes {
+        for change in page.events {
             self.tally.on_change(from, change, step.now);
         }
     }

@@ -7,7 +7,7 @@ use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ReplicaId, ReplicaSet};
 use crate::limits::WATCH_CHANGES_MAX;
-use crate::message::TupleChange;
+use crate::message::JournalEvent;
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
 
@@ -30,7 +30,7 @@ pub(super) struct WatchTally {
     delivered: Recent<ReplicaSet>,
     /// Confirmed removals that wait until the write of their tuple is confirmed. A faulty replica could otherwise reverse the two
     /// events.
-    delayed_removals: Recent<TupleChange>,
+    delayed_removals: Recent<JournalEvent>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
     /// The last `Missed` event covers all changes that were reported before this time.
@@ -54,7 +54,7 @@ impl WatchTally {
     }
 
     /// Counts the report of a change.
-    pub(super) fn on_change(&mut self, from: ReplicaId, change: TupleChange, now: Time) {
+    pub(super) fn on_change(&mut self, from: ReplicaId, change: JournalEvent, now: Time) {
         let written = (&change.id, change.author, &change.tuple);
         let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
         let id = (hasher.finish(), change.is_taken);
@@ -118,7 +118,7 @@ impl WatchTally {
             .is_some_and(|it| it.order.len() > WATCH_CHANGES_MAX / 2)
     }
 
-    fn deliver(&mut self, (hash, is_taken): ChangeId, change: TupleChange, now: Time) {
+    fn deliver(&mut self, (hash, is_taken): ChangeId, change: JournalEvent, now: Time) {
         let due = match is_taken && !self.reporters(&(hash, false)).is_empty() {
             true => {
                 self.delayed_removals.insert((hash, true), change, now);
@@ -205,7 +205,7 @@ mod tests {
     fn r87_further_reports_do_not_change_the_order_of_eviction() {
         let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
-        let change = TupleChange {
+        let change = JournalEvent {
             author: crate::ids::PublicKey([1; 32]),
             id,
             tuple: key::tuple("k", None),

@@ -168,7 +168,7 @@ impl AntiEntropy {
         }
         ctx.count(counters::RANGES_COMPARED);
         let upto = answer.upto;
-        let own = ctx.state().live_after(pass.after.as_ref());
+        let own = ctx.state().present_after(pass.after.as_ref());
         let own = own.map(|(id, _)| id);
         let own = own.take_while(|id| upto.as_ref().is_none_or(|upto| id <= upto));
         let own: Vec<_> = own.collect();
@@ -299,7 +299,7 @@ impl AntiEntropy {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;
         };
-        let ids = pass.maybe_removed.next(|id| ctx.state().is_live(id));
+        let ids = pass.maybe_removed.next(|id| ctx.state().is_present(id));
         pass.note_caught_up();
         if !pass.maybe_removed.is_empty() {
             ctx.effects

@@ -26,7 +26,7 @@ impl OwnRange {
             to: to.cloned(),
             items: Vec::new(),
         };
-        let entries = state.live_after(from);
+        let entries = state.present_after(from);
         for (id, contents) in entries.take_while(|(id, _)| to.is_none_or(|to| id <= to)) {
             let mut hashes: Vec<_> = contents.iter().map(|held| held.hash()).collect();
             hashes.sort_unstable();

@@ -32,7 +32,7 @@ pub(crate) enum EntryReply {
     /// The entries that matched when the request arrived.
     Found(Vec<Candidate>),
     /// An entry that arrived later.
-    Push(Box<Candidate>),
+    NewMatch(Box<Candidate>),
 }
 
 /// A vote whose record is durable.
@@ -131,7 +131,7 @@ impl Kernel {
     }
 
     /// Replies to a read with entries. For an operation that takes an entry, the replies are only hints, so they do not wait for
-    /// the disk. This must hold for both `Push` and `Found`: the client would drop a new match if an older `Found`
+    /// the disk. This must hold for both `NewMatch` and `Found`: the client would drop a new match if an older `Found`
     /// arrived after it.
     pub(crate) fn send_entries(
         &mut self,
@@ -144,7 +144,7 @@ impl Kernel {
                 candidates,
                 check: None,
             },
-            EntryReply::Push(candidate) => ReplyBody::Push(candidate),
+            EntryReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
         };
         let reply = Outgoing::Client(to, Reply { request, body });
         match mode.is_take() {

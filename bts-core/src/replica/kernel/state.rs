@@ -285,12 +285,12 @@ impl DurableState {
         id.at(self.present.version_of(id).unwrap_or(0))
     }
 
-    pub(crate) fn is_live(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_present(&self, id: &EntryId) -> bool {
         self.present.has(id)
     }
 
     /// Returns the present entries after this one, in order, with their contents.
-    pub(crate) fn live_after(
+    pub(crate) fn present_after(
         &self,
         after: Option<&EntryId>,
     ) -> impl Iterator<Item = (EntryId, Vec<&PresentContent>)> {

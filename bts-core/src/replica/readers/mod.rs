@@ -1,8 +1,8 @@
 //! Blocked operations, absence checks and reservations of connected clients. They end with the connection, except for
 //! reservations that other clients wait for. The memory of blocked operations and absence checks is charged to the client's key.
 
+mod notifications;
 mod offers;
-mod pushes;
 mod reads;
 mod waiters;
 mod watches;
@@ -21,8 +21,8 @@ use crate::message::Blocked;
 use crate::template::Template;
 use crate::time::{Estimate, Span, Time};
 
+use notifications::Notifications;
 use offers::Offers;
-use pushes::Pushes;
 use waiters::{Waiter, WaiterKey, Waiters};
 
 /// A template that matched nothing at a known instant. The client asks later whether anything has matched since.
@@ -70,7 +70,7 @@ pub(super) struct Readers {
     /// Recently disconnected sessions, by client key.
     left: BTreeMap<PublicKey, BTreeMap<Session, Time>>,
     waiters: Waiters,
-    pushes: Pushes,
+    notifications: Notifications,
     /// Bytes that blocked operations and absence checks use, by client key.
     memory: Usage<PublicKey>,
     reservations: IdMap<Reservation>,
@@ -100,7 +100,7 @@ impl Readers {
         }
     }
 
-    /// Disconnects a session. It still counts as present for the time `lingers`.
+    /// Disconnects a session. It still counts as live for the time `lingers`.
     pub(super) fn leave(&mut self, client: ClientRef, now: Time, lingers: Span) {
         self.disconnect(client, now);
         let left = self.left.entry(client.key).or_default();
@@ -114,7 +114,12 @@ impl Readers {
     }
 
     /// Returns the sessions of this client key that are connected, or were within the time `lingers`.
-    pub(super) fn present(&self, key: &PublicKey, now: Time, lingers: Span) -> BTreeSet<Session> {
+    pub(super) fn live_sessions(
+        &self,
+        key: &PublicKey,
+        now: Time,
+        lingers: Span,
+    ) -> BTreeSet<Session> {
         let of = |session| ClientRef { key: *key, session };
         let all = of(Session(0))..=of(Session(u64::MAX));
         let connected = self.sessions.range(all);
@@ -130,7 +135,7 @@ impl Readers {
         };
         let mut waiters = 0;
         for (key, waiter) in self.waiters.remove_session(client) {
-            self.pushes.forget(&key);
+            self.notifications.forget(&key);
             waiters += waiter.bytes();
         }
         let checks: usize = state.checks.iter().map(|(_, check)| check.bytes()).sum();
@@ -158,9 +163,9 @@ impl Readers {
         self.waiters.list(only, is_shown)
     }
 
-    /// Returns the pending pushes to blocked operations.
-    pub(super) fn pushes(&self) -> &Pushes {
-        &self.pushes
+    /// Returns the pending notifications to blocked operations.
+    pub(super) fn notifications(&self) -> &Notifications {
+        &self.notifications
     }
 
     /// Counts one entry that a blocked operation is told of.
@@ -179,7 +184,7 @@ impl Readers {
 
     pub(super) fn cancel(&mut self, key: WaiterKey) {
         if let Some(waiter) = self.waiters.remove(&key) {
-            self.pushes.forget(&key);
+            self.notifications.forget(&key);
             self.memory.release(&key.0.key, waiter.bytes());
         }
     }

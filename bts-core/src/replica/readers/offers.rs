@@ -1,4 +1,4 @@
-//! Offers of entries to blocked operations. The replica pushes a new entry to all blocked `rd`s that match. Blocked `in`s
+//! Offers of entries to blocked operations. The replica sends a new entry to all blocked `rd`s that match. Blocked `in`s
 //! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4 and more
 //! others. Client keys that ignored an offer come last until they take an entry that they did not write.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Readers;
-use super::pushes::Match;
+use super::notifications::Match;
 use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
@@ -61,7 +61,7 @@ impl Readers {
         let named = Arc::new((content.id.clone(), content.hash));
         for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
             self.spend_credit(&waiter);
-            self.pushes.add(waiter, Arc::clone(&named));
+            self.notifications.add(waiter, Arc::clone(&named));
         }
     }
 
@@ -144,7 +144,7 @@ impl Readers {
                 offers.first.get_or_insert((turn.1.0, ctx.now));
             }
             offers.made.insert(key, (made + 1, turn));
-            self.pushes.add(turn.1, named);
+            self.notifications.add(turn.1, named);
             if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, Some(turn)) {
                 order.insert((is_unresponsive, made + 1, start, key), next);
             }

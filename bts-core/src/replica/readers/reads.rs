@@ -9,7 +9,7 @@ use crate::content::{Attributes, NewTuple};
 use crate::counters;
 use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
-use crate::limits::{CANDIDATES_MAX, PUSHES_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
+use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
 use crate::replica::context::{Context, Deferred, Need, Page};
 use crate::replica::index::Viewer;
@@ -69,7 +69,7 @@ impl Readers {
                 template: read.template,
                 kind: WaiterKind::of(mode),
                 full,
-                credit: PUSHES_PER_WAITER_MAX,
+                credit: NOTIFICATIONS_PER_WAITER_MAX,
             };
             self.wait((from, request), waiter);
         }

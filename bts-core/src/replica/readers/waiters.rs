@@ -47,7 +47,7 @@ pub(super) struct Waiter {
     pub(super) kind: WaiterKind,
     /// Whether this replica sends it whole contents; the others send hashes.
     pub(super) full: bool,
-    /// Number of entries that the replica may still push to it.
+    /// Number of entries that the replica may still send to it.
     pub(super) credit: u32,
 }
 

@@ -5,7 +5,7 @@ use super::Readers;
 use super::waiters::{Waiter, WaiterKind};
 use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
-use crate::message::{Cursor, JournalPage, ReplyBody, TupleChange, WatchRequest};
+use crate::message::{Cursor, JournalEvent, JournalPage, ReplyBody, WatchRequest};
 use crate::replica::context::Context;
 
 impl Readers {
@@ -27,7 +27,7 @@ impl Readers {
             // A watch starts without waiting for pending instances, because a malicious client can keep one undecided.
             None => JournalPage {
                 from: None,
-                changes: Vec::new(),
+                events: Vec::new(),
                 next: Cursor::at(ctx.kernel.last_lsn()),
                 has_gap: false,
                 has_more: true,
@@ -61,7 +61,7 @@ impl Readers {
     }
 }
 
-/// Returns the page that follows a cursor. The limits of a page also count the changes that do not match, so a page may be empty.
+/// Returns the page that follows a cursor. The limits of a page also count the events that do not match, so a page may be empty.
 fn read_journal(
     ctx: &Context,
     client: &ClientRef,
@@ -73,7 +73,7 @@ fn read_journal(
     let since = gap.unwrap_or(cursor.since);
     let mut page = JournalPage {
         from: Some(cursor),
-        changes: Vec::new(),
+        events: Vec::new(),
         next: Cursor { since, ..cursor },
         has_gap: gap.is_some(),
         has_more: true,
@@ -98,7 +98,7 @@ fn read_journal(
         if watch.template.matches(&tuple)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
-            page.changes.push(TupleChange {
+            page.events.push(JournalEvent {
                 id: item.held.id(),
                 author: item.held.author(),
                 tuple,

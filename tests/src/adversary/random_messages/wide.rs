@@ -10,7 +10,7 @@ use bts_core::ids::{
 };
 use bts_core::key;
 use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, Position, ReplyBody, TupleChange, WatchRequest,
+    ClientBody, Cursor, Disclosed, JournalEvent, JournalPage, Position, ReplyBody, WatchRequest,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -253,8 +253,8 @@ impl RandomMessages<'_> {
 
     pub(super) fn sessions(&mut self) -> ReplyBody {
         let mut some = || self.one_or_several(|random| Some(Session(random.number(4))));
-        let (present, gone) = (some(), some());
-        ReplyBody::Sessions { present, gone }
+        let (live, gone) = (some(), some());
+        ReplyBody::Sessions { live, gone }
     }
 
     pub(super) fn page(&mut self) -> ReplyBody {
@@ -288,9 +288,9 @@ impl RandomMessages<'_> {
 
     /// Returns a page that answers a request with the cursor `from`.
     pub(super) fn journal(&mut self, from: Option<Cursor>) -> ReplyBody {
-        let changes = self.one_or_several(|random| {
+        let events = self.one_or_several(|random| {
             let id = random.id()?;
-            Some(TupleChange {
+            Some(JournalEvent {
                 author: *id.origin(),
                 id,
                 tuple: random.tuple(),
@@ -299,7 +299,7 @@ impl RandomMessages<'_> {
         });
         ReplyBody::Journal(Box::new(JournalPage {
             from,
-            changes,
+            events,
             next: self.cursor(),
             has_gap: self.rng.once_in(4),
             has_more: self.rng.once_in(2),
@@ -307,9 +307,9 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn cursor(&mut self) -> Cursor {
-        let [changed_at, written_at, since] = [(); 3].map(|()| Lsn(self.number(4)));
+        let [happened_at, written_at, since] = [(); 3].map(|()| Lsn(self.number(4)));
         let after = Position {
-            changed_at,
+            happened_at,
             written_at,
         };
         Cursor { after, since }

@@ -45,7 +45,7 @@ struct Removal {
 
 /// The writing or the removal of a content.
 pub(crate) struct JournalItem<'a> {
-    /// The record that made this change.
+    /// The record that caused this event.
     pub(crate) at: Lsn,
     pub(crate) held: &'a PresentContent,
     /// The record that removed the content, unless the content is present.
@@ -55,7 +55,7 @@ pub(crate) struct JournalItem<'a> {
 impl JournalItem<'_> {
     pub(crate) fn position(&self) -> Position {
         Position {
-            changed_at: self.at,
+            happened_at: self.at,
             written_at: self.held.written_at,
         }
     }
@@ -73,7 +73,7 @@ impl Journal {
         }
     }
 
-    /// Returns the changes of a space after this position, in order.
+    /// Returns the events of a space after this position, in order.
     pub(crate) fn after(
         &self,
         space: &SpaceName,
@@ -81,7 +81,7 @@ impl Journal {
     ) -> impl Iterator<Item = JournalItem<'_>> {
         let journal = self.spaces.get(space);
         let Position {
-            changed_at: at,
+            happened_at: at,
             written_at,
         } = position;
         let first = if written_at < at {
@@ -100,7 +100,7 @@ impl Journal {
             .into_iter()
             .flatten()
             .map(|(position, removal)| JournalItem {
-                at: position.changed_at,
+                at: position.happened_at,
                 held: &removal.held,
                 removed_at: Some(removal.at),
             });
@@ -112,7 +112,7 @@ impl Journal {
         })
     }
 
-    /// Checks whether the journal may lack changes that follow this cursor. If so, returns the record after which the journal is
+    /// Checks whether the journal may lack events that follow this cursor. If so, returns the record after which the journal is
     /// complete.
     pub(crate) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
         let watermark = self
@@ -213,8 +213,8 @@ impl Journal {
 impl Removal {
     fn positions(&self) -> [Position; 2] {
         let written_at = self.held.written_at;
-        [written_at, self.at].map(|changed_at| Position {
-            changed_at,
+        [written_at, self.at].map(|happened_at| Position {
+            happened_at,
             written_at,
         })
     }

@@ -1,4 +1,4 @@
-//! Pushes entries to blocked operations in small rounds, because one entry may match thousands of operations. Other
+//! Notifies blocked operations of new matches in small rounds, because one entry may match thousands of operations. Other
 //! requests are handled in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -18,27 +18,27 @@ use crate::time::{Span, Time};
 
 /// Time between two rounds, for other work.
 const PAUSE: Span = Span::from_millis(1);
-/// Maximum number of pushes in one round.
-const PUSHES_AT_ONCE: usize = 64;
+/// Maximum number of notifications in one round.
+const NOTIFICATIONS_AT_ONCE: usize = 64;
 
-/// A content to push to a blocked operation.
+/// A new content that matches a blocked operation.
 pub(super) type Match = Arc<(EntryId, ContentHash)>;
 
-/// The pending pushes. They are dropped with their operation, so the limits on blocked operations also bound their number.
+/// The pending notifications. They are dropped with their operation, so the limits on blocked operations also bound their number.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Pushes {
+pub(in crate::replica) struct Notifications {
     pending: BTreeMap<WaiterKey, VecDeque<Match>>,
     /// The client key served last.
     turn: Option<PublicKey>,
     due: Time,
 }
 
-impl Pushes {
+impl Notifications {
     pub(super) fn add(&mut self, waiter: WaiterKey, named: Match) {
         self.pending.entry(waiter).or_default().push_back(named);
     }
 
-    /// Drops the pending pushes of an operation.
+    /// Drops the pending notifications of an operation.
     pub(super) fn forget(&mut self, waiter: &WaiterKey) {
         self.pending.remove(waiter);
     }
@@ -63,33 +63,33 @@ impl Pushes {
 }
 
 impl Readers {
-    /// Sends the next round of pushes, if it is due.
-    pub(in crate::replica) fn on_pushes(&mut self, ctx: &mut Context) {
-        let pushes = &mut self.pushes;
-        if pushes.due().is_none_or(|(due, _)| due > ctx.now) {
+    /// Sends the next round of notifications, if it is due.
+    pub(in crate::replica) fn send_notifications(&mut self, ctx: &mut Context) {
+        let notifications = &mut self.notifications;
+        if notifications.due().is_none_or(|(due, _)| due > ctx.now) {
             return;
         }
-        pushes.due = ctx.now + PAUSE;
+        notifications.due = ctx.now + PAUSE;
         let mut bytes = 0;
-        for _ in 0..PUSHES_AT_ONCE {
+        for _ in 0..NOTIFICATIONS_AT_ONCE {
             if bytes > REPLY_BYTES_MAX {
                 return;
             }
-            let Some((waiter, named)) = self.pushes.next() else {
+            let Some((waiter, named)) = self.notifications.next() else {
                 return;
             };
-            bytes += self.push(ctx, waiter, &named);
+            bytes += self.notify(ctx, waiter, &named);
         }
     }
 
-    /// Pushes a content to a blocked operation, if both still exist. Returns the bytes sent.
-    fn push(&mut self, ctx: &mut Context, to: WaiterKey, named: &Match) -> usize {
+    /// Sends a content to a blocked operation, if both still exist. Returns the bytes sent.
+    fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Match) -> usize {
         if self
             .waiters
             .get(&to)
             .is_some_and(|it| it.kind == WaiterKind::Watch)
         {
-            ctx.reply(to.0, to.1, ReplyBody::Changed);
+            ctx.reply(to.0, to.1, ReplyBody::NewEvents);
             return 0;
         }
         let (id, hash) = &**named;
@@ -112,7 +112,7 @@ impl Readers {
         ctx.count(counters::NEW_MATCHES_SENT);
         let bytes = codec::encoded_len(&candidate);
         ctx.kernel
-            .send_entries(to, mode, EntryReply::Push(Box::new(candidate)));
+            .send_entries(to, mode, EntryReply::NewMatch(Box::new(candidate)));
         bytes
     }
 }
