@@ -20,7 +20,7 @@ use crate::invalid::InvalidMessage;
 /// A payload that the [`Verifier`] has accepted, and the message that it was decoded from.
 ///
 /// The payload has a valid signature, unless it is an expiry Take. Such a Take is unsigned, and anybody can make one.
-/// So a vote needs more than a verified Take: see `replica/context/voting.rs`.
+/// So a vote needs more than a verified Take: see `replica/kernel/voting.rs`.
 pub struct Verified<T>(Arc<VerifiedInner<T>>);
 
 struct VerifiedInner<T> {

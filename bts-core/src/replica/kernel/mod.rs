@@ -10,8 +10,8 @@
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel trusts its callers for the facts that have no signature: which records the driver has synced, and what a peer or a
-//! client has said on its connection.
+//! The kernel trusts its callers to report three things correctly: which records the driver has synced, what a peer or a client has
+//! said without a signature, and which Takes a promise may name.
 
 mod collect;
 mod expiry;

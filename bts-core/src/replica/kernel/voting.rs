@@ -57,7 +57,7 @@ impl Kernel {
     }
 
     /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
-    /// and the prepared certificate.
+    /// and the prepared certificate. An expiry among `takes` must have been agreed, because a restart accepts it as proof of that.
     pub(crate) fn promise(
         &mut self,
         id: &EntryId,
