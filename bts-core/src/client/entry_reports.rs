@@ -12,7 +12,7 @@ use crate::message::{Candidate, ClientBody, Disclosed, Refused, Reply, ReplyBody
 use crate::template::Template;
 use crate::time::Time;
 
-/// The client ignores further pushes of a replica that has reported this many candidates.
+/// The client ignores further new matches from a replica that has reported this many candidates.
 const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// A well-formed report of one entry.
@@ -40,7 +40,7 @@ impl Candidates {
         Some(())
     }
 
-    /// Adds reports of a replica: a push, or a page of a listing. Returns `None`, and ignores all of them, if one breaks the
+    /// Adds reports of a replica: a new match, or a page of a listing. Returns `None`, and ignores all of them, if one breaks the
     /// rules.
     pub(super) fn on_more(
         &mut self,
@@ -55,7 +55,7 @@ impl Candidates {
         Some(())
     }
 
-    /// Returns whether the client ignores further pushes from this replica.
+    /// Returns whether the client ignores further new matches from this replica.
     pub(super) fn has_too_many_of(&self, from: ReplicaId) -> bool {
         let reports = |view: &&EntryView| view.reports.contains_key(&from);
         self.views.values().filter(reports).count() >= PUSHED_MAX

@@ -27,7 +27,7 @@ pub(super) struct EntryView {
     /// Contents that arrived with an invalid proof, each with its sender.
     pub(super) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
     pub(super) first_seen: Time,
-    /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to push the
+    /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to report the
     /// entry.
     pub(super) resolve_at: Time,
     pub(super) removed_by: ReplicaSet,

@@ -45,8 +45,8 @@ impl Replies {
         &self.newest
     }
 
-    /// Notes that a replica has pushed an entry.
-    pub(super) fn on_push(&mut self, from: ReplicaId) {
+    /// Notes that a replica has reported a new match.
+    pub(super) fn on_new_match(&mut self, from: ReplicaId) {
         if let Some(answer) = self.newest.get_mut(&from) {
             answer.is_open = true;
         }

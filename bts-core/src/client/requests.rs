@@ -301,7 +301,7 @@ fn repeat_after(every: Span, now: Time) -> Backoff {
     Backoff::starting(now + every, every.doubled(1))
 }
 
-/// Returns whether a reply answers the request. Temporary refusals do not, and a push may arrive before the answer.
+/// Returns whether a reply answers the request. Temporary refusals do not, and a new match may arrive before the answer.
 fn is_final(body: &ReplyBody) -> bool {
     match body {
         ReplyBody::NewMatch(_) | ReplyBody::NewEvents => false,

@@ -170,7 +170,7 @@ impl Workload {
             space,
             template,
             wait: false,
-            with: with,
+            with,
         }
     }
 

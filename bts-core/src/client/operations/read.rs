@@ -1,5 +1,5 @@
 //! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it
-//! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas push later matches to `rd` and `in`.
+//! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas report later matches to `rd` and `in`.
 
 use super::absent::Absence;
 use crate::client::candidates::Candidates;
@@ -185,7 +185,9 @@ impl Reading {
             ReplyBody::Found { candidates, check } if is_round_1 => {
                 self.on_found(step, from, candidates, check);
             }
-            ReplyBody::NewMatch(candidate) if is_round_1 => self.on_push(step, from, *candidate),
+            ReplyBody::NewMatch(candidate) if is_round_1 => {
+                self.on_new_match(step, from, *candidate)
+            }
             ReplyBody::Refused(refused) if is_round_1 => {
                 let fact = self.refusals.count(from, refused, step.size());
                 self.refused = self.refused.take().or(fact);
@@ -286,8 +288,8 @@ impl Reading {
         self.on_quorum(step);
     }
 
-    /// Records an entry that a replica has pushed.
-    fn on_push(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
+    /// Records an entry that a replica has reported as a new match.
+    fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
         if self.candidates.has_too_many_of(from) {
             return;
         }
@@ -295,11 +297,11 @@ impl Reading {
         let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
         // The entry is probably still on its way from the writer to the other replicas.
         let resolve_at = step.now + wait.max(step.timeout());
-        let pushed = self
+        let added = self
             .candidates
             .on_more(step, from, vec![candidate], resolve_at);
-        if pushed.is_some() {
-            self.replies.on_push(from);
+        if added.is_some() {
+            self.replies.on_new_match(from);
         }
     }
 
