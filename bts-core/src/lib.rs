@@ -20,6 +20,7 @@ pub mod quorum;
 pub mod reconfiguration;
 pub mod replica;
 mod stragglers;
+pub mod supervisor;
 pub mod template;
 pub mod time;
 pub mod tuple;

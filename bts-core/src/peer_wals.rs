@@ -1,6 +1,6 @@
-//! Detection of replicas that have lost their write-ahead log or a part of it (R-1.2), and so may have lost votes and promises
-//! (A8). Replicas remember the identity and the length of their peers' logs, and reject a peer that returns with another or a
-//! shorter one. A replica takes part only when enough peers have accepted its log.
+//! Detects replicas that have lost all or a part of their write-ahead log (WAL), and so may have lost votes and promises (R-1.2,
+//! A8). Replicas remember the identity and the length of their peers' WALs, and reject a peer that returns with another or a
+//! shorter one. A replica takes part only when enough peers have accepted its WAL.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +11,22 @@ use crate::ids::{Incarnation, Lsn, ReplicaId, ReplicaSet};
 use crate::quorum::ClusterSize;
 use crate::replica::Input;
 
-/// The last known state of a peer's log.
+/// The last known state of a peer's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Known {
-    /// The random identity of the log.
+    /// The random identity of the WAL.
     pub incarnation: Incarnation,
     /// The last record that is known to have been durable.
     pub position: Lsn,
 }
 
-/// The logs of all peers that have ever connected.
+/// The WALs of all peers that have ever connected.
 pub type Peers = BTreeMap<ReplicaId, Known>;
 
-/// The state of a peer's log, as the peer reports it in the handshake.
+/// The state of a peer's WAL, as the peer reports it in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Presented {
-    /// The random identity of the log.
+    /// The random identity of the WAL.
     pub incarnation: Incarnation,
     /// The last durable record.
     pub position: Lsn,
@@ -35,7 +35,7 @@ pub struct Presented {
     pub run: u64,
 }
 
-/// The loss of a peer's log, or of a part of it.
+/// The loss of a peer's WAL, or of a part of it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WalLoss {
     #[error(
@@ -43,7 +43,7 @@ pub enum WalLoss {
          `bts admin change` gives it a new copy of the data"
     )]
     Whole(ReplicaId),
-    /// The peer has an older copy of its log.
+    /// The peer has an older copy of its WAL.
     #[error(
         "replica {peer} has lost records: its write-ahead log ends at {now}, but was durable up to {before}. It may have \
          lost votes. `bts admin change` gives it a new copy of the data"
@@ -51,16 +51,16 @@ pub enum WalLoss {
     Part {
         /// The peer.
         peer: ReplicaId,
-        /// The last durable record of its log now.
+        /// The last durable record of its WAL now.
         now: Lsn,
         /// The last record that was durable before.
         before: Lsn,
     },
 }
 
-/// The last known states of all peers' logs. The caller must store them before the replica accepts a peer.
+/// The last known states of all peers' WALs. The caller must store them before the replica accepts a peer.
 #[derive(Debug, Default)]
-pub struct PeerWals {
+pub(crate) struct PeerWals {
     peers: Peers,
     /// The latest `run` of each peer that has connected since this replica started.
     runs: BTreeMap<ReplicaId, u64>,
@@ -69,16 +69,16 @@ pub struct PeerWals {
 }
 
 impl PeerWals {
-    /// Restores what earlier runs of this replica have stored.
-    pub fn new(peers: Peers) -> Self {
+    /// Begins with the states that earlier runs of this replica have stored.
+    pub(crate) fn new(peers: Peers) -> Self {
         Self {
             peers,
             ..Self::default()
         }
     }
 
-    /// Checks that a peer still has its whole log, and remembers the length of the log.
-    pub fn check(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
+    /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
+    pub(crate) fn check(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
         let Presented {
             incarnation,
             position,
@@ -108,8 +108,8 @@ impl PeerWals {
         Ok(())
     }
 
-    /// Notes up to which record the log of a peer is durable.
-    pub fn on_position(&mut self, peer: ReplicaId, position: Lsn) {
+    /// Notes up to which record the WAL of a peer is durable.
+    pub(crate) fn on_position(&mut self, peer: ReplicaId, position: Lsn) {
         let known = self.peers.get_mut(&peer);
         if let Some(known) = known.filter(|known| known.position < position) {
             known.position = position;
@@ -117,26 +117,26 @@ impl PeerWals {
         }
     }
 
-    /// Returns everything to be stored, if it has changed since the last call.
-    pub fn take_changes(&mut self) -> Option<Peers> {
+    /// Returns all states, if one has changed since the last call.
+    pub(crate) fn take_changes(&mut self) -> Option<Peers> {
         std::mem::take(&mut self.is_changed).then(|| self.peers.clone())
     }
 
-    /// Notes that the result of [`Self::take_changes`] could not be stored. The next call returns everything again.
-    pub fn on_store_failed(&mut self) {
+    /// Notes that the result of [`Self::take_changes`] could not be stored. The next call returns all states again.
+    pub(crate) fn on_store_failed(&mut self) {
         self.is_changed = !self.peers.is_empty();
     }
 }
 
-/// Whether the peers accept the log of this replica. The replica takes part in the protocol only if they do. Otherwise it handles
+/// Whether the peers accept the WAL of this replica. The replica takes part in the protocol only if they do. Otherwise it handles
 /// no messages and no timers.
 #[derive(Debug)]
-pub struct WalAcceptance {
+pub(crate) struct WalAcceptance {
     size: ClusterSize,
-    /// The peers that have accepted or rejected the log since the replica started.
+    /// The peers that have accepted or rejected the WAL since the replica started.
     accepted_by: ReplicaSet,
     rejected_by: ReplicaSet,
-    /// Whether the log says that enough peers have accepted it, in this run or an earlier one.
+    /// Whether the WAL says that enough peers have accepted it, in this run or an earlier one.
     is_stored: bool,
     state: WalState,
 }
@@ -146,16 +146,16 @@ pub struct WalAcceptance {
 pub enum WalState {
     /// Too few peers have answered since the replica started.
     Pending,
-    /// `n-f` replicas accept the log, including this one. If the log had lost something, enough correct peers would reject it.
+    /// `n-f` replicas accept the WAL, including this one. If it had lost records, enough correct peers would reject it.
     Accepted,
-    /// `f+1` peers reject the log. One of them is correct, so the log has lost something. This is final.
+    /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is final.
     Rejected,
 }
 
 impl WalState {
     /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events,
     /// so it gives no vote that contradicts a lost one.
-    pub fn admits(self, input: &Input) -> bool {
+    pub(crate) fn admits(self, input: &Input) -> bool {
         match input {
             Input::Synced(_) | Input::Room(_) => true,
             Input::ClientConnected(_)
@@ -175,53 +175,51 @@ impl WalState {
 }
 
 impl WalAcceptance {
-    /// Begins without any answer. `is_stored` says whether the log was accepted in an earlier run.
-    pub fn new(size: ClusterSize, is_stored: bool) -> Self {
-        let mut new = Self {
+    /// Begins without any answer. `is_stored` says whether the WAL was accepted in an earlier run.
+    pub(crate) fn new(size: ClusterSize, is_stored: bool) -> Self {
+        Self {
             size,
             accepted_by: ReplicaSet::default(),
             rejected_by: ReplicaSet::default(),
             is_stored,
             state: WalState::Pending,
-        };
-        // A replica without peers needs no answers.
-        new.update();
-        new
+        }
     }
 
     /// Returns the conclusion so far.
-    pub fn state(&self) -> WalState {
+    pub(crate) fn state(&self) -> WalState {
         self.state
     }
 
-    /// Notes that a peer has accepted the log, and has stored its identity.
-    pub fn on_accepted(&mut self, peer: ReplicaId) {
+    /// Notes that a peer has accepted the WAL, and has stored its identity.
+    pub(crate) fn on_accepted(&mut self, peer: ReplicaId) {
         self.accepted_by.insert(peer);
         self.rejected_by.remove(peer);
         self.update();
     }
 
-    /// Notes that a peer has rejected the log.
-    pub fn on_rejected(&mut self, peer: ReplicaId) {
+    /// Notes that a peer has rejected the WAL.
+    pub(crate) fn on_rejected(&mut self, peer: ReplicaId) {
         self.accepted_by.remove(peer);
         self.rejected_by.insert(peer);
         self.update();
     }
 
-    /// Returns whether the caller must store that enough peers have accepted the log, and then call [`Self::on_stored`].
-    pub fn must_store(&self) -> bool {
+    /// Returns whether the caller must store that enough peers have accepted the WAL, and then call [`Self::on_stored`].
+    pub(crate) fn must_store(&self) -> bool {
         self.state == WalState::Pending && !self.is_stored && self.has_quorum()
     }
 
-    /// Notes that the log durably says that enough peers have accepted it.
-    pub fn on_stored(&mut self) {
+    /// Notes that the WAL durably says that enough peers have accepted it.
+    pub(crate) fn on_stored(&mut self) {
         self.is_stored = true;
         if self.state == WalState::Pending {
             self.state = WalState::Accepted;
         }
     }
 
-    fn update(&mut self) {
+    /// Draws the conclusion from the answers so far.
+    pub(crate) fn update(&mut self) {
         if self.rejected_by.len() >= self.size.weak_quorum() {
             self.state = WalState::Rejected;
         } else if self.state == WalState::Pending && self.is_stored && self.has_quorum() {
@@ -249,53 +247,53 @@ mod tests {
     }
 
     #[test]
-    fn peer_logs_a8_shorter_log_is_rejected_but_not_a_late_hello() {
-        let mut logs = PeerWals::default();
-        assert_eq!(logs.check(PEER, presented(7, 10, 1)), Ok(()));
+    fn peer_wals_a8_shorter_wal_is_rejected_but_not_a_late_hello() {
+        let mut wals = PeerWals::default();
+        assert_eq!(wals.check(PEER, presented(7, 10, 1)), Ok(()));
         assert_eq!(
-            logs.take_changes().expect("it is new")[&PEER].position,
+            wals.take_changes().expect("it is new")[&PEER].position,
             Lsn(10)
         );
-        assert_eq!(logs.check(PEER, presented(7, 30, 1)), Ok(()));
-        assert_eq!(logs.check(PEER, presented(7, 20, 1)), Ok(()), "said before");
+        assert_eq!(wals.check(PEER, presented(7, 30, 1)), Ok(()));
+        assert_eq!(wals.check(PEER, presented(7, 20, 1)), Ok(()), "said before");
         assert_eq!(
-            logs.take_changes().expect("it grew")[&PEER].position,
+            wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(30)
         );
-        assert_eq!(logs.take_changes(), None);
-        let other = logs.check(PEER, presented(8, 40, 1));
+        assert_eq!(wals.take_changes(), None);
+        let other = wals.check(PEER, presented(8, 40, 1));
         assert_eq!(other, Err(WalLoss::Whole(PEER)));
         let (peer, now, before) = (PEER, Lsn(20), Lsn(30));
         let rolled_back = Err(WalLoss::Part { peer, now, before });
-        assert_eq!(logs.check(PEER, presented(7, 20, 2)), rolled_back);
+        assert_eq!(wals.check(PEER, presented(7, 20, 2)), rolled_back);
         assert_eq!(
-            logs.check(PEER, presented(7, 20, 2)),
+            wals.check(PEER, presented(7, 20, 2)),
             rolled_back,
             "it stays"
         );
-        assert_eq!(logs.check(PEER, presented(7, 30, 2)), Ok(()));
-        assert_eq!(logs.take_changes(), None);
-        logs.on_position(PEER, Lsn(20));
-        logs.on_position(ReplicaId(2), Lsn(90));
-        assert_eq!(logs.take_changes(), None, "nothing new, and no known peer");
-        logs.on_position(PEER, Lsn(50));
+        assert_eq!(wals.check(PEER, presented(7, 30, 2)), Ok(()));
+        assert_eq!(wals.take_changes(), None);
+        wals.on_position(PEER, Lsn(20));
+        wals.on_position(ReplicaId(2), Lsn(90));
+        assert_eq!(wals.take_changes(), None, "nothing new, and no known peer");
+        wals.on_position(PEER, Lsn(50));
         assert_eq!(
-            logs.take_changes().expect("it grew")[&PEER].position,
+            wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(50)
         );
-        assert!(logs.check(PEER, presented(7, 40, 3)).is_err(), "it told 50");
-        assert_eq!(logs.check(PEER, presented(7, 50, 3)), Ok(()));
-        logs.on_store_failed();
-        assert_eq!(logs.take_changes().expect("again").len(), 1);
+        assert!(wals.check(PEER, presented(7, 40, 3)).is_err(), "it told 50");
+        assert_eq!(wals.check(PEER, presented(7, 50, 3)), Ok(()));
+        wals.on_store_failed();
+        assert_eq!(wals.take_changes().expect("again").len(), 1);
     }
 
-    /// A8: faulty peers can neither get a lost log accepted, nor get an intact one rejected.
+    /// A8: faulty peers can neither get a lost WAL accepted, nor get an intact one rejected.
     #[test]
-    fn peer_logs_a8_lost_log_is_never_accepted() {
+    fn peer_wals_a8_lost_wal_is_never_accepted() {
         for (n, f) in [(3, 0), (4, 1), (5, 1), (7, 2), (10, 3)] {
             let size = ClusterSize::new(n, f).expect("a legal size");
-            // When the log was accepted, `n-1-f` peers stored its identity. At most `f-1` of them are faulty, because the replica
-            // that lost its log counts as faulty too.
+            // When the WAL was accepted, `n-1-f` peers stored its identity. At most `f-1` of them are faulty, because the replica
+            // that lost its WAL counts as faulty too.
             let faulty = f.saturating_sub(1);
             let remember = n - 1 - f - faulty;
             let mut acceptance = WalAcceptance::new(size, true);
@@ -314,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_logs_acceptance_is_stored_before_a_new_log_is_used() {
+    fn peer_wals_acceptance_is_stored_before_a_new_wal_is_used() {
         let size = ClusterSize::new(4, 1).expect("a legal size");
         let accept = |acceptance: &mut WalAcceptance| {
             acceptance.on_accepted(ReplicaId(1));

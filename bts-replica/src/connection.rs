@@ -8,16 +8,17 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::message::{Hello, HelloReply};
+use bts_core::peer_wals::{Presented, WalLoss};
 use bts_link::{Authenticated, FrameReader, FrameWriter, Identity, Link, LinkError};
 use serde::Serialize;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::event_log::EventKind;
-use crate::handshake::{Admitted, WalPositions};
+use crate::handshake::{Admitted, HelloError, WalPositions};
 use crate::inbox::{BATCH_BYTES, Batch, Lane, Sender};
 use crate::session_registry::HandshakeGuard;
-use crate::shared::{Arrival, Connection, Shared};
+use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
 /// Maximum length of a Hello. A real one has about 130 bytes.
 pub(crate) const HELLO_BYTES_MAX: usize = 1024;
@@ -43,8 +44,8 @@ pub(crate) async fn serve(
         Ok(Admitted::Client(client)) => {
             serve_client(shared, client, &identity, link, handshake).await;
         }
-        Ok(Admitted::Replica(peer)) => {
-            serve_peer(shared, peer, &identity, link, handshake).await;
+        Ok(Admitted::Replica(peer, presented)) => {
+            serve_peer(shared, peer, presented, &identity, link, handshake).await;
         }
         Err(error) => refuse(shared, &identity, link, error.reply()).await,
     }
@@ -95,12 +96,19 @@ async fn serve_client(
 async fn serve_peer(
     shared: &Shared,
     peer: ReplicaId,
+    presented: Presented,
     identity: &Identity,
     link: Link,
     handshake: HandshakeGuard,
 ) {
     let lane = shared.inbox.lane(Sender::Replica(peer));
-    let Some(positions) = log_positions(&lane, peer).await else {
+    let Some(checked) = check_wal(&lane, peer, presented).await else {
+        return;
+    };
+    if let Err(loss) = checked {
+        return refuse(shared, identity, link, HelloError::from(loss).reply()).await;
+    }
+    let Some(positions) = wal_positions(&lane, peer).await else {
         return;
     };
     drop(handshake);
@@ -118,11 +126,22 @@ async fn serve_peer(
     read(shared, &mut reader, &lane, who, decode).await;
 }
 
-/// Returns the positions for a Hello, once the positions of all peers' write-ahead logs are stored. Returns `None` if the replica
-/// stops or its disk is full.
-pub(crate) async fn log_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
+/// Asks the driver whether a peer still has its whole write-ahead log. Returns `None` if the replica stops.
+pub(crate) async fn check_wal(
+    lane: &Lane<Arrival>,
+    peer: ReplicaId,
+    presented: Presented,
+) -> Option<Result<(), WalLoss>> {
     let (answer, answered) = oneshot::channel();
-    lane.tell(Arrival::PositionsRequest(peer, answer));
+    lane.tell(Arrival::WalPresented(peer, presented, answer));
+    answered.await.ok()
+}
+
+/// Returns the positions for a Hello, once the states of all peers' write-ahead logs are durable. Returns `None` if the replica
+/// stops or its disk is full.
+pub(crate) async fn wal_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
+    let (answer, answered) = oneshot::channel();
+    lane.tell(Arrival::PositionsRequest(PositionsRequest { peer, answer }));
     answered.await.ok()
 }
 

@@ -1,8 +1,8 @@
 //! The driver: a loop that passes inputs to the replica, stores its records, and sends its messages.
 //!
-//! While a commit is under way, the replica continues to handle inputs, and their records form the next commit. Sending never
-//! waits: the driver disconnects a client that does not read its answers, and drops messages if a peer has no room for them,
-//! because the protocol repeats these.
+//! The [`Supervisor`] decides which inputs the replica handles, and what the store does. Sending never waits: the driver
+//! disconnects a client that does not read its answers. It drops messages for which a peer has no room, because the protocol
+//! repeats these.
 
 mod answers;
 mod observing;
@@ -15,29 +15,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalState;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
+use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::Time;
 use bts_link::SendError;
 use tokio::time::{Instant, sleep_until};
 
 use crate::event_log::EventKind;
+use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
-use crate::shared::{Arrival, Connection, ConnectionId, LOG_REJECTED, Shared};
+use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, Shared, WAL_REJECTED};
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Commit, Store, StoreError};
+use crate::store::{Store, StoreError};
 use crate::writer::Writer;
 
 use observing::Observations;
-pub(crate) use storing::MachineFactory;
-use storing::{PendingCommit, PositionsRequest, Shortage};
+pub(crate) use storing::{MachineFactory, Opened};
 
 /// Maximum time for handling inputs before their outputs are sent.
 const BATCH_TIME: Duration = Duration::from_millis(2);
-/// Maximum number of records that wait for the store. Above it, the driver takes nothing from the inbox.
-const WAITING_MAX: usize = 16_384;
 /// The buffer for outgoing messages keeps at most this capacity.
 const KEPT_MAX: usize = 1024;
 /// Maximum time to sleep, so that adding times cannot overflow.
@@ -48,25 +47,16 @@ pub(crate) struct Driver<M, S, F> {
     shared: Arc<Shared>,
     factory: MachineFactory<S, F>,
     machine: M,
+    supervisor: Supervisor<PositionsRequest>,
     writer: Writer<S>,
     started: Instant,
     /// Measures how long inputs take. Tests replace it.
     clock: Box<dyn Fn() -> Duration + Send>,
     out: Outputs,
-    /// The next commit. `pending` describes the one in progress.
-    next_commit: Commit,
-    pending: Option<PendingCommit>,
-    /// Peers that wait for the next commit.
-    positions_requests: Vec<PositionsRequest>,
-    /// The last durable record.
-    position: Lsn,
-    shortage: Option<Shortage>,
     clients: BTreeMap<ClientRef, Connection>,
-    /// Each connection to a peer, with the number at which our stream of decisions continues.
-    peers: BTreeMap<ReplicaId, (Connection, u64)>,
+    peers: BTreeMap<ReplicaId, Connection>,
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
-    positions_noted: Instant,
     observed: Observations,
 }
 
@@ -77,35 +67,26 @@ where
     /// Restores the machine from the store, and starts a driver for it.
     pub(crate) fn start(
         shared: Arc<Shared>,
-        mut store: S,
+        opened: Opened<S>,
         mut factory: MachineFactory<S, F>,
         monitor: Monitor,
     ) -> Result<Self, StoreError> {
-        let mut out = Outputs::default();
+        let (mut store, mut out) = (opened.store, Outputs::default());
         let (machine, position) = factory.make(&mut store, Time::ZERO, &mut out)?;
         let started = Instant::now();
-        // A cluster of one replica has no peers that could accept the write-ahead log.
-        let next_commit = Commit {
-            accepted: shared.acceptance.borrow().must_store(),
-            ..Commit::default()
-        };
+        let size = shared.configuration().size();
         Ok(Self {
             observed: Observations::new(monitor, store.usage()),
             writer: factory.start_writer(store)?,
             factory,
             machine,
+            supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),
             started,
             clock: Box::new(move || started.elapsed()),
             out,
-            next_commit,
-            pending: None,
-            positions_requests: Vec::new(),
-            position,
-            shortage: None,
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
             unchecked_bytes: 0,
-            positions_noted: Instant::now(),
             shared,
         })
     }
@@ -113,20 +94,20 @@ where
     /// Runs until the store fails. Cancel-safe.
     pub(crate) async fn run(&mut self) -> Result<Infallible, StoreError> {
         let inbox = self.shared.inbox.clone();
-        // A restored machine has messages to send before any input arrives.
+        // The supervisor and a restored machine have outputs before any input arrives.
+        self.execute_actions();
         self.finish_batch()?;
         loop {
             let wake_at = self.wake_at();
             let wake_at = self.publish().map_or(wake_at, |next| next.min(wake_at));
-            let takes_more = self.takes_more();
             let handled = tokio::select! {
-                () = inbox.arrival(), if takes_more => {
+                () = inbox.arrival(), if !self.supervisor.is_backlogged() => {
                     self.on_arrivals();
                     Ok(())
                 }
                 done = self.writer.done() => self.on_done(done),
                 () = sleep_until(wake_at) => {
-                    self.on_time();
+                    self.handle(Input::Tick);
                     Ok(())
                 }
             };
@@ -139,14 +120,7 @@ where
         }
     }
 
-    fn on_time(&mut self) {
-        match &self.shortage {
-            Some(shortage) if shortage.look_at <= Instant::now() => self.find_room(),
-            Some(_) | None => self.handle(Input::Tick),
-        }
-    }
-
-    /// Handles what has arrived, and charges the time of each input to its sender.
+    /// Handles the events in the inbox, and charges the time of each input to its sender.
     fn on_arrivals(&mut self) {
         let began = (self.clock)();
         let mut now = began;
@@ -178,23 +152,19 @@ where
                 self.on_peer_opened(peer, connection, stream_next);
             }
             Arrival::PeerClosed(peer, on) => {
-                let current = self.peers.get(&peer);
-                if current.is_some_and(|(connection, _)| connection.id == on) {
+                if is_current(&self.peers, &peer, on) {
                     self.drop_peer(peer);
                 }
             }
-            Arrival::Peer(peer, message) => {
-                if let PeerMessage::Applied { durable, .. } = &message {
-                    self.shared.handshake.on_position(peer, *durable);
-                }
-                self.handle(Input::Peer(peer, message));
+            Arrival::Peer(peer, message) => self.handle(Input::Peer(peer, message)),
+            Arrival::WalPresented(peer, presented, answer) => {
+                // The connection may have ended.
+                let _ = answer.send(self.supervisor.check_peer(peer, presented));
             }
-            Arrival::PositionsRequest(peer, answer) => {
-                self.on_positions_request(PositionsRequest { peer, answer })
-            }
-            Arrival::WalAccepted(peer) => self.update_acceptance(|log| log.on_accepted(peer)),
-            Arrival::WalRejected(peer) => self.update_acceptance(|log| log.on_rejected(peer)),
+            Arrival::PositionsRequest(request) => self.supervisor.on_handshake(request),
+            Arrival::WalRejected(peer) => self.supervisor.on_rejected(peer),
         }
+        self.execute_actions();
     }
 
     /// Replaces the connection of a session by a newer one. The old connection's absence checks and blocked operations end.
@@ -203,9 +173,9 @@ where
             old.closer
                 .close("your session has opened a newer connection");
         }
-        // The peers may have rejected the log since the client was admitted.
+        // The peers may have rejected the write-ahead log since the client was admitted.
         if !self.takes_part() {
-            return connection.closer.close(LOG_REJECTED);
+            return connection.closer.close(WAL_REJECTED);
         }
         self.note_client(EventKind::Connected, &client, &connection);
         self.clients.insert(client, connection);
@@ -219,17 +189,25 @@ where
         Some(connection)
     }
 
+    fn disconnect_clients(&mut self, why: &str) {
+        for client in self.clients.keys().copied().collect::<Vec<_>>() {
+            if let Some(connection) = self.drop_client(&client) {
+                connection.closer.close(why);
+            }
+        }
+    }
+
     fn on_peer_opened(&mut self, peer: ReplicaId, connection: Connection, stream_next: u64) {
         if let Some(old) = self.drop_peer(peer) {
             old.closer.close("you have opened a newer connection");
         }
-        self.peers.insert(peer, (connection, stream_next));
+        self.peers.insert(peer, connection);
         self.note_peer(EventKind::Connected, peer);
         self.handle(Input::PeerConnected(peer, stream_next));
     }
 
     fn drop_peer(&mut self, peer: ReplicaId) -> Option<Connection> {
-        let (connection, _) = self.peers.remove(&peer)?;
+        let connection = self.peers.remove(&peer)?;
         self.note_peer(EventKind::Left, peer);
         self.handle(Input::PeerGone(peer));
         Some(connection)
@@ -260,13 +238,50 @@ where
 
     /// Returns whether the replica takes part: its peers accept its write-ahead log.
     fn takes_part(&self) -> bool {
-        self.shared.log_state() == WalState::Accepted
+        self.supervisor.wal_state() == WalState::Accepted
     }
 
     /// Passes an input to the machine, unless the replica may have lost records (A8).
     fn handle(&mut self, input: Input) {
-        if self.shared.log_state().admits(&input) {
+        if let Some(input) = self.supervisor.admit(input) {
             self.machine.handle(self.now(), input, &mut self.out);
+        }
+    }
+
+    fn execute_actions(&mut self) {
+        while let Some(action) = self.supervisor.next_action() {
+            match action {
+                Action::Handle(input) => {
+                    if let Input::Room(room) = &input {
+                        self.observed.on_room(room);
+                    }
+                    self.machine.handle(self.now(), input, &mut self.out);
+                }
+                Action::Answer(PositionsRequest { peer, answer }, position) => {
+                    let stream_next = self.machine.stream_next(peer);
+                    // The connection may have ended.
+                    let _ = answer.send(WalPositions {
+                        stream_next,
+                        position,
+                    });
+                }
+                Action::Serve => {
+                    tracing::info!(
+                        "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
+                    );
+                    self.shared.wal_state.send_replace(WalState::Accepted);
+                }
+                Action::Refuse => {
+                    tracing::error!(
+                        "THIS REPLICA HAS LOST RECORDS: {} peers say that its write-ahead log is missing or an older copy. It \
+                         may have lost votes, so it no longer votes or serves clients. See `When a replica has lost records` in \
+                         docs/operations.md",
+                        self.shared.configuration().size().weak_quorum()
+                    );
+                    self.shared.wal_state.send_replace(WalState::Rejected);
+                    self.disconnect_clients(WAL_REJECTED);
+                }
+            }
         }
     }
 
@@ -274,19 +289,17 @@ where
     /// slow client causes new outputs.
     fn finish_batch(&mut self) -> Result<(), StoreError> {
         loop {
-            self.collect();
-            self.commit();
+            self.start_job();
             while let Some(done) = self.writer.try_done() {
                 self.on_done(Some(done))?;
-                self.collect();
-                self.commit();
+                self.start_job();
             }
             if self.out.send.is_empty() && self.out.events.is_empty() {
                 return Ok(());
             }
             let mut send = std::mem::take(&mut self.out.send);
             let events = std::mem::take(&mut self.out.events);
-            let may_send = self.shared.log_state().may_send();
+            let may_send = self.supervisor.wal_state().may_send();
             for outgoing in send.drain(..).filter(|_| may_send) {
                 match outgoing {
                     Outgoing::Client(client, reply) => self.send_to_client(client, reply),
@@ -304,7 +317,7 @@ where
     }
 
     fn send_to_peer(&self, peer: ReplicaId, message: &PeerMessage) {
-        let Some((connection, _)) = self.peers.get(&peer) else {
+        let Some(connection) = self.peers.get(&peer) else {
             return;
         };
         let write = |bytes: &mut Vec<u8>| codec::encode_into(message, bytes);
@@ -372,18 +385,14 @@ where
     }
 
     fn wake_at(&self) -> Instant {
-        let latest = match &self.shortage {
-            Some(shortage) => shortage.look_at,
-            None => Instant::now() + SLEEP_MAX,
-        };
-        let deadline = self.machine.deadline().filter(|_| self.takes_part());
-        deadline.map_or(latest, |(deadline, _why)| {
-            let after = Duration::from_micros(deadline.as_micros());
+        let machine = self.machine.deadline().filter(|_| self.takes_part());
+        let deadlines = [machine.map(|(at, _why)| at), self.supervisor.deadline()];
+        let instant = |at: Time| {
             self.started
-                .checked_add(after)
-                .unwrap_or(latest)
-                .min(latest)
-        })
+                .checked_add(Duration::from_micros(at.as_micros()))
+        };
+        let instants = deadlines.into_iter().flatten().filter_map(instant);
+        instants.fold(Instant::now() + SLEEP_MAX, Instant::min)
     }
 }
 

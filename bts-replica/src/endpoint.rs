@@ -1,4 +1,4 @@
-//! Accepts connections for the whole life of the process, and passes each to the part that its Hello asks for.
+//! Accepts connections for the whole life of the process, and passes each to the replica or to the reconfigurer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::shared::Shared;
 /// How long a Hello waits for the end of a change, before its sender is told to try again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What the process does at present.
+/// The configurations that the process knows, and the replica that it runs.
 #[derive(Clone, Debug)]
 pub(crate) struct Stage {
     pub(crate) history: Arc<History>,
@@ -153,7 +153,8 @@ impl Endpoint {
         let ask = |request| {
             let Stage { history, running } = self.stage.borrow().clone();
             let condition = Condition {
-                has_lost_records: running.is_some_and(|it| it.log_state() == WalState::Rejected),
+                has_lost_records: running
+                    .is_some_and(|it| *it.wal_state.borrow() == WalState::Rejected),
                 lacks_room: history.lacks_room(),
             };
             handle.ask(key, request, condition)

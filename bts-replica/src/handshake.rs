@@ -1,15 +1,12 @@
 //! Checks the Hello, the first message on each connection, in both directions.
 //!
-//! TLS has proved the public key of the other side, and that the deployment's authority issued its certificate. The checks here
-//! decide whether the configuration admits this public key in its role, and whether both sides have the same configuration. They
-//! also reject a replica that returns with a new write-ahead log or a shorter one, because it may have lost votes (A8).
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
+//! TLS has proved that the other side owns its public key. The checks here decide whether the configuration admits this public
+//! key in its role, and whether both sides have the same configuration. The driver checks the write-ahead log of a peer (A8).
 
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientRef, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::peer_wals::{PeerWals, Peers, Presented, WalLoss};
+use bts_core::peer_wals::{Presented, WalLoss};
 use bts_link::cluster::Cluster;
 use bts_link::{Identity, Role};
 
@@ -20,8 +17,8 @@ pub(crate) const CHANGING: &str = "this replica waits for a change of the config
 pub(crate) enum Admitted {
     /// A client session.
     Client(ClientRef),
-    /// A peer.
-    Replica(ReplicaId),
+    /// A peer, and the state of its write-ahead log, which is not checked yet.
+    Replica(ReplicaId, Presented),
 }
 
 /// Why a connection is refused. The text is sent to the other side.
@@ -78,11 +75,11 @@ impl HelloError {
 pub(crate) struct WalPositions {
     /// The number of the next decision that this replica expects from the peer.
     pub(crate) stream_next: u64,
-    /// This replica's log is durable up to here.
+    /// This replica's write-ahead log is durable up to here.
     pub(crate) position: Lsn,
 }
 
-/// Creates and checks Hellos, and remembers the logs of all peers.
+/// Creates and checks Hellos.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     cluster: Cluster,
@@ -90,38 +87,16 @@ pub(crate) struct Handshake {
     incarnation: Incarnation,
     /// Random number of this process.
     run: u64,
-    peer_wals: Mutex<PeerWals>,
 }
 
 impl Handshake {
-    pub(crate) fn new(
-        cluster: Cluster,
-        id: ReplicaId,
-        incarnation: Incarnation,
-        peers: Peers,
-    ) -> Self {
+    pub(crate) fn new(cluster: Cluster, id: ReplicaId, incarnation: Incarnation) -> Self {
         Self {
             cluster,
             id,
             incarnation,
             run: rand::random(),
-            peer_wals: Mutex::new(PeerWals::new(peers)),
         }
-    }
-
-    /// Returns what is known about the logs of the peers, if that changed since the last call.
-    pub(crate) fn take_peer_changes(&self) -> Option<Peers> {
-        self.peer_wals().take_changes()
-    }
-
-    /// Notes how far a peer's log is durable. If the peer returns with a shorter log, it has lost records.
-    pub(crate) fn on_position(&self, peer: ReplicaId, position: Lsn) {
-        self.peer_wals().on_position(peer, position);
-    }
-
-    /// Notes that a commit failed, so that the last result of `take_peer_changes` may not be stored.
-    pub(crate) fn on_store_failed(&self) {
-        self.peer_wals().on_store_failed();
     }
 
     /// Checks a Hello, and returns the role in which the other side is admitted.
@@ -154,8 +129,7 @@ impl Handshake {
                     position,
                     run,
                 };
-                self.peer_wals().check(replica, presented)?;
-                Ok(Admitted::Replica(replica))
+                Ok(Admitted::Replica(replica, presented))
             }
             HelloRole::Reconfiguration => unreachable!("the endpoint serves these connections"),
         }
@@ -191,8 +165,13 @@ impl Handshake {
         }
     }
 
-    /// Checks the reply of a peer that we dialed. Returns the number at which our stream of decisions continues.
-    pub(crate) fn on_reply(&self, peer: ReplicaId, reply: HelloReply) -> Result<u64, HelloError> {
+    /// Checks the reply of a peer that we dialed. Returns the number at which our stream of decisions continues, and the
+    /// state of the peer's write-ahead log.
+    pub(crate) fn on_reply(
+        &self,
+        peer: ReplicaId,
+        reply: HelloReply,
+    ) -> Result<(u64, Presented), HelloError> {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
@@ -216,8 +195,7 @@ impl Handshake {
                     position,
                     run,
                 };
-                self.peer_wals().check(peer, presented)?;
-                Ok(stream_next)
+                Ok((stream_next, presented))
             }
         }
     }
@@ -249,11 +227,5 @@ impl Handshake {
             return Err(HelloError::NotAdmitted);
         }
         Ok(key)
-    }
-
-    fn peer_wals(&self) -> MutexGuard<'_, PeerWals> {
-        self.peer_wals
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
     }
 }

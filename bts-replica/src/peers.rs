@@ -14,7 +14,7 @@ use bts_link::cluster::ReplicaInfo;
 use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, MemberDialer};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::connection::{log_positions, send_hello};
+use crate::connection::{check_wal, send_hello, wal_positions};
 use crate::endpoint::stopped;
 use crate::event_log::EventKind;
 use crate::handshake::HelloError;
@@ -147,7 +147,7 @@ impl Route {
         };
         let dialer = self.dialer.insert(dialer);
         let Authenticated { mut link, .. } = dialer.connect(&self.member).await?;
-        let Some(positions) = log_positions(&self.lane, self.peer).await else {
+        let Some(positions) = wal_positions(&self.lane, self.peer).await else {
             return Err(DialError::Stopping);
         };
         link.reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
@@ -160,11 +160,19 @@ impl Route {
             frame.ok_or_else(|| DialError::Answer("it closed the connection instead".into()))?;
         let reply =
             codec::decode_client(&frame).map_err(|error| DialError::Answer(error.to_string()))?;
-        match self.shared.handshake.on_reply(self.peer, reply) {
+        let admitted = match self.shared.handshake.on_reply(self.peer, reply) {
+            Ok((stream_next, presented)) => {
+                let checked = check_wal(&self.lane, self.peer, presented).await;
+                let checked = checked.ok_or(DialError::Stopping)?;
+                checked.map(|()| stream_next).map_err(HelloError::from)
+            }
+            Err(error) => Err(error),
+        };
+        match admitted {
             Ok(stream_next) => Ok((link, stream_next)),
             Err(error) => {
                 if let HelloError::RejectedOurWal(_) = error {
-                    self.shared.tell(Arrival::WalRejected(self.peer));
+                    self.lane.tell(Arrival::WalRejected(self.peer));
                 }
                 link.closer.close(&error.to_string());
                 if let (HelloError::Ended(bytes), Some(handle)) = (&error, &self.reconfiguration)
@@ -181,7 +189,6 @@ impl Route {
 
     /// Hands the connection to the driver, and waits until it ends.
     async fn hold(&mut self, link: Link, stream_next: u64) -> DialError {
-        self.shared.tell(Arrival::WalAccepted(self.peer));
         let (reader, writer, closer) = link.split();
         let id = self.shared.connection_id();
         let connection = Connection {
@@ -208,10 +215,9 @@ impl Route {
 
     fn log(&self, error: &DialError) {
         let (kind, speaker) = match error {
-            DialError::Hello(HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_)) => {
-                (EventKind::RefusedUs, "it said: ")
-            }
-            DialError::Hello(HelloError::Ended(_)) => (EventKind::RefusedUs, "it said: "),
+            DialError::Hello(
+                HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_) | HelloError::Ended(_),
+            ) => (EventKind::RefusedUs, "it said: "),
             DialError::Hello(_) => (EventKind::ConnectionRefused, "it was told: "),
             DialError::Answer(_) | DialError::Link(LinkError::OtherKey(_)) => {
                 (EventKind::ConnectionRefused, "")

@@ -16,7 +16,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::driver::{Driver, MachineFactory};
+use crate::driver::{Driver, MachineFactory, Opened};
 use crate::endpoint::{Endpoint, Stage, listen};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
@@ -206,17 +206,12 @@ impl Process {
         make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
         end: impl Future<Output = T>,
     ) -> Result<T, RunError> {
-        let Opened {
-            store,
-            incarnation,
-            peers,
-            is_accepted,
-        } = opened;
-        let shared = Arc::new(Shared::new(settings, incarnation, peers, is_accepted));
+        let incarnation = opened.incarnation;
+        let shared = Arc::new(Shared::new(settings, incarnation));
         introduce(&shared, incarnation);
         let factory =
             MachineFactory::new(options(&shared.settings, incarnation), make, start_writer);
-        let mut driver = Driver::start(shared.clone(), store, factory, self.monitor.clone())?;
+        let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         self.stage
             .send_modify(|stage| stage.running = Some(shared.clone()));
         for peer in shared.is_up.keys() {
@@ -241,14 +236,6 @@ impl Process {
         ));
         Ok(closed?)
     }
-}
-
-/// A store, and what it remembers about the replica.
-struct Opened<S> {
-    store: S,
-    incarnation: Incarnation,
-    peers: Peers,
-    is_accepted: bool,
 }
 
 /// Runs a replica in this process until SIGTERM or SIGINT. Creates the tokio runtime for it.

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
-use bts_core::peer_wals::{Peers, WalAcceptance, WalState};
+use bts_core::peer_wals::{Presented, WalLoss, WalState};
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::event_log::{EventKind, EventLog};
 use crate::handshake::{Handshake, WalPositions};
-use crate::inbox::{Inbox, Sender};
+use crate::inbox::Inbox;
 use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
 
@@ -26,19 +26,25 @@ pub(crate) enum Arrival {
     Client(ClientRef, ConnectionId, ClientRequest),
     /// This connection of a client ended.
     ClientClosed(ClientRef, ConnectionId),
-    /// A peer admitted this replica. This replica's stream of decisions continues at this number.
+    /// A peer admitted this replica, and accepted its write-ahead log. This replica's stream of decisions continues at this number.
     PeerOpened(ReplicaId, Connection, u64),
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
     /// A peer sent a message on its own connection.
     Peer(ReplicaId, PeerMessage),
-    /// A connection to or from a peer needs the positions for its Hello. The driver answers once the positions of all peers'
-    /// write-ahead logs are stored.
-    PositionsRequest(ReplicaId, oneshot::Sender<WalPositions>),
-    /// This peer has accepted the log of this replica.
-    WalAccepted(ReplicaId),
-    /// This peer has rejected the log of this replica, because records are missing.
+    /// A peer presented the state of its write-ahead log in a handshake. The driver checks that no records are missing.
+    WalPresented(ReplicaId, Presented, oneshot::Sender<Result<(), WalLoss>>),
+    /// A handshake needs the positions for its Hello.
+    PositionsRequest(PositionsRequest),
+    /// This peer has rejected the write-ahead log of this replica, because records are missing.
     WalRejected(ReplicaId),
+}
+
+/// A handshake with a peer. The driver answers once the states of all peers' write-ahead logs are durable.
+#[derive(Debug)]
+pub(crate) struct PositionsRequest {
+    pub(crate) peer: ReplicaId,
+    pub(crate) answer: oneshot::Sender<WalPositions>,
 }
 
 /// The number of a connection.
@@ -68,37 +74,30 @@ pub(crate) struct Shared {
     pub(crate) registry: SessionRegistry,
     /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
-    /// Whether the peers accept the log of this replica. Only the driver changes this.
-    pub(crate) acceptance: watch::Sender<WalAcceptance>,
+    /// Whether the peers accept the write-ahead log of this replica. Only the driver changes this.
+    pub(crate) wal_state: watch::Sender<WalState>,
     connections: AtomicU64,
 }
 
-/// The reason for which a replica refuses clients if its peers have rejected its log.
-pub(crate) const LOG_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
+/// The reason for which a replica refuses clients if its peers have rejected its write-ahead log.
+pub(crate) const WAL_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
 
 impl Shared {
-    /// Creates the shared state. `is_accepted` says whether enough peers have accepted the log in an earlier run.
-    pub(crate) fn new(
-        settings: Settings,
-        incarnation: Incarnation,
-        known: Peers,
-        is_accepted: bool,
-    ) -> Self {
+    pub(crate) fn new(settings: Settings, incarnation: Incarnation) -> Self {
         let configuration = settings.cluster.configuration();
         let id = settings
             .id()
             .expect("only a replica of the configuration runs");
         let peers = configuration.replicas().filter(|peer| *peer != id);
-        let acceptance = WalAcceptance::new(configuration.size(), is_accepted);
         Self {
             id,
             stop: watch::Sender::new(None),
-            handshake: Handshake::new(settings.cluster.clone(), id, incarnation, known),
+            handshake: Handshake::new(settings.cluster.clone(), id, incarnation),
             inbox: Inbox::new(),
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
             is_up: peers.map(|id| (id, Notify::new())).collect(),
-            acceptance: watch::Sender::new(acceptance),
+            wal_state: watch::Sender::new(WalState::Pending),
             connections: AtomicU64::new(0),
             settings,
         }
@@ -113,25 +112,14 @@ impl Shared {
         ConnectionId(self.connections.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Reports something to the driver.
-    pub(crate) fn tell(&self, arrival: Arrival) {
-        let own = Sender::Replica(self.id);
-        self.inbox.lane(own).tell(arrival);
-    }
-
-    /// Returns whether the peers accept the log of this replica.
-    pub(crate) fn log_state(&self) -> WalState {
-        self.acceptance.borrow().state()
-    }
-
     /// Waits until the replica serves clients. Returns an error if it never will.
     pub(crate) async fn ready(&self) -> Result<(), &'static str> {
-        let mut acceptance = self.acceptance.subscribe();
-        let known = acceptance.wait_for(|acceptance| acceptance.state() != WalState::Pending);
+        let mut state = self.wal_state.subscribe();
+        let known = state.wait_for(|state| *state != WalState::Pending);
         // This fails only if the replica has ended.
-        match known.await.map(|acceptance| acceptance.state()) {
+        match known.await.map(|state| *state) {
             Ok(WalState::Accepted) => Ok(()),
-            Ok(WalState::Rejected) => Err(LOG_REJECTED),
+            Ok(WalState::Rejected) => Err(WAL_REJECTED),
             Ok(WalState::Pending) | Err(_) => Err("this replica is shutting down"),
         }
     }

@@ -1,18 +1,18 @@
-//! Runs the store, on a separate thread if it uses a disk. Records that arrive during a commit form the next one.
+//! Runs the store, on a separate thread if it uses a disk.
 
 use std::sync::mpsc as jobs;
 use std::thread;
 
 use bts_core::ids::Lsn;
 use bts_core::replica::Room;
+use bts_core::supervisor::Job;
 use tokio::sync::mpsc;
 
-use crate::store::{Commit, Store, StoreError, Usage};
+use crate::store::{Store, StoreError, Usage};
 
-/// Passes jobs to a store, one at a time.
+/// Passes jobs to a store, and receives their results.
 pub(crate) struct Writer<S> {
     worker: Worker<S>,
-    is_busy: bool,
     done: mpsc::UnboundedReceiver<Done<S>>,
 }
 
@@ -22,16 +22,11 @@ enum Worker<S> {
     Thread(jobs::Sender<Job>),
 }
 
-enum Job {
-    Commit(Commit),
-    FindRoom,
-}
-
 /// The result of a job.
 pub(crate) enum Done<S> {
     /// The commit is durable. Contains the last record of the write-ahead log, and the room on the disk.
     Committed(Option<Lsn>, Room, Usage),
-    /// The store failed. It is returned, so that it can be replayed.
+    /// A commit or the background work failed. Returns the store, so that the driver can replay it.
     Failed(S, StoreError),
     /// The room on the disk, after it was full.
     Room(Result<Room, StoreError>),
@@ -45,7 +40,6 @@ impl<S: Store> Writer<S> {
         let (sender, done) = mpsc::unbounded_channel();
         Ok(Self {
             worker: Worker::Here(store, sender),
-            is_busy: false,
             done,
         })
     }
@@ -59,29 +53,11 @@ impl<S: Store> Writer<S> {
             .spawn(move || work(store, &jobs, &sender))?;
         Ok(Self {
             worker: Worker::Thread(worker),
-            is_busy: false,
             done,
         })
     }
 
-    /// Returns whether a job is under way.
-    pub(crate) fn is_busy(&self) -> bool {
-        self.is_busy
-    }
-
-    /// Begins a commit.
-    pub(crate) fn commit(&mut self, commit: Commit) {
-        self.begin(Job::Commit(commit));
-    }
-
-    /// Checks whether there is room again.
-    pub(crate) fn find_room(&mut self) {
-        self.begin(Job::FindRoom);
-    }
-
-    fn begin(&mut self, job: Job) {
-        assert!(!self.is_busy, "one job at a time");
-        self.is_busy = true;
+    pub(crate) fn begin(&mut self, job: Job) {
         match &mut self.worker {
             Worker::Here(store, done) => {
                 let result = do_job(store, job);
@@ -93,21 +69,14 @@ impl<S: Store> Writer<S> {
         }
     }
 
-    /// Returns the result of the current job, if it is done.
+    /// Returns the next result, if there is one.
     pub(crate) fn try_done(&mut self) -> Option<Done<S>> {
-        let done = self.done.try_recv().ok()?;
-        self.is_busy = false;
-        Some(done)
+        self.done.try_recv().ok()
     }
 
-    /// Waits for the result of the current job. Returns `None` if the store panicked. Cancel-safe.
+    /// Waits for the next result. Returns `None` if the store panicked. Cancel-safe.
     pub(crate) async fn done(&mut self) -> Option<Done<S>> {
-        if !self.is_busy {
-            return std::future::pending().await;
-        }
-        let done = self.done.recv().await;
-        self.is_busy = false;
-        done
+        self.done.recv().await
     }
 
     /// Waits for the current job, and returns the store.
@@ -133,7 +102,7 @@ fn work<S: Store>(mut store: S, jobs: &jobs::Receiver<Job>, done: &mpsc::Unbound
     let mut next = jobs.recv().ok();
     while let Some(job) = next {
         match do_job(&mut store, job) {
-            Ok(told) => drop(done.send(told)),
+            Ok(result) => drop(done.send(result)),
             Err(error) => return drop(done.send(Done::Failed(store, error))),
         }
         next = loop {

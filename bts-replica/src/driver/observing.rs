@@ -5,12 +5,12 @@ use std::time::Duration;
 use bts_core::counters;
 use bts_core::ids::ClientRef;
 use bts_core::message::{ClientRequest, RequestKind, StatusReport};
-use bts_core::replica::Unreplayable;
+use bts_core::replica::{Room, Unreplayable};
 use tokio::time::Instant;
 
 use super::Driver;
 use super::spans::Spans;
-use crate::monitor::{Disk, Monitor, Phase, Sample};
+use crate::monitor::{Monitor, Phase, Sample};
 use crate::resident::ResidentMemory;
 use crate::state_machine::{Start, StateMachine};
 use crate::store::{Store, Usage};
@@ -25,6 +25,10 @@ pub(super) struct Observations {
     pub(super) usage: Usage,
     /// Time spent on received messages.
     pub(super) busy: Duration,
+    /// When the running commit began.
+    pub(super) commit_began: Option<Instant>,
+    /// Since when the disk lacks room.
+    lacks_room_since: Option<Instant>,
     /// Number of requests, by their kind.
     requests: [u64; RequestKind::ALL.len()],
     memory: ResidentMemory,
@@ -40,6 +44,8 @@ impl Observations {
             monitor,
             usage,
             busy: Duration::ZERO,
+            commit_began: None,
+            lacks_room_since: None,
             requests: Default::default(),
             memory: ResidentMemory::default(),
         }
@@ -53,6 +59,21 @@ impl Observations {
         if let Some(spans) = &mut self.spans {
             spans.on_request(client, request);
         }
+    }
+
+    /// Logs the beginning and the end of a period in which the disk lacks room.
+    pub(super) fn on_room(&mut self, room: &Room) {
+        match (room, self.lacks_room_since) {
+            (Room::Enough, Some(since)) => {
+                tracing::warn!("the disk has room again, after {:.1?}", since.elapsed());
+            }
+            (Room::Reserve(why), None) => {
+                tracing::error!("{why}. Until there is room, this replica refuses new tuples");
+            }
+            _ => {}
+        }
+        let since = self.lacks_room_since.unwrap_or_else(Instant::now);
+        self.lacks_room_since = room.trouble().map(|_| since);
     }
 
     /// Adds the counters of the server to a report for a client.
@@ -86,17 +107,12 @@ where
 
     fn sample(&self) -> Sample {
         let requests = |kind: RequestKind| (kind.name(), self.observed.requests[kind as usize]);
-        let disk = match (self.has_stopped_storing(), &self.shortage) {
-            (true, _) => Disk::Full,
-            (false, Some(_)) => Disk::Reserve,
-            (false, None) => Disk::HasRoom,
-        };
-        let committing = self.pending.as_ref().map(|commit| commit.began.elapsed());
+        let committing = self.observed.commit_began.map(|began| began.elapsed());
         Sample {
             at: Instant::now(),
-            log: self.shared.log_state(),
+            wal: self.supervisor.wal_state(),
             peers: self.peers.keys().copied().collect(),
-            disk,
+            disk: self.supervisor.disk_state(),
             committing: committing.unwrap_or_default(),
             usage: self.observed.usage,
             busy: self.observed.busy,

@@ -1,4 +1,5 @@
-//! Tests of the driver with a store that can fail: the order of inputs, commits and syncs.
+//! Tests of the driver with a store that can fail: the order of inputs, commits and syncs. The tests of the
+//! supervisor cover the acceptance of the write-ahead log, and crashes.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,9 +9,9 @@ use bts_core::configuration::Policy;
 use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
 use bts_core::peer_wals::{Known, Peers};
-use bts_core::replica::{Options, Record, Room};
-use bts_core::time::Span;
-use bts_core::verified::VerifiedRoots;
+use bts_core::quorum::ClusterSize;
+use bts_core::replica::{Record, Room};
+use bts_core::supervisor::Commit;
 use bts_link::LocalIdentity;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
@@ -71,30 +72,6 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
 }
 
 #[tokio::test]
-async fn driver_batches_the_next_commit_while_one_is_in_flight() {
-    let (mut driver, trace) = slow_driver();
-    let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
-    let begun = async {
-        reached(&trace, 1).await;
-        for _ in 0..4 {
-            lane.tell(Arrival::Peer(PEER, message()));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        reached(&trace, 9).await;
-    };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = begun => {}
-    }
-    let trace = trace.lock().expect("nobody panicked");
-    let expected = [
-        "input", "input", "input", "input", "input", "commit 1", "synced 1", "commit 4", "synced 5",
-    ];
-    assert_eq!(*trace, expected);
-}
-
-#[tokio::test]
 async fn driver_stops_without_acknowledging_if_the_store_fails() {
     let (mut driver, trace) = driver(StoreFault::Commit);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
@@ -143,32 +120,7 @@ async fn driver_frees_space_when_the_store_uses_its_reserve() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// A new store is not used before enough peers accept it, and before it has recorded that.
-#[tokio::test]
-async fn driver_of_a_new_store_waits_until_it_is_accepted() {
-    let (mut driver, trace) = driver_among(4, false, StoreFault::Never, Duration::ZERO);
-    let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
-    lane.tell(Arrival::WalAccepted(PEER));
-    lane.tell(Arrival::WalAccepted(ReplicaId(2)));
-    let work = async {
-        reached(&trace, 1).await;
-        // The store reports the commit before the driver knows of it. Until then, the driver drops messages.
-        while trace.lock().expect("nobody panicked").len() < 2 {
-            lane.tell(Arrival::Peer(PEER, message()));
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = work => {}
-    }
-    let expected = ["accepted", "input"];
-    assert_eq!(trace.lock().expect("nobody panicked")[..2], expected);
-}
-
-/// The driver stores within a second how far a peer's log is durable, even if the replica itself logs nothing. So the replica
-/// recognizes an older copy of the peer's log even after its own restart.
+/// The driver stores within a second how far a peer's write-ahead log is durable, even if the replica itself logs nothing.
 #[tokio::test]
 async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let known = Known {
@@ -176,7 +128,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
         position: Lsn(3),
     };
     let peers = [(PEER, known)].into();
-    let (mut driver, trace) = driver_knowing(peers, 4, false, StoreFault::Never, Duration::ZERO);
+    let (mut driver, trace) = driver_knowing(peers, 4, StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     let told = async {
         for _ in 0..3000 {
@@ -192,38 +144,6 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
         () = told => {}
     }
     assert_eq!(*trace.lock().expect("nobody panicked"), ["peer up to l9"]);
-}
-
-/// A store that is not new may be an older copy. If the replica took part at once, its log could grow to its former length before
-/// it meets a peer that knows this length.
-#[tokio::test]
-async fn driver_a8_older_copy_stays_silent_and_does_not_grow() {
-    let (mut driver, trace) = driver_among(4, true, StoreFault::Never, Duration::ZERO);
-    let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
-    driver.shared.tell(Arrival::WalAccepted(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
-    driver.shared.tell(Arrival::WalRejected(ReplicaId(2)));
-    driver.shared.tell(Arrival::WalRejected(ReplicaId(3)));
-    lane.tell(Arrival::Peer(PEER, message()));
-    // This is too late, because `f+1` peers have rejected the log.
-    driver.shared.tell(Arrival::WalAccepted(ReplicaId(2)));
-    driver.shared.tell(Arrival::WalAccepted(ReplicaId(3)));
-    lane.tell(Arrival::Peer(PEER, message()));
-    let shared = driver.shared.clone();
-    let rejected = async {
-        while shared.log_state() != WalState::Rejected {
-            tokio::task::yield_now().await;
-        }
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = rejected => {}
-    }
-    assert_eq!(driver.position, Lsn(0));
-    let trace = trace.lock().expect("nobody panicked");
-    assert!(trace.is_empty(), "{trace:?}");
 }
 
 const PEER: ReplicaId = ReplicaId(1);
@@ -250,16 +170,12 @@ struct Logger {
 
 impl StateMachine for Logger {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
-        if let Input::Synced(lsn) = input {
-            return say(&self.trace, format!("synced {}", lsn.0));
-        }
         match input {
+            Input::Tick => return,
+            Input::Synced(lsn) => return say(&self.trace, format!("synced {}", lsn.0)),
             Input::Room(Room::Nothing(_)) => return say(&self.trace, "nothing".into()),
             Input::Room(Room::Reserve(_)) => return say(&self.trace, "reserve".into()),
             Input::Room(Room::Enough) => return say(&self.trace, "enough".into()),
-            _ => {}
-        }
-        match input {
             Input::Peer(EXPENSIVE, _) => {
                 self.clock.fetch_add(10, Ordering::Relaxed);
                 say(&self.trace, "expensive input".into());
@@ -284,7 +200,6 @@ struct TracedStore {
     trace: Trace,
     failing: StoreFault,
     last: Option<Lsn>,
-    takes: Duration,
     looked: bool,
     is_short: bool,
 }
@@ -306,15 +221,11 @@ impl Store for TracedStore {
                 return Err(StoreError::Full { path, source });
             }
         }
-        std::thread::sleep(self.takes);
         if let Some(known) = commit.peers.as_ref().and_then(|peers| peers.get(&PEER)) {
             say(&self.trace, format!("peer up to {}", known.position));
             return Ok(self.last);
         }
-        match commit.accepted {
-            true => say(&self.trace, "accepted".into()),
-            false => say(&self.trace, format!("commit {}", commit.records.len())),
-        }
+        say(&self.trace, format!("commit {}", commit.records.len()));
         self.last = commit.records.last().map(|(lsn, _)| *lsn).or(self.last);
         Ok(self.last)
     }
@@ -350,58 +261,29 @@ impl Store for TracedStore {
 type LoggerFactory = Box<dyn FnMut(Start<'_>) -> Result<Logger, Unreplayable>>;
 
 fn driver(failing: StoreFault) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
-    driver_of(failing, Duration::ZERO)
-}
-
-fn slow_driver() -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
-    driver_of(StoreFault::Never, Duration::from_millis(200))
-}
-
-fn driver_of(
-    failing: StoreFault,
-    takes: Duration,
-) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
-    driver_among(1, true, failing, takes)
-}
-
-fn driver_among(
-    replicas: u32,
-    is_accepted: bool,
-    failing: StoreFault,
-    takes: Duration,
-) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
-    driver_knowing(Peers::new(), replicas, is_accepted, failing, takes)
+    driver_knowing(Peers::new(), 1, failing)
 }
 
 fn driver_knowing(
     peers: Peers,
     replicas: u32,
-    is_accepted: bool,
     failing: StoreFault,
-    takes: Duration,
 ) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
     let trace = Trace::default();
     let store = TracedStore {
         trace: trace.clone(),
         failing,
         last: None,
-        takes,
         looked: false,
         is_short: false,
     };
-    let shared = Shared::new(settings_among(replicas), Incarnation(1), peers, is_accepted);
-    let shared = Arc::new(shared);
-    let options = Options {
-        id: shared.id,
-        configuration: shared.settings.cluster.configuration().clone(),
-        key: shared.settings.identity.signing_key().clone(),
+    let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
+    let options = crate::run::options(&shared.settings, Incarnation(1));
+    let opened = Opened {
+        store,
         incarnation: Incarnation(1),
-        run: 0,
-        ballot_timeout: shared.settings.ballot_timeout,
-        reservation: shared.settings.reservation,
-        limits: shared.settings.limits.clone(),
-        roots: VerifiedRoots::default(),
-        started_at: Span::default(),
+        peers,
+        is_accepted: true,
     };
     let (told, mut starts) = (trace.clone(), 0);
     let clock = Arc::new(AtomicU64::new(0));
@@ -419,7 +301,7 @@ fn driver_knowing(
     });
     let factory = MachineFactory::new(options, make, Writer::thread);
     let monitor = Monitor::new(&shared.settings);
-    let mut driver = Driver::start(shared, store, factory, monitor).expect("it starts");
+    let mut driver = Driver::start(shared, opened, factory, monitor).expect("it starts");
     driver.clock = Box::new(move || Duration::from_millis(milliseconds.load(Ordering::Relaxed)));
     (driver, trace)
 }
@@ -442,7 +324,7 @@ fn settings_among(replicas: u32) -> Settings {
         key: PublicKey(local.identity().key),
     };
     let members: Vec<_> = (1..).zip(&locals).map(member).collect();
-    let faults = (members.len() - 1) / 3;
+    let faults = ClusterSize::faults_max(members.len());
     let cluster = Cluster::new(ClusterId([1; 32]), faults, &members, &Policy::default());
     let listen = "127.0.0.1:0".parse().expect("an address");
     let cluster = cluster.expect("a cluster");

@@ -22,7 +22,7 @@ use crate::settings::Settings;
 pub(crate) use health::{HealthError, health};
 pub(crate) use http::serve_http;
 use status::Status;
-pub(crate) use status::{Disk, Phase, Sample};
+pub(crate) use status::{Phase, Sample};
 
 /// The state that the replica shares with its HTTP thread. It outlasts a configuration.
 #[derive(Clone, Debug)]

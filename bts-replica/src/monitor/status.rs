@@ -5,11 +5,12 @@ use std::time::Duration;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::peer_wals::WalState;
+use bts_core::supervisor::DiskState;
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
 use tokio::time::Instant;
 
-use crate::shared::LOG_REJECTED;
+use crate::shared::WAL_REJECTED;
 use crate::store::Usage;
 
 /// Maximum age of the last sample, and maximum duration of a commit.
@@ -31,10 +32,10 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Instant,
-    pub(crate) log: WalState,
+    pub(crate) wal: WalState,
     /// Connected peers.
     pub(crate) peers: Vec<ReplicaId>,
-    pub(crate) disk: Disk,
+    pub(crate) disk: DiskState,
     /// The age of the commit in progress.
     pub(crate) committing: Duration,
     pub(crate) usage: Usage,
@@ -43,14 +44,6 @@ pub(crate) struct Sample {
     pub(crate) requests: Vec<(&'static str, u64)>,
     pub(crate) events: Vec<(&'static str, u64)>,
     pub(crate) report: StatusReport,
-}
-
-/// How much room the disk has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Disk {
-    HasRoom,
-    Reserve,
-    Full,
 }
 
 /// The phase, with the configuration to which it belongs.
@@ -112,12 +105,12 @@ impl Sample {
         let caught_up = self.peers.iter().filter(|peer| self.has_caught_up(**peer));
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
-            (self.log == WalState::Rejected, State::LostRecords),
+            (self.wal == WalState::Rejected, State::LostRecords),
             (self.committing > STUCK_AFTER, State::DiskStalled),
-            (self.disk == Disk::Full, State::DiskFull),
-            (self.log == WalState::Pending, State::NoQuorum),
+            (self.disk == DiskState::Full, State::DiskFull),
+            (self.wal == WalState::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
-            (self.disk == Disk::Reserve, State::DiskReserve),
+            (self.disk == DiskState::Reserve, State::DiskReserve),
             (caught_up.count() + 1 < quorum, State::CatchingUp),
         ];
         let first = conditions.into_iter().find(|(holds, _)| *holds);
@@ -165,7 +158,7 @@ impl State {
                 "stuck",
                 "the main loop has not run for 10 seconds: restart this replica",
             ),
-            Self::LostRecords => ("lost_records", LOG_REJECTED),
+            Self::LostRecords => ("lost_records", WAL_REJECTED),
             Self::DiskStalled => (
                 "disk_stalled",
                 "a write has not finished within 10 seconds: check the disk",
@@ -197,7 +190,7 @@ mod tests {
         let state = |disk, seconds| {
             let sample = Sample {
                 at: Instant::now(),
-                log: WalState::Accepted,
+                wal: WalState::Accepted,
                 peers: Vec::new(),
                 disk,
                 committing: Duration::from_secs(seconds),
@@ -209,8 +202,8 @@ mod tests {
             };
             sample.state(1)
         };
-        assert_eq!(state(Disk::HasRoom, 9), State::Ready);
-        assert_eq!(state(Disk::HasRoom, 11), State::DiskStalled);
-        assert_eq!(state(Disk::Full, 0), State::DiskFull);
+        assert_eq!(state(DiskState::HasRoom, 9), State::Ready);
+        assert_eq!(state(DiskState::HasRoom, 11), State::DiskStalled);
+        assert_eq!(state(DiskState::Full, 0), State::DiskFull);
     }
 }

@@ -16,10 +16,9 @@ use bts_core::ids::Lsn;
 use bts_core::reconfiguration::{
     FileName, FileOp, PART_BYTES, Stored, decode_records, encode_records,
 };
+use bts_core::supervisor::Commit;
 
-use crate::store::{
-    Commit, DiskStore, Store, StoreError, StoreIdentity, delete_files, io_error, sync_dir,
-};
+use crate::store::{DiskStore, Store, StoreError, StoreIdentity, delete_files, io_error, sync_dir};
 
 /// Maximum number of bytes in one commit of an initial state.
 const COMMIT_BYTES: usize = 1 << 20;

@@ -23,8 +23,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use bts_core::ids::Lsn;
-use bts_core::peer_wals::Peers;
 use bts_core::replica::{Record, Room, Unreplayable};
+use bts_core::supervisor::Commit;
 
 pub(crate) use directory::sync_dir;
 use directory::{Directory, OsDirectory};
@@ -58,39 +58,6 @@ pub(crate) fn delete_files(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The content of one commit.
-#[derive(Debug, Default)]
-pub(crate) struct Commit {
-    /// Records with increasing numbers, also from commit to commit.
-    pub(crate) records: Vec<(Lsn, Record)>,
-    /// Approximate length of all records.
-    pub(crate) bytes: usize,
-    /// Records that no replay needs after this commit.
-    pub(crate) obsolete: Vec<Lsn>,
-    /// The last known states of the peers' logs, if they changed.
-    pub(crate) peers: Option<Peers>,
-    /// Whether enough peers have accepted this store, so that it may be used.
-    pub(crate) accepted: bool,
-    /// Whether only the reserve is left. Then obsolete records are deleted even if there are no new ones.
-    pub(crate) frees_space: bool,
-}
-
-impl Commit {
-    /// Moves records into the commit.
-    pub(crate) fn add(&mut self, records: &mut Vec<(Lsn, Record)>) {
-        self.bytes += records
-            .iter()
-            .map(|(_, record)| record.payload_bytes())
-            .sum::<usize>();
-        self.records.append(records);
-    }
-
-    /// Returns whether the commit can be delayed, because it contains only deletions.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.records.is_empty() && self.peers.is_none() && !self.accepted && !self.frees_space
-    }
-}
-
 /// How full a store is.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
@@ -103,7 +70,7 @@ pub(crate) struct Usage {
 /// The records that a replay reads, in the order of their numbers.
 pub(crate) type Log<'a> = &'a mut dyn Iterator<Item = (Lsn, Record)>;
 
-/// A log of records. After an error, it must be replayed before it can be used again.
+/// A write-ahead log. After an error, it must be replayed before it can be used again.
 pub(crate) trait Store: Send + 'static {
     /// Passes all durable records to `read`, and returns their number. The store can be used when this has succeeded.
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError>;

@@ -8,7 +8,10 @@ use std::collections::BTreeSet;
 
 use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::Peers;
-use bts_core::replica::Record;
+use bts_core::quorum::ClusterSize;
+use bts_core::replica::{Input, Record, Room};
+use bts_core::supervisor::{Job, Supervisor};
+use bts_core::time::Time;
 
 use crate::kit::rng::Rng;
 
@@ -60,9 +63,36 @@ impl Disk {
         self.is_accepted
     }
 
-    /// Stores that enough peers have accepted the log.
-    pub fn set_accepted(&mut self) {
-        self.is_accepted = true;
+    /// Returns the supervisor of a replica that starts with this disk.
+    pub(super) fn supervisor(&self, size: ClusterSize) -> Supervisor<()> {
+        Supervisor::new(size, self.peers.clone(), self.is_accepted, self.position())
+    }
+
+    /// Returns the supervisor of a replica that all known peers have already accepted.
+    pub(super) fn settled_supervisor(&self, size: ClusterSize) -> Supervisor<()> {
+        let mut supervisor = self.supervisor(size);
+        for peer in self.peers.keys() {
+            supervisor.admit(Input::PeerConnected(*peer, 0));
+            supervisor.admit(Input::PeerGone(*peer));
+        }
+        while supervisor.next_action().is_some() {}
+        supervisor
+    }
+
+    /// Completes the commits of a supervisor at once. They contain no records, because the simulator passes those to
+    /// [`Self::append`]. `store_peers` is [`Self::remember`] or [`Self::note`].
+    pub(super) fn commit(
+        &mut self,
+        supervisor: &mut Supervisor<()>,
+        store_peers: fn(&mut Self, Peers),
+    ) {
+        while let Some(Job::Commit(commit)) = supervisor.next_job(Time::ZERO) {
+            self.is_accepted |= commit.accepted;
+            if let Some(peers) = commit.peers {
+                store_peers(self, peers);
+            }
+            supervisor.on_committed(Time::ZERO, None, Room::Enough);
+        }
     }
 
     /// Returns what is stored about the peers.

@@ -5,24 +5,60 @@ use std::sync::Arc;
 use bts_core::counters;
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
+use bts_core::peer_wals::WalState;
 use bts_core::replica::{Outgoing, Record};
+use bts_core::supervisor::Action;
+use bts_core::time::{Span, Time};
 use bts_core::{client, replica};
 
+use super::disk::Disk;
 use super::schedule::Event;
-use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::{Flight, Message, Node};
 
+/// Minimum time between two writes of the positions of peers.
+const SAVE_PEERS_INTERVAL: Span = Span::from_millis(100);
+
 impl World {
-    /// Passes an input to a replica, unless the peers have not accepted its log.
+    /// Passes an input to a replica, if its supervisor admits the input.
     pub(super) fn drive_replica(&mut self, id: ReplicaId, input: replica::Input) {
-        if let Some(input) = self.check_logs(id, input) {
+        let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {
+            return;
+        };
+        let admitted = match &mut node.supervisor {
+            Some(supervisor) => supervisor.admit(input),
+            None => Some(input),
+        };
+        self.run_supervisor(id);
+        if let Some(input) = admitted {
             self.drive_machine(id, input);
         }
     }
 
+    /// Completes the commits of a replica's supervisor, and executes its actions.
+    pub(super) fn run_supervisor(&mut self, id: ReplicaId) {
+        while let ReplicaNode {
+            supervisor: Some(supervisor),
+            disk,
+            ..
+        } = self.node(id)
+        {
+            disk.commit(supervisor, Disk::remember);
+            match supervisor.next_action() {
+                Some(Action::Handle(input)) => self.drive_machine(id, input),
+                Some(Action::Answer(..)) => {}
+                Some(Action::Serve) => self.on_wal_accepted(id),
+                Some(Action::Refuse) => {
+                    self.trace.line(self.now_us(), || format!("{id}: Rejected"));
+                    self.observer.coverage.mark("log rejected");
+                }
+                None => return,
+            }
+        }
+    }
+
     /// Passes an input to the state machine of a replica, and carries out the outputs.
-    pub(super) fn drive_machine(&mut self, id: ReplicaId, mut input: replica::Input) {
+    fn drive_machine(&mut self, id: ReplicaId, mut input: replica::Input) {
         use replica::Input::{Peer, PeerConnected, PeerGone};
         let now_us = self.now_us();
         let Some(own) = self.configuration_of(Node::Replica(id)) else {
@@ -63,10 +99,11 @@ impl World {
             self.observer.on_records(self.moment, id, &out.records);
         }
         let writes = !out.records.is_empty();
-        if let Some(check) = node.wal_check.as_mut().filter(|_| writes) {
-            check.note_positions(now_us, &mut node.disk);
+        if let Some(supervisor) = node.supervisor.as_mut().filter(|_| writes) {
+            supervisor.save_peers(Time::from_micros(now_us), SAVE_PEERS_INTERVAL);
+            node.disk.commit(supervisor, Disk::note);
         }
-        let may_send = node.wal_check.as_ref().is_none_or(WalCheck::may_send);
+        let may_send = node.wal_state().may_send();
         let doomed = node.doomed.take_if(|_| writes);
         if node.disk.append(out.records, out.obsolete) {
             self.start_sync(id);
@@ -170,8 +207,7 @@ impl World {
         let Some(asker) = self.clients.first().map(|node| node.identity) else {
             return;
         };
-        let takes_part =
-            |node: &ReplicaNode| node.wal_check.as_ref().is_some_and(WalCheck::takes_part);
+        let takes_part = |node: &ReplicaNode| node.wal_state() == WalState::Accepted;
         let nodes = self.replicas.values_mut();
         for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
             let inspect = ClientRequest {

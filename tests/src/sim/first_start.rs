@@ -7,7 +7,6 @@ use bts_core::replica::Replica;
 use super::disk::Disk;
 use super::fault_parameters::{Loss, ReplicaFault, lasting};
 use super::setup::incarnation;
-use super::wal_check::WalCheck;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
 use crate::kit::rng::Rng;
@@ -79,7 +78,7 @@ impl World {
         let size = self.configuration.size();
         if let Some(node) = self.replicas.get_mut(&id) {
             node.disk = Disk::new(incarnation(id));
-            node.wal_check = Some(WalCheck::started(size, &node.disk, 0));
+            node.supervisor = Some(node.disk.supervisor(size));
             node.alive = false;
         }
     }
@@ -112,7 +111,7 @@ impl World {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
             **other != id
                 && node.correct
-                && node.wal_check.is_some()
+                && node.supervisor.is_some()
                 && known.is_some()
                 && known != own
         });

@@ -1,15 +1,11 @@
 //! The handshakes of new connections. They decide which replicas connect to each other, and when a replica takes part (R-1.2,
 //! A8).
 
-use std::collections::BTreeMap;
-
 use bts_core::ids::ReplicaId;
-use bts_core::peer_wals::{Presented, WalAcceptance, WalLoss, WalState};
-use bts_core::replica::Input;
+use bts_core::peer_wals::{Presented, WalLoss, WalState};
 
 use super::network::Link;
 use super::schedule::Event;
-use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -29,8 +25,7 @@ impl World {
                 goes_on
             }
             (Node::Client(_), Node::Replica(to)) => {
-                let check = self.replicas[&to].wal_check.as_ref();
-                let is_served = check.is_none_or(WalCheck::takes_part);
+                let is_served = self.replicas[&to].wal_state() == WalState::Accepted;
                 if !is_served {
                     self.unserved.insert(link);
                 }
@@ -41,32 +36,34 @@ impl World {
     }
 
     fn greet(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
-        let (dialer, listener) = (self.presented(from), self.presented(to));
-        let mut meet = |who, whom, presented| {
-            let node = self.replicas.get_mut(&who);
-            let check = node.and_then(|node| Some((node.wal_check.as_mut()?, &mut node.disk)));
-            match (check, presented) {
-                (Some((check, disk)), Some(presented)) => check.check_peer(whom, presented, disk),
-                _ => Ok(()),
-            }
-        };
-        if let Err(loss) = meet(to, from, dialer) {
+        if let Err(loss) = self.check_wal(to, from) {
             self.on_refused(to, from, &loss);
-            self.update_acceptance(from, |acceptance| acceptance.on_rejected(to));
+            if let Some(supervisor) = &mut self.node(from).supervisor {
+                supervisor.on_rejected(to);
+            }
+            self.run_supervisor(from);
             return false;
         }
-        if let Err(loss) = meet(from, to, listener) {
-            self.on_refused(from, to, &loss);
-            return false;
-        }
-        true
+        let checked = self.check_wal(from, to);
+        checked
+            .inspect_err(|loss| self.on_refused(from, to, loss))
+            .is_ok()
     }
 
-    /// Returns what a replica says about its store in a Hello. `None` for faulty replicas, which are always accepted.
-    fn presented(&self, id: ReplicaId) -> Option<Presented> {
-        let node = &self.replicas[&id];
-        let check = node.wal_check.as_ref()?;
-        Some(check.presented(&node.disk))
+    /// Lets a replica check the write-ahead log of a peer, and store its state. Skips the check if either of them is faulty.
+    fn check_wal(&mut self, id: ReplicaId, peer: ReplicaId) -> Result<(), WalLoss> {
+        let other = &self.replicas[&peer];
+        let presented = other.supervisor.as_ref().map(|_| Presented {
+            incarnation: other.disk.incarnation(),
+            position: other.disk.position(),
+            run: other.run,
+        });
+        if let (Some(supervisor), Some(presented)) = (&mut self.node(id).supervisor, presented) {
+            supervisor.check_peer(peer, presented)?;
+            supervisor.on_handshake(());
+            self.run_supervisor(id);
+        }
+        Ok(())
     }
 
     fn on_refused(&mut self, by: ReplicaId, whom: ReplicaId, loss: &WalLoss) {
@@ -74,48 +71,6 @@ impl World {
             .line(self.now_us(), || format!("{by} refuses {whom}: {loss}"));
         if !self.replicas[&whom].lost {
             self.violation(format!("{by} refuses {whom}, which lost nothing: {loss}"));
-        }
-    }
-
-    /// Notes what an input says about the logs. Returns the input if the state machine is to receive it.
-    pub(super) fn check_logs(&mut self, id: ReplicaId, input: Input) -> Option<Input> {
-        let node = self.replicas.get_mut(&id).filter(|node| node.alive)?;
-        let Some(check) = &mut node.wal_check else {
-            return Some(input);
-        };
-        let accepted_by = match &input {
-            Input::PeerConnected(peer, _) => Some(*peer),
-            _ => None,
-        };
-        let input = check.pass(input);
-        if let Some(peer) = accepted_by {
-            self.update_acceptance(id, |acceptance| acceptance.on_accepted(peer));
-        }
-        input
-    }
-
-    /// Handles the answer of a peer about the log of this replica. When enough peers accept the log, the replica begins to take
-    /// part.
-    pub(super) fn update_acceptance(
-        &mut self,
-        id: ReplicaId,
-        update: impl FnOnce(&mut WalAcceptance),
-    ) {
-        let Some(node) = self.replicas.get_mut(&id) else {
-            return;
-        };
-        let Some(check) = &mut node.wal_check else {
-            return;
-        };
-        let Some(after) = check.update_acceptance(update, &mut node.disk) else {
-            return;
-        };
-        self.trace
-            .line(self.now_us(), || format!("{id}: {after:?}"));
-        match after {
-            WalState::Pending => {}
-            WalState::Accepted => self.begin_to_take_part(id),
-            WalState::Rejected => self.observer.coverage.mark("log rejected"),
         }
     }
 
@@ -129,7 +84,7 @@ impl World {
         let own = self.replicas.get(&id).map(|node| node.disk.incarnation());
         let remembers = |(other, node): &(&ReplicaId, &ReplicaNode)| {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
-            let is_faulty = !node.correct || node.lost || node.wal_check.is_none();
+            let is_faulty = !node.correct || node.lost || node.supervisor.is_none();
             let has_moved_on = node.host.newest_log > configuration.number();
             **other != id && members.contains(other) && (is_faulty || has_moved_on || known == own)
         };
@@ -141,17 +96,10 @@ impl World {
         }
     }
 
-    /// Tells the state machine which peers are connected, and lets clients connect.
-    fn begin_to_take_part(&mut self, id: ReplicaId) {
+    /// Lets clients connect to a replica that begins to take part.
+    pub(super) fn on_wal_accepted(&mut self, id: ReplicaId) {
+        self.trace.line(self.now_us(), || format!("{id}: Accepted"));
         self.check_remembered(id);
-        let check = self
-            .replicas
-            .get(&id)
-            .and_then(|node| node.wal_check.as_ref());
-        let connected = check.map_or_else(BTreeMap::new, |check| check.connected.clone());
-        for (peer, next) in connected {
-            self.drive_machine(id, Input::PeerConnected(peer, next));
-        }
         let all = std::mem::take(&mut self.unserved);
         let (these, others) = all
             .into_iter()

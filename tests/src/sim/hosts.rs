@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{Incarnation, PublicKey, ReplicaId};
+use bts_core::peer_wals::WalState;
 use bts_core::reconfiguration::{
     Action, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Reply, Transition,
     encode_records,
@@ -19,7 +20,6 @@ use bts_core::{client, codec};
 use super::disk::Disk;
 use super::host::{decode, numbered};
 use super::network::Link;
-use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::adversary::change_liar::ChangeLiar;
 use crate::adversary::scripted_replica::ScriptedReplica;
@@ -124,7 +124,7 @@ impl World {
             return;
         }
         let condition = Condition {
-            has_lost_records: node.wal_check.as_ref().is_some_and(WalCheck::is_rejected),
+            has_lost_records: node.wal_state() == WalState::Rejected,
             lacks_room: false,
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
@@ -287,8 +287,6 @@ impl World {
             disk.lose_unsynced(usize::MAX);
             (node.disk, node.lost) = (disk, false);
             self.recover(id, run);
-            // A single replica needs no peer to accept its log.
-            self.update_acceptance(id, |_| {});
         }
         self.dial_all_of(id);
     }

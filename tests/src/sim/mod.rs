@@ -49,7 +49,6 @@ mod secrets;
 mod session_ends;
 mod timing;
 mod trace_format;
-mod wal_check;
 mod watches;
 mod work_limits;
 

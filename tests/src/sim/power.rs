@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::{Incarnation, Lsn, ReplicaId};
-use bts_core::peer_wals::Known;
+use bts_core::peer_wals::{Known, WalState};
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
@@ -11,7 +11,6 @@ use super::host::Host;
 use super::network::Link;
 use super::schedule::Event;
 use super::setup::incarnation;
-use super::wal_check::WalCheck;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -62,7 +61,7 @@ impl World {
 
     /// Restarts a crashed replica with what is left of its log.
     pub fn restart_replica(&mut self, id: ReplicaId) {
-        let restarts = |node: &&mut ReplicaNode| node.wal_check.is_some() && !node.alive;
+        let restarts = |node: &&mut ReplicaNode| node.supervisor.is_some() && !node.alive;
         let run = self.rng.number();
         let Some(node) = self.replicas.get_mut(&id).filter(restarts) else {
             return;
@@ -110,12 +109,13 @@ impl World {
             Ok(machine) => node.machine = Box::new(machine),
             Err(why) => return self.violation(format!("{id} cannot restart: {why}")),
         }
-        let wal_check = WalCheck::started(own.size(), &node.disk, run);
-        node.wal_check = Some(wal_check);
+        (node.supervisor, node.run) = (Some(node.disk.supervisor(own.size())), run);
         // Nobody is connected yet.
         out.send.clear();
         self.drop_notices(Node::Replica(id));
         self.carry_out(id, out);
+        // A single replica needs no peer to accept its write-ahead log.
+        self.run_supervisor(id);
     }
 
     /// Returns a copy of a replica's disk.
@@ -157,7 +157,7 @@ impl World {
             known.is_some_and(|known| known.position > position)
         };
         let others = self.replicas.iter().filter(move |(other, node)| {
-            **other != id && node.correct && node.wal_check.is_some() && knows(node)
+            **other != id && node.correct && node.supervisor.is_some() && knows(node)
         });
         others.map(|(other, _)| *other)
     }
@@ -176,7 +176,7 @@ impl World {
             let who: BTreeSet<_> = more.chain(self.who_know_another(*id)).collect();
             let count = who.iter().filter(|who| reached.contains(who)).count();
             let is_bound = count >= self.configuration.size().weak_quorum();
-            !is_bound || node.wal_check.as_ref().is_some_and(WalCheck::is_rejected)
+            !is_bound || node.wal_state() == WalState::Rejected
         })
     }
 
@@ -194,14 +194,15 @@ impl World {
     }
 
     /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that.
+    /// that. All replicas must take part when this is called.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {
             if *of == id {
                 node.disk = empty.clone();
-            } else if let Some(wal_check) = &mut node.wal_check {
-                wal_check.forget_positions(&mut node.disk);
+            } else if let Some(supervisor) = &mut node.supervisor {
+                node.disk.forget_positions();
+                *supervisor = node.disk.settled_supervisor(self.configuration.size());
             }
         }
     }

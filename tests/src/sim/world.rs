@@ -12,7 +12,9 @@ use std::sync::Arc;
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, ReplicaId, Session};
 use bts_core::message::ReplyBody;
+use bts_core::peer_wals::WalState;
 use bts_core::replica::Replica;
+use bts_core::supervisor::Supervisor;
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
@@ -30,7 +32,6 @@ use super::schedule::{Event, Notice, Schedule};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
-use super::wal_check::WalCheck;
 use super::watch_check::WatchCheck;
 use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
@@ -47,12 +48,22 @@ pub struct ReplicaNode {
     pub(super) host: Host,
     pub(super) timing: Timing,
     pub(super) work_limits: WorkLimits,
-    /// The server around the replica. `None` if the replica is faulty.
-    pub(super) wal_check: Option<WalCheck>,
+    /// `None` if the replica is faulty.
+    pub(super) supervisor: Option<Supervisor<()>>,
+    /// A random number that is new at each restart.
+    pub(super) run: u64,
     /// Whether it restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
     pub(super) doomed: Option<u64>,
+}
+
+impl ReplicaNode {
+    /// Returns whether the peers accept the write-ahead log. They always accept that of a faulty replica.
+    pub(super) fn wal_state(&self) -> WalState {
+        let supervisor = self.supervisor.as_ref();
+        supervisor.map_or(WalState::Accepted, Supervisor::wal_state)
+    }
 }
 
 #[derive(Debug)]
@@ -154,7 +165,8 @@ impl World {
             machine,
             correct,
             alive: true,
-            wal_check: correct.then(|| WalCheck::settled(self.configuration.size(), &disk)),
+            supervisor: correct.then(|| disk.settled_supervisor(self.configuration.size())),
+            run: 0,
             lost: false,
             disk,
             timing: self.timing(),

@@ -6,6 +6,7 @@ use bts_core::ids::{ClientRef, PublicKey, Session};
 use bts_link::{Dialer, LinkLimits, Listener};
 
 use super::{StoreFault, driver};
+use crate::inbox::Sender;
 use crate::shared::{Arrival, Connection};
 
 /// A restored machine has lost the blocked operations, and clients repeat these only on a new connection.
@@ -34,9 +35,8 @@ async fn driver_disconnects_clients_when_it_restores_the_machine() {
         writer,
         closer,
     };
-    driver
-        .shared
-        .tell(Arrival::ClientOpened(client, connection));
+    let lane = driver.shared.inbox.lane(Sender::Client(client.key));
+    lane.tell(Arrival::ClientOpened(client, connection));
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
         why = dialed.link.closer.closed() => assert!(why.to_string().contains("disk"), "{why}"),

@@ -1,0 +1,328 @@
+//! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three tasks:
+//!
+//! - **Group commit.** One commit runs at a time. The records that arrive meanwhile form the next one.
+//! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. A peer learns that its own WAL
+//!   is accepted only after this replica has stored the state of that WAL.
+//! - **A full disk** (R-3.3). The supervisor tells the replica how much room the disk has, and checks for more every second.
+//!
+//! After reporting an event, the driver executes each [`Supervisor::next_action`]. It passes [`Supervisor::next_job`] to the disk.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use crate::ids::{Lsn, ReplicaId};
+use crate::message::PeerMessage;
+use crate::peer_wals::{PeerWals, Peers, Presented, WalAcceptance, WalLoss, WalState};
+use crate::quorum::ClusterSize;
+use crate::replica::{Input, Outputs, Record, Room};
+use crate::time::{Span, Time};
+
+/// How often the supervisor checks for free space while the disk lacks room.
+const ROOM_INTERVAL: Span = Span::from_millis(1000);
+/// Limits on the records that wait for the next commit. They also bound how much of the disk's reserve new entries can use before
+/// the replica refuses them.
+const BACKLOG_RECORDS_MAX: usize = 16_384;
+const BACKLOG_BYTES_MAX: usize = 4 << 20;
+
+/// The supervisor of one replica. `H` is the driver's handle of a handshake that waits for the disk.
+#[derive(Debug)]
+pub struct Supervisor<H> {
+    acceptance: WalAcceptance,
+    peer_wals: PeerWals,
+    /// When [`Self::save_peers`] last had an effect.
+    peers_saved_at: Time,
+    /// The connected peers, and the number at which the stream of decisions to each of them continues.
+    connected: BTreeMap<ReplicaId, u64>,
+    /// The last durable record.
+    position: Lsn,
+    next_commit: Commit,
+    /// The handshakes that wait for `next_commit`.
+    handshakes: Vec<H>,
+    running: Option<RunningJob<H>>,
+    disk: DiskState,
+    /// When to check for free space, if the disk lacks room.
+    check_room_at: Time,
+    actions: VecDeque<Action<H>>,
+}
+
+/// A request to the driver.
+#[derive(Debug)]
+pub enum Action<H> {
+    /// Pass this input to the replica.
+    Handle(Input),
+    /// Continue this handshake. The WAL is durable up to this record.
+    Answer(H, Lsn),
+    /// The peers have accepted the WAL: admit clients.
+    Serve,
+    /// The peers have rejected the WAL: disconnect all clients, and admit no more.
+    Refuse,
+}
+
+/// Work for the disk. If the disk is too full for a commit, the driver calls [`Supervisor::on_restored`].
+#[derive(Debug)]
+pub enum Job {
+    /// Make this durable, and call [`Supervisor::on_committed`].
+    Commit(Commit),
+    /// Check whether the disk can store anything again, and call [`Supervisor::on_room_found`].
+    FindRoom,
+}
+
+/// The content of one commit.
+#[derive(Debug, Default)]
+pub struct Commit {
+    /// Records with increasing numbers, also from commit to commit.
+    pub records: Vec<(Lsn, Record)>,
+    /// Approximate length of all records.
+    pub bytes: usize,
+    /// Records that no replay needs after this commit.
+    pub obsolete: Vec<Lsn>,
+    /// The last known states of the peers' WALs, if they changed.
+    pub peers: Option<Peers>,
+    /// Whether to store that enough peers have accepted this WAL.
+    pub accepted: bool,
+    /// Whether only the reserve is left. Then obsolete records are deleted even if there are no new ones.
+    pub frees_space: bool,
+}
+
+/// How much room the disk has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskState {
+    HasRoom,
+    /// Only the reserve is left.
+    Reserve,
+    /// Nothing can be stored.
+    Full,
+}
+
+#[derive(Debug)]
+struct RunningJob<H> {
+    stores_acceptance: bool,
+    /// The handshakes that wait for this job. `None` unless it stores the states of the peers' WALs.
+    handshakes: Option<Vec<H>>,
+}
+
+impl<H> Supervisor<H> {
+    /// Starts with the content of a WAL: the states of the peers' WALs, whether it was ever accepted, and its last record.
+    pub fn new(size: ClusterSize, peers: Peers, was_accepted: bool, position: Lsn) -> Self {
+        let mut new = Self {
+            acceptance: WalAcceptance::new(size, was_accepted),
+            peer_wals: PeerWals::new(peers),
+            peers_saved_at: Time::ZERO,
+            connected: BTreeMap::new(),
+            position,
+            next_commit: Commit::default(),
+            handshakes: Vec::new(),
+            running: None,
+            disk: DiskState::HasRoom,
+            check_room_at: Time::ZERO,
+            actions: VecDeque::new(),
+        };
+        // A replica without peers needs no answers.
+        new.update_acceptance(WalAcceptance::update);
+        new
+    }
+
+    /// Returns whether the peers accept the WAL.
+    pub fn wal_state(&self) -> WalState {
+        self.acceptance.state()
+    }
+
+    pub fn disk_state(&self) -> DiskState {
+        self.disk
+    }
+
+    /// Returns whether a job is running.
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// Returns whether so many records wait for the disk that the driver must stop receiving messages.
+    pub fn is_backlogged(&self) -> bool {
+        let Commit { records, bytes, .. } = &self.next_commit;
+        records.len() >= BACKLOG_RECORDS_MAX || *bytes >= BACKLOG_BYTES_MAX
+    }
+
+    /// Returns when the driver must call [`Self::next_job`] even if no event occurs.
+    pub fn deadline(&self) -> Option<Time> {
+        (self.disk != DiskState::HasRoom && !self.is_busy()).then_some(self.check_room_at)
+    }
+
+    pub fn next_action(&mut self) -> Option<Action<H>> {
+        self.actions.pop_front()
+    }
+
+    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no commit.
+    pub fn next_job(&mut self, now: Time) -> Option<Job> {
+        let checks_room = self.deadline().is_some_and(|at| at <= now);
+        if checks_room {
+            self.check_room_at = now + ROOM_INTERVAL;
+        } else if self.is_busy() || self.disk == DiskState::Full {
+            return None;
+        }
+        if self.disk == DiskState::Full {
+            self.running = Some(RunningJob {
+                stores_acceptance: false,
+                handshakes: None,
+            });
+            return Some(Job::FindRoom);
+        }
+        let next = &mut self.next_commit;
+        (next.accepted, next.frees_space) = (self.acceptance.must_store(), checks_room);
+        if next.records.is_empty() && next.peers.is_none() && !next.accepted && !next.frees_space {
+            return None;
+        }
+        let handshakes = std::mem::take(&mut self.handshakes);
+        self.running = Some(RunningJob {
+            stores_acceptance: next.accepted,
+            handshakes: next.peers.is_some().then_some(handshakes),
+        });
+        Some(Job::Commit(std::mem::take(next)))
+    }
+
+    /// Notes what an input says about a peer. Returns the input if the replica may handle it. `PeerConnected` means that the peer
+    /// has accepted the WAL.
+    pub fn admit(&mut self, input: Input) -> Option<Input> {
+        let is_admitted = self.wal_state().admits(&input);
+        match input {
+            Input::PeerConnected(peer, stream_next) => {
+                self.connected.insert(peer, stream_next);
+                self.update_acceptance(|acceptance| acceptance.on_accepted(peer));
+            }
+            Input::PeerGone(peer) => _ = self.connected.remove(&peer),
+            Input::Peer(peer, PeerMessage::Applied { durable, .. }) => {
+                self.peer_wals.on_position(peer, durable);
+            }
+            _ => {}
+        }
+        is_admitted.then_some(input)
+    }
+
+    /// Moves the replica's records into the next commit.
+    pub fn append(&mut self, out: &mut Outputs) {
+        let lengths = out.records.iter().map(|(_, record)| record.payload_bytes());
+        self.next_commit.bytes += lengths.sum::<usize>();
+        self.next_commit.records.append(&mut out.records);
+        self.next_commit.obsolete.append(&mut out.obsolete);
+    }
+
+    /// Checks that a peer still has its whole WAL, and remembers the state of that WAL.
+    pub fn check_peer(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
+        self.peer_wals.check(peer, presented)
+    }
+
+    /// Answers a handshake once the states of all peers' WALs are durable. If the disk is too full for that, drops the handle.
+    pub fn on_handshake(&mut self, handshake: H) {
+        self.add_peers_to_commit();
+        let running = self.running.as_mut();
+        if self.next_commit.peers.is_some() {
+            if self.disk != DiskState::Full {
+                self.handshakes.push(handshake);
+            }
+        } else if let Some(waiting) = running.and_then(|job| job.handshakes.as_mut()) {
+            waiting.push(handshake);
+        } else {
+            self.answer(handshake);
+        }
+    }
+
+    /// Notes that a peer has rejected the WAL.
+    pub fn on_rejected(&mut self, peer: ReplicaId) {
+        self.update_acceptance(|acceptance| acceptance.on_rejected(peer));
+    }
+
+    /// Stores how far the peers' WALs are durable, at most once per `interval`. The replica then recognizes an older copy of a
+    /// peer's WAL even after its own restart (A8).
+    pub fn save_peers(&mut self, now: Time, interval: Span) {
+        if now >= self.peers_saved_at + interval {
+            self.peers_saved_at = now;
+            self.add_peers_to_commit();
+        }
+    }
+
+    /// Ends a [`Job::Commit`]. `last` is the last record in the WAL.
+    pub fn on_committed(&mut self, now: Time, last: Option<Lsn>, room: Room) {
+        let job = self.running.take().expect("a commit is running");
+        if let Some(last) = last.filter(|last| *last > self.position) {
+            self.position = last;
+            self.actions.push_back(Action::Handle(Input::Synced(last)));
+        }
+        if job.stores_acceptance {
+            self.update_acceptance(WalAcceptance::on_stored);
+        }
+        for handshake in job.handshakes.into_iter().flatten() {
+            self.answer(handshake);
+        }
+        self.on_room(now, room);
+    }
+
+    /// Ends a [`Job::FindRoom`]. `room` is `None` if the disk is still full.
+    pub fn on_room_found(&mut self, now: Time, room: Option<Room>) {
+        self.running = None;
+        if let Some(room) = room {
+            self.on_room(now, room);
+        }
+    }
+
+    /// Notes that a write failed for lack of room, and that the driver has restored the replica from the WAL, which ends at
+    /// `position`. Drops the records that are not durable, and the handshakes that wait.
+    pub fn on_restored(&mut self, now: Time, position: Lsn, why: String) {
+        (self.next_commit, self.running) = (Commit::default(), None);
+        self.handshakes.clear();
+        self.peer_wals.on_store_failed();
+        self.position = position;
+        self.set_disk(now, DiskState::Full, Room::Nothing(why));
+        if self.wal_state() == WalState::Accepted {
+            self.announce_peers();
+        }
+    }
+
+    fn add_peers_to_commit(&mut self) {
+        if let Some(peers) = self.peer_wals.take_changes() {
+            self.next_commit.peers = Some(peers);
+        }
+    }
+
+    fn answer(&mut self, handshake: H) {
+        let answer = Action::Answer(handshake, self.position);
+        self.actions.push_back(answer);
+    }
+
+    fn update_acceptance(&mut self, update: impl FnOnce(&mut WalAcceptance)) {
+        let before = self.wal_state();
+        update(&mut self.acceptance);
+        match self.wal_state() {
+            after if after == before => {}
+            WalState::Pending => {}
+            WalState::Accepted => {
+                self.announce_peers();
+                self.actions.push_back(Action::Serve);
+            }
+            WalState::Rejected => self.actions.push_back(Action::Refuse),
+        }
+    }
+
+    /// Tells a replica that has handled no messages yet which peers are connected.
+    fn announce_peers(&mut self) {
+        for (peer, stream_next) in &self.connected {
+            let connected = Input::PeerConnected(*peer, *stream_next);
+            self.actions.push_back(Action::Handle(connected));
+        }
+    }
+
+    fn on_room(&mut self, now: Time, room: Room) {
+        let disk = match room {
+            Room::Enough => DiskState::HasRoom,
+            Room::Reserve(_) | Room::Nothing(_) => DiskState::Reserve,
+        };
+        if disk != self.disk {
+            self.set_disk(now, disk, room);
+        }
+    }
+
+    fn set_disk(&mut self, now: Time, disk: DiskState, room: Room) {
+        (self.disk, self.check_room_at) = (disk, now + ROOM_INTERVAL);
+        self.actions.push_back(Action::Handle(Input::Room(room)));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,296 @@
+//! Runs the supervisor through random histories in which commits take time, fail, or are cut short by a crash.
+
+use std::collections::BTreeSet;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::crypto::sign::{BatchSignature, SignedBytes};
+use crate::ids::{Incarnation, PublicKey};
+
+proptest! {
+    /// A8: the assertions of [`World`] hold after each step. When the faults end, all work completes.
+    #[test]
+    fn supervisor_is_safe_and_live(steps in prop::collection::vec((0..40u8, 1..4u16), 0..120)) {
+        let mut world = World::start(Wal::default());
+        for (kind, peer) in steps {
+            world.step(kind, ReplicaId(peer));
+            world.execute_actions();
+        }
+        world.finish();
+    }
+}
+
+/// The durable state.
+#[derive(Default)]
+struct Wal {
+    position: Lsn,
+    peers: Peers,
+    is_accepted: bool,
+}
+
+/// What the replica has logged and was told since it was restored.
+#[derive(Default)]
+struct Replica {
+    logged: Lsn,
+    synced: Lsn,
+    room: Room,
+    connected: BTreeSet<ReplicaId>,
+}
+
+/// One of four replicas, with its disk and its driver.
+struct World {
+    /// A handshake consists of the peer and the position that it presented.
+    supervisor: Supervisor<(ReplicaId, Lsn)>,
+    wal: Wal,
+    replica: Replica,
+    now: Time,
+    job: Option<Job>,
+    /// The last position that each peer has reported.
+    reported: BTreeMap<ReplicaId, Lsn>,
+    /// Number of handshakes that must get an answer.
+    unanswered: usize,
+    connected: BTreeSet<ReplicaId>,
+    ever_accepted_by: BTreeSet<ReplicaId>,
+    rejected_by: BTreeSet<ReplicaId>,
+    /// The state according to `Serve` and `Refuse`.
+    state: WalState,
+}
+
+impl World {
+    fn start(wal: Wal) -> Self {
+        let size = ClusterSize::new(4, 1).unwrap();
+        Self {
+            supervisor: Supervisor::new(size, wal.peers.clone(), wal.is_accepted, wal.position),
+            replica: restore(&wal),
+            now: Time::ZERO,
+            job: None,
+            reported: positions(&wal.peers),
+            unanswered: 0,
+            connected: BTreeSet::new(),
+            ever_accepted_by: BTreeSet::new(),
+            rejected_by: BTreeSet::new(),
+            state: WalState::Pending,
+            wal,
+        }
+    }
+
+    fn step(&mut self, kind: u8, peer: ReplicaId) {
+        match kind {
+            0..8 => self.start_job(),
+            8..13 => self.end_job(Room::Enough),
+            13..15 => self.end_job(Room::Reserve("full".into())),
+            15..17 => self.fail_job(peer.0 == 1),
+            17 => {
+                self.interrupt_job(peer.0 == 1);
+                *self = Self::start(std::mem::take(&mut self.wal));
+            }
+            18..24 => self.handshake(peer, kind < 21),
+            24..29 => self.connect(peer),
+            29..31 => {
+                self.connected.remove(&peer);
+                self.input(Input::PeerGone(peer));
+            }
+            31 => {
+                self.rejected_by.insert(peer);
+                self.supervisor.on_rejected(peer);
+                let is_rejected = self.supervisor.wal_state() == WalState::Rejected;
+                let must_be = self.rejected_by.len() >= 2 || self.state == WalState::Rejected;
+                assert_eq!(is_rejected, must_be);
+            }
+            32..37 => self.message(peer),
+            _ => self.wait(),
+        }
+    }
+
+    /// Ends the faults, and checks that all work completes.
+    fn finish(mut self) {
+        for peer in (1..4).map(ReplicaId) {
+            self.connect(peer);
+            self.execute_actions();
+        }
+        for _ in 0..4 {
+            self.end_job(Room::Enough);
+            self.execute_actions();
+            self.wait();
+            self.start_job();
+        }
+        assert!(self.job.is_none() && self.supervisor.deadline().is_none());
+        assert_ne!(self.state, WalState::Pending);
+        assert_eq!(self.replica.room, Room::Enough);
+        assert_eq!(self.replica.synced, self.replica.logged);
+        assert_eq!(positions(&self.wal.peers), self.reported);
+        assert_eq!(self.unanswered, 0);
+    }
+
+    fn wait(&mut self) {
+        self.now = self.now + ROOM_INTERVAL;
+        self.supervisor.save_peers(self.now, ROOM_INTERVAL);
+    }
+
+    fn start_job(&mut self) {
+        if let Some(job) = self.supervisor.next_job(self.now) {
+            assert_eq!(matches!(job, Job::FindRoom), self.is_full());
+            assert!(self.job.replace(job).is_none(), "one job at a time");
+        }
+        let deadline = self.supervisor.deadline();
+        assert!(deadline.is_none_or(|at| at > self.now), "a busy loop");
+    }
+
+    fn end_job(&mut self, room: Room) {
+        match self.job.take() {
+            Some(Job::Commit(commit)) => {
+                self.store(commit);
+                let last = Some(self.wal.position);
+                self.supervisor.on_committed(self.now, last, room.clone());
+            }
+            Some(Job::FindRoom) => self.supervisor.on_room_found(self.now, Some(room.clone())),
+            None => return,
+        }
+        self.execute_actions();
+        assert_eq!(self.replica.room, room);
+    }
+
+    /// Fills the disk. Without a job, the store's background work fails.
+    fn fail_job(&mut self, is_durable: bool) {
+        if let Some(Job::FindRoom) = self.interrupt_job(is_durable) {
+            return self.supervisor.on_room_found(self.now, None);
+        }
+        (self.replica, self.unanswered) = (restore(&self.wal), 0);
+        let position = self.wal.position;
+        self.supervisor.on_restored(self.now, position, "".into());
+    }
+
+    /// Ends the job without a result. A commit may nevertheless be durable.
+    fn interrupt_job(&mut self, is_durable: bool) -> Option<Job> {
+        match self.job.take() {
+            Some(Job::Commit(commit)) if is_durable => self.store(commit),
+            other => return other,
+        }
+        None
+    }
+
+    fn store(&mut self, commit: Commit) {
+        for (lsn, _) in commit.records {
+            assert_eq!(lsn.0, self.wal.position.0 + 1, "no gap or stale record");
+            self.wal.position = lsn;
+        }
+        assert!(!commit.accepted || self.ever_accepted_by.len() >= 2);
+        self.wal.is_accepted |= commit.accepted;
+        self.wal.peers.extend(commit.peers.unwrap_or_default());
+    }
+
+    fn handshake(&mut self, peer: ReplicaId, has_grown: bool) {
+        let position = self.reported.entry(peer).or_default();
+        position.0 += u64::from(has_grown);
+        let presented = Presented {
+            incarnation: Incarnation(1),
+            position: *position,
+            run: 1,
+        };
+        self.supervisor.check_peer(peer, presented).unwrap();
+        self.supervisor.on_handshake((peer, presented.position));
+        self.unanswered += usize::from(!self.is_full());
+    }
+
+    fn connect(&mut self, peer: ReplicaId) {
+        self.connected.insert(peer);
+        self.ever_accepted_by.insert(peer);
+        self.rejected_by.remove(&peer);
+        self.input(Input::PeerConnected(peer, 0));
+    }
+
+    fn message(&mut self, peer: ReplicaId) {
+        if let Some(position) = self.reported.get_mut(&peer) {
+            position.0 += 1;
+            let applied = PeerMessage::Applied {
+                after: 0,
+                items: Vec::new(),
+                durable: *position,
+            };
+            self.input(Input::Peer(peer, applied));
+        }
+    }
+
+    fn input(&mut self, input: Input) {
+        if let Some(input) = self.supervisor.admit(input) {
+            assert_eq!(self.state, WalState::Accepted);
+            self.handle(input);
+        }
+    }
+
+    fn execute_actions(&mut self) {
+        while let Some(action) = self.supervisor.next_action() {
+            match action {
+                Action::Handle(input) => self.handle(input),
+                Action::Answer((peer, presented), own) => {
+                    assert!(self.wal.peers[&peer].position >= presented);
+                    assert_eq!(own, self.wal.position);
+                    self.unanswered -= 1;
+                }
+                Action::Serve => {
+                    assert_eq!(self.state, WalState::Pending);
+                    assert!(self.wal.is_accepted && self.ever_accepted_by.len() >= 2);
+                    self.state = WalState::Accepted;
+                }
+                Action::Refuse => self.state = WalState::Rejected,
+            }
+        }
+        assert_eq!(self.state, self.supervisor.wal_state());
+        match self.state {
+            WalState::Pending => assert!(self.replica.connected.is_empty()),
+            WalState::Accepted => assert_eq!(self.replica.connected, self.connected),
+            WalState::Rejected => {}
+        }
+    }
+
+    /// Plays a replica that logs one record for each message.
+    fn handle(&mut self, input: Input) {
+        match input {
+            Input::Synced(lsn) => {
+                assert!(self.replica.synced < lsn && lsn <= self.wal.position);
+                self.replica.synced = lsn;
+            }
+            Input::Room(room) => self.replica.room = room,
+            Input::PeerConnected(peer, _) => _ = self.replica.connected.insert(peer),
+            Input::PeerGone(peer) => _ = self.replica.connected.remove(&peer),
+            _ if self.is_full() => {}
+            _ => {
+                self.replica.logged.0 += 1;
+                let mut out = Outputs::default();
+                out.records.push((self.replica.logged, record()));
+                self.supervisor.append(&mut out);
+            }
+        }
+    }
+
+    fn is_full(&self) -> bool {
+        matches!(self.replica.room, Room::Nothing(_))
+    }
+}
+
+fn restore(wal: &Wal) -> Replica {
+    Replica {
+        logged: wal.position,
+        synced: wal.position,
+        ..Replica::default()
+    }
+}
+
+fn positions(peers: &Peers) -> BTreeMap<ReplicaId, Lsn> {
+    let peers = peers.iter();
+    peers.map(|(peer, known)| (*peer, known.position)).collect()
+}
+
+fn record() -> Record {
+    let signature = BatchSignature {
+        of_root: [0; 64],
+        path: Vec::new(),
+    };
+    let entry = SignedBytes {
+        payload: Vec::new(),
+        signer: PublicKey([0; 32]),
+        signature,
+    };
+    Record::Entry(entry, None)
+}
