@@ -48,6 +48,14 @@ pub struct StatusReport {
     pub anti_entropy: Vec<AntiEntropyProgress>,
 }
 
+impl StatusReport {
+    /// Returns whether the replica has caught up with `quorum - 1` connected peers. It then has all acknowledged entries.
+    pub fn is_caught_up(&self, quorum: usize) -> bool {
+        let peers = self.anti_entropy.iter().filter(|peer| peer.is_caught_up);
+        peers.count() + 1 >= quorum
+    }
+}
+
 /// An `rd` or `in` that waits for a tuple.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Blocked {

@@ -100,9 +100,8 @@ impl Sample {
         passes.any(|pass| pass.peer == peer && pass.is_caught_up)
     }
 
-    /// Returns the most urgent condition. A replica that has caught up with `q-1` peers has all acknowledged entries.
+    /// Returns the most urgent condition.
     fn state(&self, quorum: usize) -> State {
-        let caught_up = self.peers.iter().filter(|peer| self.has_caught_up(**peer));
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
             (self.wal == WalState::Rejected, State::LostRecords),
@@ -111,7 +110,7 @@ impl Sample {
             (self.wal == WalState::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
             (self.disk == DiskState::Reserve, State::DiskReserve),
-            (caught_up.count() + 1 < quorum, State::CatchingUp),
+            (!self.report.is_caught_up(quorum), State::CatchingUp),
         ];
         let first = conditions.into_iter().find(|(holds, _)| *holds);
         first.map_or(State::Ready, |(_, state)| state)

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// Whether a replica has the entries that its peers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The replica has caught up with `q - 1` peers, so it has all acknowledged entries.
+    /// The replica has all acknowledged entries.
     UpToDate,
     /// The replica is catching up. Contains the estimated percentage.
     CatchingUp(u64),
@@ -19,17 +19,15 @@ pub(crate) enum Progress {
 impl Progress {
     /// Returns the progress of the replica that sent `report`.
     pub(crate) fn of(report: &StatusReport, replicas: &[ReplicaStatus], quorum: usize) -> Self {
-        let Some(last) = quorum.saturating_sub(1).checked_sub(1) else {
+        if report.is_caught_up(quorum) {
             return Self::UpToDate;
-        };
+        }
         let done = |with: &AntiEntropyProgress| percent(with, replicas);
         let mut done: Vec<_> = report.anti_entropy.iter().map(done).collect();
         done.sort_unstable_by(|one, other| other.cmp(one));
-        match done.get(last) {
-            Some(100) => Self::UpToDate,
-            Some(percent) => Self::CatchingUp(*percent),
-            None => Self::CutOff,
-        }
+        // Of the `q - 1` peers that are furthest along, the last one determines the progress.
+        let last = done.get(quorum.saturating_sub(2));
+        last.map_or(Self::CutOff, |percent| Self::CatchingUp(*percent))
     }
 
     /// Formats the progress for the table.
