@@ -100,7 +100,7 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     );
     let firm = [0, 1, 2].map(|index| link(&answers, index).to_string());
     let told = [
-        "not the replica in the cluster file: the peer was refused: ",
+        "not the replica in the cluster file: this side rejected the peer: ",
         "refuses this client: you are unwelcome",
         "not the replica in the cluster file: it claims to be s0",
     ];
@@ -123,7 +123,7 @@ async fn connect_refuses_a_replica_with_another_key() {
         panic!("two of four are not the replicas of the cluster file");
     };
     let told = link(&answers, 1).to_string();
-    assert!(told.contains("has another key"), "{told}");
+    assert!(told.contains("differs from the cluster file"), "{told}");
 }
 
 #[tokio::test]
@@ -135,7 +135,9 @@ async fn connect_with_a_certificate_of_another_authority_says_so() {
     };
     let told = link(&answers, 0).to_string();
     assert!(
-        told.contains("unknown authority") || told.contains("was refused"),
+        ["unknown authority", "rejected the peer", "was refused"]
+            .iter()
+            .any(|why| told.contains(why)),
         "{told}"
     );
 }

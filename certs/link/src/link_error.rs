@@ -43,13 +43,13 @@ pub enum LinkError {
     Busy,
     #[error("the peer refused the connection: {0}")]
     RefusedByPeer(Refusal),
-    #[error("the peer was refused: {0}")]
+    #[error("this side rejected the peer: {0}")]
     RefusedPeer(String),
     #[error("the peer's certificate was refused: {0}")]
     Certificate(#[from] CertificateError),
     #[error("expected a replica, but {0} answered")]
     NotAReplica(Identity),
-    #[error("{0} has another key than in the cluster file")]
+    #[error("the public key of {0} differs from the cluster file")]
     OtherKey(Identity),
     #[error("the peer uses another version of the connection protocol")]
     Greeting,
