@@ -39,14 +39,14 @@ pub(crate) async fn keep_connected(
     reconfiguration: Option<Handle>,
 ) {
     let mut stop = shared.stop.subscribe();
-    let Some(member) = shared.settings.cluster.member(peer).cloned() else {
+    let Some(info) = shared.settings.cluster.member(peer).cloned() else {
         return;
     };
     let lane = shared.inbox.lane(Sender::Replica(peer));
     let mut route = Route {
         shared,
         peer,
-        member,
+        info,
         lane,
         reconfiguration,
         dialer: None,
@@ -66,7 +66,7 @@ pub(crate) async fn keep_connected(
 struct Route {
     shared: Arc<Shared>,
     peer: ReplicaId,
-    member: ReplicaInfo,
+    info: ReplicaInfo,
     lane: Lane<Arrival>,
     reconfiguration: Option<Handle>,
     dialer: Option<MemberDialer>,
@@ -146,7 +146,7 @@ impl Route {
             None => MemberDialer::bind(&self.shared.settings.identity, self.limits())?,
         };
         let dialer = self.dialer.insert(dialer);
-        let Authenticated { mut link, .. } = dialer.connect(&self.member).await?;
+        let Authenticated { mut link, .. } = dialer.connect(&self.info).await?;
         let Some(positions) = wal_positions(&self.lane, self.peer).await else {
             return Err(DialError::Stopping);
         };
@@ -179,7 +179,7 @@ impl Route {
                     && let Ok(transition) = codec::decode_client(bytes)
                 {
                     handle
-                        .pass_reply(self.member.key, Reply::Ended(transition))
+                        .pass_reply(self.info.key, Reply::Ended(transition))
                         .await;
                 }
                 Err(error.into())
@@ -193,7 +193,7 @@ impl Route {
         let id = self.shared.connection_id();
         let connection = Connection {
             id,
-            name: self.member.name.clone(),
+            name: self.info.name.clone(),
             writer,
             closer,
         };
@@ -228,7 +228,7 @@ impl Route {
         let name = format!("peer {}", self.peer);
         event_log.record(
             kind,
-            self.member.key,
+            self.info.key,
             &name,
             &format_args!("{speaker}{error}"),
         );

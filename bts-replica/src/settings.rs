@@ -157,7 +157,7 @@ impl Settings {
         listen: SocketAddr,
         durability: Durability,
     ) -> Result<Self, MemberError> {
-        match member_id(&cluster, identity.identity()) {
+        match replica_id(&cluster, identity.identity()) {
             Err(MemberError::NotAMember(_)) if durability != Durability::Memory => {}
             checked => drop(checked?),
         }
@@ -218,7 +218,7 @@ impl Settings {
     fn check_index(&self, index: u16) -> Result<(), String> {
         let last = self.cluster.configuration().size().replicas() - 1;
         let actual =
-            member_id(&self.cluster, self.identity.identity()).map_err(|why| why.to_string())?;
+            replica_id(&self.cluster, self.identity.identity()).map_err(|why| why.to_string())?;
         if usize::from(index) > last {
             return Err(format!(
                 "the index is {index}, but the cluster has the replicas s0 to s{last}"
@@ -277,18 +277,18 @@ pub(crate) fn host_memory() -> Option<u64> {
     Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
 }
 
-fn member_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, MemberError> {
+fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, MemberError> {
     if identity.role != Role::Replica {
         return Err(MemberError::NotAReplica(identity.to_string()));
     }
-    let of_key = |(_, member): &(ReplicaId, &ReplicaInfo)| member.key == PublicKey(identity.key);
-    let Some((id, member)) = cluster.members().find(of_key) else {
+    let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
+    let Some((id, info)) = cluster.members().find(of_key) else {
         return Err(MemberError::NotAMember(identity.key_hex()));
     };
-    if member.name != identity.name {
+    if info.name != identity.name {
         return Err(MemberError::AnotherName {
             certificate: identity.name.clone(),
-            cluster: member.name.clone(),
+            cluster: info.name.clone(),
         });
     }
     Ok(id)

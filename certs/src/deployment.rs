@@ -150,7 +150,7 @@ fn cluster_of(
             addresses: plan.addresses.len(),
         });
     }
-    let members: Vec<ReplicaInfo> = (0..)
+    let replicas: Vec<ReplicaInfo> = (0..)
         .zip(keys)
         .zip(&plan.addresses)
         .map(|((index, key), address)| ReplicaInfo {
@@ -160,7 +160,7 @@ fn cluster_of(
         })
         .collect();
     let id = ClusterId(rand::random());
-    Ok(Cluster::new(id, plan.faults, &members, &policy)?)
+    Ok(Cluster::new(id, plan.faults, &replicas, &policy)?)
 }
 
 fn settings_files(
@@ -169,15 +169,15 @@ fn settings_files(
     cluster: &Cluster,
 ) -> Vec<(PathBuf, String, Kind)> {
     let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
-    for (replica, member) in cluster.members() {
+    for (replica, info) in cluster.members() {
         let text = settings::replica(
-            &member.name,
-            &member.address,
+            &info.name,
+            &info.address,
             Some(replica),
             true,
             plan.in_memory,
         );
-        files.push((member.name.clone(), text));
+        files.push((info.name.clone(), text));
     }
     for name in &plan.members.clients {
         files.push((name.clone(), settings::client(name, true)));

@@ -23,7 +23,7 @@ pub struct Description {
 #[derive(Clone, Debug)]
 enum Holder {
     Authority(String),
-    ReplicaInfo(Identity),
+    Member(Identity),
 }
 
 impl Description {
@@ -34,7 +34,7 @@ impl Description {
         let holder = if certificate.is_ca() {
             Holder::Authority(certificate.subject().to_string())
         } else {
-            Holder::ReplicaInfo(Identity::from_der(der)?)
+            Holder::Member(Identity::from_der(der)?)
         };
         let time = |t: x509_parser::time::ASN1Time| {
             OffsetDateTime::from_unix_timestamp(t.timestamp())
@@ -75,7 +75,7 @@ impl fmt::Display for Description {
             Holder::Authority(subject) => {
                 writeln!(f, "role:   authority\nname:   {}", clean(subject))?
             }
-            Holder::ReplicaInfo(member) => {
+            Holder::Member(member) => {
                 writeln!(f, "role:   {}\nname:   {}", member.role, member.name)?
             }
         }

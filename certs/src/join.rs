@@ -137,7 +137,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
         return Err(JoinError::Altered(why));
     }
     let (policy, expected) = (cluster.configuration().policy(), policy_of(&codes));
-    let replicas = cluster.members().map(|(_, member)| member);
+    let replicas = cluster.members().map(|(_, replica)| replica);
     if !replicas.eq(&replicas_of(&codes))
         || policy.names != expected.names
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
@@ -187,7 +187,7 @@ fn repeated(codes: &[JoinCode]) -> Option<String> {
 }
 
 fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
-    let member = |code: &JoinCode| match &code.role {
+    let replica = |code: &JoinCode| match &code.role {
         JoinRole::Replica(address) => Some(ReplicaInfo {
             name: code.name.clone(),
             address: address.clone(),
@@ -195,7 +195,7 @@ fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
         }),
         JoinRole::Client | JoinRole::Operator => None,
     };
-    codes.iter().filter_map(member).collect()
+    codes.iter().filter_map(replica).collect()
 }
 
 fn policy_of(codes: &[JoinCode]) -> Policy {

@@ -20,11 +20,11 @@ fn deployment_cluster_file_names_the_keys_of_the_certificates() {
     let identities = create_deployment(dir.path(), &plan, Existing::Keep).expect("made");
     assert_eq!(identities.len(), 5);
     let cluster = Cluster::load(&settings_path(dir.path(), "cluster")).expect("a cluster");
-    for (_, member) in cluster.members() {
-        let local = load_member(dir.path(), &member.name).expect("a member");
-        assert_eq!(local.identity().key, member.key.0);
+    for (_, replica) in cluster.members() {
+        let local = load_member(dir.path(), &replica.name).expect("a member");
+        assert_eq!(local.identity().key, replica.key.0);
         assert_eq!(local.identity().role, Role::Replica);
-        assert!(settings_path(dir.path(), &member.name).is_file());
+        assert!(settings_path(dir.path(), &replica.name).is_file());
     }
     assert!(settings_path(dir.path(), "w1").is_file());
 }

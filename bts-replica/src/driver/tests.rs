@@ -318,14 +318,14 @@ fn settings_among(replicas: u32) -> Settings {
         authority.member(&subject, Validity::days(1)).expect("made")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();
-    let member = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {
+    let info = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {
         name: local.identity().name.clone(),
         address: format!("localhost:{port}"),
         key: PublicKey(local.identity().key),
     };
-    let members: Vec<_> = (1..).zip(&locals).map(member).collect();
-    let faults = ClusterSize::faults_max(members.len());
-    let cluster = Cluster::new(ClusterId([1; 32]), faults, &members, &Policy::default());
+    let infos: Vec<_> = (1..).zip(&locals).map(info).collect();
+    let faults = ClusterSize::faults_max(infos.len());
+    let cluster = Cluster::new(ClusterId([1; 32]), faults, &infos, &Policy::default());
     let listen = "127.0.0.1:0".parse().expect("an address");
     let cluster = cluster.expect("a cluster");
     let local = locals.into_iter().next().expect("at least one");

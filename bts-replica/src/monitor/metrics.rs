@@ -94,9 +94,9 @@ impl Metrics<'_> {
 
     fn peers(&mut self, status: &Status, sample: &Sample) -> Result {
         let peers = || {
-            let members = status.cluster.members();
-            let others = members.filter(|(id, _)| Some(*id) != status.id);
-            others.map(|(id, member)| ([("peer", member.name.as_str())], id, member.key))
+            let replicas = status.cluster.members();
+            let others = replicas.filter(|(id, _)| Some(*id) != status.id);
+            others.map(|(id, info)| ([("peer", info.name.as_str())], id, info.key))
         };
         let connected = peers().map(|(label, id, _)| (label, flag(sample.peers.contains(&id))));
         self.family(

@@ -23,13 +23,13 @@ pub(crate) struct History {
     /// The encoded transitions, by the hash of the configuration that each has ended.
     pub(crate) ended: BTreeMap<Digest, Arc<[u8]>>,
     /// The replicas of all known configurations, with their latest addresses.
-    pub(super) members: BTreeMap<PublicKey, ReplicaInfo>,
+    pub(super) replicas: BTreeMap<PublicKey, ReplicaInfo>,
 }
 
 impl History {
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
-            members: members_of(&settings.cluster).collect(),
+            replicas: replicas_of(&settings.cluster).collect(),
             ended: BTreeMap::new(),
             settings,
         }
@@ -77,10 +77,10 @@ impl History {
         self.ended
             .insert(transition.change().after, codec::encode(transition).into());
         self.settings.follow(transition);
-        self.members.extend(members_of(&self.settings.cluster));
+        self.replicas.extend(replicas_of(&self.settings.cluster));
     }
 }
 
-fn members_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, ReplicaInfo)> {
+fn replicas_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, ReplicaInfo)> {
     cluster.members().map(|(_, it)| (it.key, it.clone()))
 }

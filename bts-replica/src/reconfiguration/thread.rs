@@ -166,7 +166,7 @@ impl Worker {
                 inputs.push_back(Input::Request(to, request));
             }
             Action::Send(to, request) => {
-                if let Some(to) = self.history.members.get(&to) {
+                if let Some(to) = self.history.replicas.get(&to) {
                     self.pollers
                         .send((&settings.identity, settings.cluster.id()), to, request);
                 }

@@ -129,8 +129,8 @@ impl Fixture {
     }
 
     pub(crate) fn address(&self, index: u16) -> SocketAddr {
-        let member = self.cluster.member(ReplicaId(index)).expect("a member");
-        member.address.parse().expect("a socket address")
+        let info = self.cluster.member(ReplicaId(index)).expect("a replica");
+        info.address.parse().expect("a socket address")
     }
 
     pub(crate) async fn dial(

@@ -28,32 +28,32 @@ use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 #[derive(Clone, Debug)]
 pub struct Cluster {
     id: ClusterId,
-    members: Vec<ReplicaInfo>,
+    replicas: Vec<ReplicaInfo>,
     configuration: Arc<Configuration>,
 }
 
 impl Cluster {
-    /// Creates the first configuration of a cluster. Replicas have the order of `members`, and `faults` of them may be Byzantine.
+    /// Creates the first configuration of a cluster. `replicas` are numbered in this order, and `faults` of them may be Byzantine.
     /// An error names the line of [`Cluster::to_toml`] that would be wrong.
     pub fn new(
         id: ClusterId,
         faults: usize,
-        members: &[ReplicaInfo],
+        replicas: &[ReplicaInfo],
         policy: &Policy,
     ) -> Result<Self, FileError> {
-        let text = render(Some(&id), None, faults, members, policy);
+        let text = render(Some(&id), None, faults, replicas, policy);
         Self::parse(&TomlFile::given("cluster.toml", text))
     }
 
     /// Returns the text of a cluster file without an id. The id of such a cluster is [derived](Cluster::has_derived_id).
-    pub fn toml_without_id(faults: usize, members: &[ReplicaInfo], policy: &Policy) -> String {
-        render(None, None, faults, members, policy)
+    pub fn toml_without_id(faults: usize, replicas: &[ReplicaInfo], policy: &Policy) -> String {
+        render(None, None, faults, replicas, policy)
     }
 
     /// Returns whether the id is the hash of the replicas' keys, `f` and the policy. Signatures are valid in every cluster with the
     /// same id, so a party that could choose the id could replay the entries of another cluster.
     pub fn has_derived_id(&self) -> bool {
-        let keys: Vec<_> = self.members.iter().map(|member| member.key).collect();
+        let keys: Vec<_> = self.replicas.iter().map(|replica| replica.key).collect();
         let configuration = &self.configuration;
         self.id == derive_id(&keys, configuration.size().faults(), configuration.policy())
     }
@@ -62,7 +62,7 @@ impl Cluster {
     pub fn unchanged(&self) -> ConfigurationChange {
         let current = &self.configuration;
         let (faults, policy) = (current.size().faults(), current.policy().clone());
-        ConfigurationChange::new(current, self.members.clone(), faults, policy)
+        ConfigurationChange::new(current, self.replicas.clone(), faults, policy)
     }
 
     /// Verifies that a transition ends this configuration, and returns the next one.
@@ -75,7 +75,7 @@ impl Cluster {
     pub fn of_verified(transition: &Transition) -> Result<Self, ConfigurationError> {
         Ok(Self {
             id: transition.change().cluster,
-            members: transition.change().replicas.clone(),
+            replicas: transition.change().replicas.clone(),
             configuration: Arc::new(transition.configuration()?),
         })
     }
@@ -87,11 +87,11 @@ impl Cluster {
     /// Parses and checks a cluster file.
     pub fn parse(file: &TomlFile) -> Result<Self, FileError> {
         let content: ClusterFile = file.parse()?;
-        let members = members_of(file, &content.replicas)?;
+        let replicas = replicas_of(file, &content.replicas)?;
         let faults = *content.faults.get_ref();
         let wrong_size = |reason: String| file.wrong(content.faults.span(), reason);
-        ClusterSize::new(members.len(), faults).map_err(|error| wrong_size(error.to_string()))?;
-        let keys: Vec<PublicKey> = members.iter().map(|member| member.key).collect();
+        ClusterSize::new(replicas.len(), faults).map_err(|error| wrong_size(error.to_string()))?;
+        let keys: Vec<PublicKey> = replicas.iter().map(|replica| replica.key).collect();
         let policy = content.policy.unwrap_or_default().policy(file, &keys)?;
         let id = match &content.id {
             Some(id) => ClusterId(bytes_of_hex(file, id)?),
@@ -103,7 +103,7 @@ impl Cluster {
             .map_err(|error| wrong_size(error.to_string()))?;
         Ok(Self {
             id,
-            members,
+            replicas,
             configuration: Arc::new(configuration),
         })
     }
@@ -117,7 +117,7 @@ impl Cluster {
             .genesis()
             .map(|genesis| (number, genesis));
         let policy = self.configuration.policy();
-        render(Some(&self.id), genesis, faults, &self.members, policy)
+        render(Some(&self.id), genesis, faults, &self.replicas, policy)
     }
 
     pub fn id(&self) -> ClusterId {
@@ -131,11 +131,11 @@ impl Cluster {
 
     /// Returns all replicas in order.
     pub fn members(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
-        self.configuration.replicas().zip(&self.members)
+        self.configuration.replicas().zip(&self.replicas)
     }
 
     pub fn member(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
-        self.members.get(usize::from(replica.0))
+        self.replicas.get(usize::from(replica.0))
     }
 }
 
@@ -189,9 +189,9 @@ struct ReplicaEntry {
     key: Spanned<String>,
 }
 
-fn members_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaInfo>, FileError> {
+fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaInfo>, FileError> {
     let (mut names, mut addresses, mut keys) = (Taken::new(), Taken::new(), Taken::new());
-    let mut members = Vec::new();
+    let mut replicas = Vec::new();
     for entry in entries {
         let name = entry.name.get_ref();
         if ServerName::try_from(name.as_str()).is_err() {
@@ -211,13 +211,13 @@ fn members_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaIn
             address.to_ascii_lowercase(),
         )?;
         take(file, &mut keys, &entry.key, hex(&key.0))?;
-        members.push(ReplicaInfo {
+        replicas.push(ReplicaInfo {
             name: name.clone(),
             address: address.clone(),
             key,
         });
     }
-    Ok(members)
+    Ok(replicas)
 }
 
 /// Values that must be unique, and the index of the replica that has each.
@@ -266,7 +266,7 @@ fn render(
     id: Option<&ClusterId>,
     genesis: Option<(u64, Genesis)>,
     faults: usize,
-    members: &[ReplicaInfo],
+    replicas: &[ReplicaInfo],
     policy: &Policy,
 ) -> String {
     let id = id.map(|id| format!("# An id, which never changes.\nid = \"{}\"\n\n", hex(&id.0)));
@@ -275,8 +275,8 @@ fn render(
          # Number of replicas that may be faulty. A cluster of {} replicas tolerates at most {}.\n\
          faults = {faults}\n",
         id.unwrap_or_default(),
-        members.len(),
-        ClusterSize::faults_max(members.len()),
+        replicas.len(),
+        ClusterSize::faults_max(replicas.len()),
     );
     if let Some((number, genesis)) = genesis {
         text.push_str(&format!(
@@ -287,13 +287,13 @@ fn render(
             genesis.state.length,
         ));
     }
-    for member in members {
+    for replica in replicas {
         write!(
             text,
             "\n[[replica]]\nname = {}\naddress = {}\nkey = \"{}\"\n",
-            quoted(&member.name),
-            quoted(&member.address),
-            hex(&member.key.0),
+            quoted(&replica.name),
+            quoted(&replica.address),
+            hex(&replica.key.0),
         )
         .expect("a string takes all that is written to it");
     }
@@ -319,14 +319,14 @@ mod tests {
         policy.others.insert = Allow::Keys([client].into());
         let jobs = SpaceName::new("jobs \"\u{e9}\".x").expect("a name");
         policy.spaces.entry(jobs).or_default().take = Allow::Keys([].into());
-        let one = Cluster::new(ClusterId([7; 32]), 1, &members(4), &policy).expect("a cluster");
+        let one = Cluster::new(ClusterId([7; 32]), 1, &replicas(4), &policy).expect("a cluster");
         let text = one.to_toml();
         let two = Cluster::parse(&TomlFile::given("c.toml", text)).expect("the same cluster");
         assert_eq!(one.configuration(), two.configuration());
         assert_eq!(one.id(), two.id());
         assert_eq!(two.configuration().policy(), &policy);
         assert!(one.members().eq(two.members()));
-        assert_eq!(two.member(ReplicaId(3)), members(4).last());
+        assert_eq!(two.member(ReplicaId(3)), replicas(4).last());
         assert_eq!(two.member(ReplicaId(4)), None);
     }
 
@@ -416,12 +416,12 @@ mod tests {
             Some(&ClusterId([7; 32])),
             None,
             1,
-            &members(4),
+            &replicas(4),
             &Policy::default(),
         )
     }
 
-    fn members(n: u8) -> Vec<ReplicaInfo> {
+    fn replicas(n: u8) -> Vec<ReplicaInfo> {
         (0..n)
             .map(|i| ReplicaInfo {
                 name: format!("replica-{i}"),

@@ -34,10 +34,10 @@ impl MemberDialer {
     }
 
     /// Connects to a replica at the address in the cluster file, and checks its key.
-    pub async fn connect(&self, member: &ReplicaInfo) -> Result<Authenticated, LinkError> {
-        let found = lookup_host(&member.address).await;
-        let found = found.map_err(|error| LinkError::Lookup(member.address.clone(), error))?;
-        self.connect_to_any(found, member).await
+    pub async fn connect(&self, replica: &ReplicaInfo) -> Result<Authenticated, LinkError> {
+        let found = lookup_host(&replica.address).await;
+        let found = found.map_err(|error| LinkError::Lookup(replica.address.clone(), error))?;
+        self.connect_to_any(found, replica).await
     }
 
     /// Connects to a replica at the first of these addresses that answers. A host name may have several addresses, and the replica
@@ -45,15 +45,15 @@ impl MemberDialer {
     pub async fn connect_to_any(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,
-        member: &ReplicaInfo,
+        replica: &ReplicaInfo,
     ) -> Result<Authenticated, LinkError> {
-        let mut failed = LinkError::NoAddress(member.address.clone());
+        let mut failed = LinkError::NoAddress(replica.address.clone());
         for address in addresses {
             let Some(dialer) = self.for_address(address) else {
                 continue;
             };
-            match dialer.connect(address, &member.name).await {
-                Ok(peer) if PublicKey(peer.identity.key) == member.key => return Ok(peer),
+            match dialer.connect(address, &replica.name).await {
+                Ok(peer) if PublicKey(peer.identity.key) == replica.key => return Ok(peer),
                 Ok(peer) => {
                     let closer = peer.link.closer;
                     closer.close("your public key is not the one in the cluster file");

@@ -27,7 +27,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug)]
 pub struct Poller {
     cluster: ClusterId,
-    member: ReplicaInfo,
+    replica: ReplicaInfo,
     dialer: MemberDialer,
     link: Option<Link>,
 }
@@ -51,7 +51,7 @@ impl Poller {
     pub fn new(
         local: &LocalIdentity,
         cluster: ClusterId,
-        member: ReplicaInfo,
+        replica: ReplicaInfo,
     ) -> Result<Self, LinkError> {
         let limits = LinkLimits {
             frame_bytes_max: CHANGE_REPLY_BYTES_MAX,
@@ -59,7 +59,7 @@ impl Poller {
         };
         Ok(Self {
             cluster,
-            member,
+            replica,
             dialer: MemberDialer::bind(local, limits)?,
             link: None,
         })
@@ -80,7 +80,7 @@ impl Poller {
     }
 
     async fn connect(&self) -> Result<Link, PollError> {
-        let peer = timeout(CONNECT_TIMEOUT, self.dialer.connect(&self.member)).await;
+        let peer = timeout(CONNECT_TIMEOUT, self.dialer.connect(&self.replica)).await;
         let link = peer.map_err(|_| PollError::NoReply)??.link;
         let hello = Hello {
             version: PROTOCOL_VERSION,

@@ -16,16 +16,16 @@ async fn member_dialer_every_address_of_a_replica_is_tried() {
     let local = replica(&authority);
     let (mut listener, address) = listen(&local);
     let nobody = SocketAddr::from(([127, 0, 0, 1], 0));
-    let mut member = ReplicaInfo {
+    let mut replica = ReplicaInfo {
         name: "replica-0".into(),
         address: address.to_string(),
         key: PublicKey(local.identity().key),
     };
     let dialer = MemberDialer::bind(&client(&authority), LIMITS).expect("a socket");
-    let dialed = dialer.connect_to_any([nobody, address], &member);
+    let dialed = dialer.connect_to_any([nobody, address], &replica);
     let (dialed, _accepted) = tokio::join!(dialed, listener.accept());
     dialed.expect("the second address answers");
-    member.key = PublicKey([1; 32]);
-    let (dialed, _accepted) = tokio::join!(dialer.connect(&member), listener.accept());
+    replica.key = PublicKey([1; 32]);
+    let (dialed, _accepted) = tokio::join!(dialer.connect(&replica), listener.accept());
     assert!(matches!(dialed, Err(LinkError::OtherKey(_))), "{dialed:?}");
 }
