@@ -9,8 +9,8 @@ use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Time;
 
 use crate::reconfiguration::{DataDir, History};
-use crate::run::options;
 use crate::settings::Settings;
+use crate::state_machine::options;
 use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals};
 
 /// The contents of an intact store, as a check found them.

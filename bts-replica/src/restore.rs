@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
     use crate::driver::tests::settings;
-    use crate::run::options;
+    use crate::state_machine::options;
 
     const RECORDS: u64 = 10 * (BATCH as u64) + 7;
 

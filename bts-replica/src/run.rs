@@ -5,13 +5,11 @@ use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
-use bts_core::replica::{Options, Unreplayable};
-use bts_core::time::Span;
-use bts_core::verified::VerifiedRoots;
+use bts_core::replica::Unreplayable;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,7 +23,7 @@ use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
-use crate::state_machine::{Start, StateMachine};
+use crate::state_machine::{Start, StateMachine, options};
 use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, Store};
 use crate::writer::Writer;
 
@@ -251,29 +249,6 @@ pub fn serve<M: StateMachine>(
             let signal = signal().map_err(RunError::Process)?;
             run(settings, make, signal).await
         })
-}
-
-pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options {
-    Options {
-        id: settings
-            .id()
-            .expect("only a replica of the configuration runs"),
-        configuration: settings.cluster.configuration().clone(),
-        key: settings.identity.signing_key().clone(),
-        incarnation,
-        run: rand::random(),
-        started_at: Span::from_millis(
-            SystemTime::UNIX_EPOCH
-                .elapsed()
-                .unwrap_or_default()
-                .as_secs()
-                * 1000,
-        ),
-        ballot_timeout: settings.ballot_timeout,
-        reservation: settings.reservation,
-        limits: settings.limits.clone(),
-        roots: VerifiedRoots::default(),
-    }
 }
 
 /// Logs which replica this is, and warns if it stores nothing.

@@ -1,11 +1,15 @@
 //! The interface between the server and the replica of bts-core.
 
 use std::fmt;
+use std::time::SystemTime;
 
-use bts_core::ids::{Lsn, ReplicaId};
+use bts_core::ids::{Incarnation, Lsn, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::replica::{Input, Options, Outputs, Record, Replica};
-use bts_core::time::Time;
+use bts_core::time::{Span, Time};
+use bts_core::verified::VerifiedRoots;
+
+use crate::settings::Settings;
 
 /// The state machine that a server runs: a replica, or in tests a faulty one.
 ///
@@ -82,5 +86,29 @@ impl StateMachine for Replica {
 
     fn summary(&self) -> StatusReport {
         Self::summary(self)
+    }
+}
+
+/// Returns the options of a replica that starts now.
+pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options {
+    Options {
+        id: settings
+            .id()
+            .expect("only a replica of the configuration runs"),
+        configuration: settings.cluster.configuration().clone(),
+        key: settings.identity.signing_key().clone(),
+        incarnation,
+        run: rand::random(),
+        started_at: Span::from_millis(
+            SystemTime::UNIX_EPOCH
+                .elapsed()
+                .unwrap_or_default()
+                .as_secs()
+                * 1000,
+        ),
+        ballot_timeout: settings.ballot_timeout,
+        reservation: settings.reservation,
+        limits: settings.limits.clone(),
+        roots: VerifiedRoots::default(),
     }
 }

@@ -278,7 +278,7 @@ fn driver_knowing(
         is_short: false,
     };
     let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
-    let options = crate::run::options(&shared.settings, Incarnation(1));
+    let options = crate::state_machine::options(&shared.settings, Incarnation(1));
     let opened = Opened {
         store,
         incarnation: Incarnation(1),
