@@ -46,6 +46,7 @@ pub struct Supervisor<H> {
 
 /// A request to the driver.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "few actions exist at a time")]
 pub enum Action<H> {
     /// Pass this input to the replica.
     Handle(Input),
