@@ -11,7 +11,7 @@ use bts_core::ids::ReplicaId;
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::reconfiguration::Reply;
 use bts_link::cluster::ReplicaInfo;
-use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, MemberDialer};
+use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, ReplicaDialer};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{check_wal, send_hello, wal_positions};
@@ -69,7 +69,7 @@ struct Route {
     info: ReplicaInfo,
     lane: Lane<Arrival>,
     reconfiguration: Option<Handle>,
-    dialer: Option<MemberDialer>,
+    dialer: Option<ReplicaDialer>,
     is_connected: bool,
 }
 
@@ -143,7 +143,7 @@ impl Route {
     async fn dial(&mut self) -> Result<(Link, u64), DialError> {
         let dialer = match self.dialer.take() {
             Some(dialer) => dialer,
-            None => MemberDialer::bind(&self.shared.settings.identity, self.limits())?,
+            None => ReplicaDialer::bind(&self.shared.settings.identity, self.limits())?,
         };
         let dialer = self.dialer.insert(dialer);
         let Authenticated { mut link, .. } = dialer.connect(&self.info).await?;

@@ -10,7 +10,7 @@ use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{
-    Closer, FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, MemberDialer,
+    Closer, FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer,
 };
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -49,7 +49,7 @@ pub(crate) enum Event {
 
 /// The connections to all replicas of one configuration. Dropping them ends their tasks.
 pub(crate) struct Connections {
-    pub(crate) dialer: Arc<MemberDialer>,
+    pub(crate) dialer: Arc<ReplicaDialer>,
     pub(crate) events: mpsc::Receiver<Event>,
     _tasks: JoinSet<()>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct Connections {
 impl Connections {
     /// Begins to connect to the replicas in the table. Must be called within the runtime of the driver.
     pub(crate) fn open(
-        dialer: Arc<MemberDialer>,
+        dialer: Arc<ReplicaDialer>,
         table: &Arc<ConnectionTable>,
         session: Session,
     ) -> Self {
@@ -88,12 +88,12 @@ impl Connections {
 }
 
 /// Binds the sockets of a client.
-pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<MemberDialer>, LinkError> {
+pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<ReplicaDialer>, LinkError> {
     let limits = LinkLimits {
         frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
         ..LinkLimits::default()
     };
-    MemberDialer::bind(identity, limits).map(Arc::new)
+    ReplicaDialer::bind(identity, limits).map(Arc::new)
 }
 
 /// One replica, and what is needed to reach it.
@@ -101,7 +101,7 @@ struct Connection {
     replica: ReplicaId,
     member: ReplicaInfo,
     hello: Hello,
-    dialer: Arc<MemberDialer>,
+    dialer: Arc<ReplicaDialer>,
     connections: Arc<ConnectionTable>,
     events: mpsc::Sender<Event>,
 }

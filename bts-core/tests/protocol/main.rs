@@ -1,4 +1,4 @@
-//! Attacks on the safety kernel through its public interface: signatures, certificates, promises, the choice of values, the
+//! Attacks on messages and consensus through their public interface: signatures, certificates, promises, the choice of values, the
 //! acceptor and the codec.
 
 mod operators;

@@ -130,7 +130,7 @@ impl ClientCertVerifier for PinnedKeys {
 }
 
 impl ServerCertVerifier for PinnedKeys {
-    /// Accepts every member. [`MemberDialer`](crate::MemberDialer) then checks that the expected replica has answered.
+    /// Accepts every member. [`ReplicaDialer`](crate::ReplicaDialer) then checks that the expected replica has answered.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

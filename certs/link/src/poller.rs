@@ -15,8 +15,8 @@ use crate::cluster::ReplicaInfo;
 use crate::link::{Link, LinkLimits};
 use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
-use crate::member_dialer::MemberDialer;
 use crate::outbox::SendError;
+use crate::replica_dialer::ReplicaDialer;
 
 /// How long a replica may take to reply. It may be busy with a merge.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Poller {
     cluster: ClusterId,
     replica: ReplicaInfo,
-    dialer: MemberDialer,
+    dialer: ReplicaDialer,
     link: Option<Link>,
 }
 
@@ -60,7 +60,7 @@ impl Poller {
         Ok(Self {
             cluster,
             replica,
-            dialer: MemberDialer::bind(local, limits)?,
+            dialer: ReplicaDialer::bind(local, limits)?,
             link: None,
         })
     }

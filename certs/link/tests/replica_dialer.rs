@@ -6,12 +6,12 @@ use std::net::SocketAddr;
 
 use bts_core::ids::PublicKey;
 use bts_link::cluster::ReplicaInfo;
-use bts_link::{LinkError, MemberDialer};
+use bts_link::{LinkError, ReplicaDialer};
 use common::{LIMITS, authority, client, listen, replica};
 
 /// A host name may have several addresses, and the replica may listen at only one of them.
 #[tokio::test]
-async fn member_dialer_every_address_of_a_replica_is_tried() {
+async fn replica_dialer_every_address_of_a_replica_is_tried() {
     let authority = authority();
     let local = replica(&authority);
     let (mut listener, address) = listen(&local);
@@ -21,7 +21,7 @@ async fn member_dialer_every_address_of_a_replica_is_tried() {
         address: address.to_string(),
         key: PublicKey(local.identity().key),
     };
-    let dialer = MemberDialer::bind(&client(&authority), LIMITS).expect("a socket");
+    let dialer = ReplicaDialer::bind(&client(&authority), LIMITS).expect("a socket");
     let dialed = dialer.connect_to_any([nobody, address], &replica);
     let (dialed, _accepted) = tokio::join!(dialed, listener.accept());
     dialed.expect("the second address answers");

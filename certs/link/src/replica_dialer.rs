@@ -13,12 +13,12 @@ use crate::local::LocalIdentity;
 
 /// Connects to replicas over IPv4 and IPv6, as far as this host has both.
 #[derive(Debug)]
-pub struct MemberDialer {
+pub struct ReplicaDialer {
     v4: Option<Dialer>,
     v6: Option<Dialer>,
 }
 
-impl MemberDialer {
+impl ReplicaDialer {
     /// Binds the sockets. Must be called within a tokio runtime.
     pub fn bind(local: &LocalIdentity, limits: LinkLimits) -> Result<Self, LinkError> {
         let bind = |ip: IpAddr| Dialer::bind(SocketAddr::new(ip, 0), local, limits);
