@@ -387,7 +387,7 @@ impl Verifier {
 
     fn unsigned(&self, take: TakePayload) -> Verified<TakePayload> {
         let bytes = SignedBytes::unsigned(codec::encode(&take));
-        self.own(Kind::Take, take, bytes)
+        self.assume_verified_own(Kind::Take, take, bytes)
     }
 
     /// Verifies the end of a session: its signature, and that the signer is the client key of the session.

@@ -71,7 +71,7 @@ pub enum ClientBody {
         /// The request that began it.
         waiter: RequestId,
     },
-    /// Requests the state of the replica. The replica replies `StatusReport`.
+    /// Requests the state of the replica. The replica replies `Report`.
     Inspect,
     /// Requests one page of all entries that match. The replica replies `Page`.
     List {
@@ -270,7 +270,7 @@ impl ReplyBody {
     /// when a crash loses these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
     /// There is one exception: replies to the reads of a take do not wait, because they are only hints
-    /// (`Effects::send_entries`).
+    /// (`Kernel::send_entries`).
     pub(crate) fn waits_for_disk(&self) -> bool {
         match self {
             Self::Ack

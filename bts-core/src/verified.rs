@@ -44,7 +44,7 @@ impl<T> Verified<T> {
     }
 
     /// Restores a payload that was verified before the replica packed it into its durable state.
-    pub(crate) fn restored(value: T, signed: SignedBytes, leaf: Digest) -> Self {
+    pub(crate) fn assume_verified(value: T, signed: SignedBytes, leaf: Digest) -> Self {
         Self(Arc::new(VerifiedInner {
             value,
             signed,
@@ -117,7 +117,7 @@ impl Verifier {
 
     /// Creates a verifier that checks everything except signatures. Use it only for bytes that this replica has verified before:
     /// its own write-ahead log, and records that it has seen in another snapshot.
-    pub(crate) fn without_signature_checks(configuration: Arc<Configuration>) -> Self {
+    pub(crate) fn assume_verified_signatures(configuration: Arc<Configuration>) -> Self {
         Self {
             trust: Trust::VerifiedBefore,
             ..Self::new(configuration)
@@ -134,7 +134,7 @@ impl Verifier {
     }
 
     /// Wraps a payload that this process has just signed, or an expiry Take that it has computed. Does not check the signature.
-    pub(crate) fn own<T: codec::Payload>(
+    pub(crate) fn assume_verified_own<T: codec::Payload>(
         &self,
         kind: Kind,
         value: T,

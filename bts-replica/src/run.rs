@@ -18,7 +18,7 @@ use crate::driver::{Driver, MachineFactory, Opened};
 use crate::endpoint::{Endpoint, Stage, listen};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
-use crate::reconfiguration::{DataDir, Handle, History, Order, Reconfiguration};
+use crate::reconfiguration::{DataDir, Handle, History, Instruction, Reconfiguration};
 use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
@@ -113,7 +113,7 @@ impl Process {
     /// Starts and stops the replica as the reconfigurer orders.
     async fn follow<M: StateMachine>(
         &mut self,
-        orders: &mut mpsc::UnboundedReceiver<Order>,
+        orders: &mut mpsc::UnboundedReceiver<Instruction>,
         mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
         mut shutdown: impl Future<Output = ()> + Unpin,
     ) -> Result<(), RunError> {
@@ -134,9 +134,9 @@ impl Process {
             };
             serves = match order? {
                 None => return Ok(()),
-                Some(Order::Serve) => true,
-                Some(Order::Stop(_stopped)) => false,
-                Some(Order::Enter(history)) => {
+                Some(Instruction::Serve) => true,
+                Some(Instruction::Stop(_stopped)) => false,
+                Some(Instruction::Enter(history)) => {
                     self.stage
                         .send_modify(|stage| stage.history = history.into());
                     false

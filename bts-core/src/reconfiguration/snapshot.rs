@@ -49,7 +49,7 @@ impl SnapshotReader {
     pub fn new(ending: &Arc<Configuration>) -> Self {
         Self {
             checking: Verifier::new(Arc::clone(ending)),
-            trusting: Verifier::without_signature_checks(Arc::clone(ending)),
+            trusting: Verifier::assume_verified_signatures(Arc::clone(ending)),
             verified: BTreeSet::new(),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::context::{Deferred, Need};
-use super::kernel::{ForgottenByWeakQuorum, Order};
+use super::kernel::{DecisionOrder, ForgottenByWeakQuorum};
 use super::timers::Timer;
 use super::{Principal, Replica};
 use crate::content::{DecidedTake, HeldContent};
@@ -50,9 +50,9 @@ impl Replica {
         let current = self.ctx.state().current(id);
         let forgotten = self.forgotten_from(&current);
         let next = match self.ctx.kernel.order_of(decided, forgotten.as_ref()) {
-            Order::Past => return Applied::Done,
-            Order::Early => return Applied::Lacks(current),
-            Order::Next(next) => next,
+            DecisionOrder::Past => return Applied::Done,
+            DecisionOrder::Early => return Applied::Lacks(current),
+            DecisionOrder::Next(next) => next,
         };
         self.instances
             .find_rival_votes(&mut self.ctx, decided.certificate());

@@ -112,7 +112,7 @@ impl Replica {
     fn vote_for_expiry(&mut self, id: &EntryId, hash: ContentHash) {
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
         let content = ctx.state().content(id, &hash);
-        let Some(take) = content.and_then(|it| ctx.kernel.allow(&ctx.verifier.expiry_take(&it)))
+        let Some(take) = content.and_then(|it| ctx.kernel.allowed(&ctx.verifier.expiry_take(&it)))
         else {
             return;
         };

@@ -105,7 +105,7 @@ impl Replica {
         let current = self.ctx.state().current(&id);
         let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
         self.ctx.count(counters::WRITE_BACK_DEFERRED);
-        self.ctx.wait(&current, Need::Outcome, again);
+        self.ctx.wait(&current, Need::Votes, again);
     }
 
     /// Stores an entry that a peer received by a write-back.

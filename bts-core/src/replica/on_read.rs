@@ -43,7 +43,7 @@ impl Replica {
         if ctx.state().is_contested(at_arrival) {
             let again = Deferred::Get(from, request, at_arrival.clone());
             ctx.count(counters::GET_DEFERRED);
-            return ctx.wait(at_arrival, Need::Outcome, again);
+            return ctx.wait(at_arrival, Need::Votes, again);
         }
         let id = ctx.state().current(at_arrival);
         let content = ctx.state().contents(&id).next();

@@ -2,7 +2,6 @@
 
 use super::context::{Deferred, Need};
 use super::kernel::{AllowedTake, FirstVoteOutcome};
-use super::outcome::reply_outcome;
 use super::{Principal, Replica};
 use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
@@ -54,12 +53,12 @@ impl Replica {
         match ctx.kernel.first_vote(&take) {
             FirstVoteOutcome::New => {
                 self.readers.note_answer_to_offer(ctx, &take.id, from);
-                ctx.reply(from, request, ReplyBody::Voted);
+                ctx.kernel.reply_voted(from, request, &take);
             }
             FirstVoteOutcome::Repeated => {
                 // The client repeats the request, because it still waits.
                 ctx.mark_urgent(&take.id);
-                ctx.reply(from, request, ReplyBody::Voted);
+                ctx.kernel.reply_voted(from, request, &take);
             }
             FirstVoteOutcome::Refused => {
                 // The client will be told the outcome.
@@ -100,7 +99,7 @@ impl Replica {
                 None => NoVote::NotHeld(take),
             });
         }
-        let Some(allowed) = self.ctx.kernel.allow(&take) else {
+        let Some(allowed) = self.ctx.kernel.allowed(&take) else {
             let why = format!("no right to take {}, or to insert its replacement", take.id);
             return Err(Refused::Forbidden(why).into());
         };
@@ -142,7 +141,9 @@ impl Replica {
         match why {
             NoVote::Invalid(invalid) => ctx.refuse_invalid(from, request, invalid),
             NoVote::Refused(refused) => ctx.refuse(from, request, refused),
-            NoVote::Removed(take) => reply_outcome(ctx, from, request, &take.id, take.hash()),
+            NoVote::Removed(take) => ctx
+                .kernel
+                .reply_outcome(from, request, &take.id, take.hash()),
             NoVote::NotHeld(take) => {
                 let (id, hash) = (take.id.clone(), take.content);
                 ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
@@ -151,7 +152,7 @@ impl Replica {
                 let (take, content) = (take.signed().clone(), content.map(|it| *it));
                 let body = ClientBody::Take(TakeRequest { take, content });
                 let again = Deferred::Client(from, request, body);
-                ctx.wait(&earlier, Need::OutcomeOrDecision, again);
+                ctx.wait(&earlier, Need::VotesThenDecision, again);
             }
         }
     }

@@ -1,23 +1,8 @@
-//! Messages that tell a client or a peer how the instance of a removed version ended.
+//! Messages that tell a peer how the instance of a removed version ended.
 
 use super::context::Context;
-use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
-use crate::message::{PeerMessage, ReplyBody};
-
-/// Tells a client whether its Take won a version that is removed.
-pub(super) fn reply_outcome(
-    ctx: &mut Context,
-    to: ClientRef,
-    request: RequestId,
-    id: &EntryId,
-    hash: TakeHash,
-) {
-    let body = match ctx.state().decision(id) {
-        Some(decided) if decided.hash() == hash => ReplyBody::Won,
-        _ => ReplyBody::Removed { id: id.clone() },
-    };
-    ctx.reply(to, request, body);
-}
+use crate::ids::{EntryId, ReplicaId};
+use crate::message::PeerMessage;
 
 /// Tells a peer how a version was removed (R-5.1d). If that decision is forgotten, sends `Forgotten` and the next kept decision.
 /// If the entry ended before this version, sends the decision that ended it.

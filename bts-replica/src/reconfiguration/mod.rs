@@ -11,5 +11,5 @@ mod turns;
 pub(crate) use data_dir::DataDir;
 pub(crate) use handle::Handle;
 pub(crate) use history::History;
-pub(crate) use thread::{Order, Reconfiguration};
+pub(crate) use thread::{Instruction, Reconfiguration};
 pub(crate) use turns::Turns;

@@ -22,13 +22,13 @@ const DISK_PAUSE: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Reconfiguration {
     pub(crate) handle: Handle,
-    pub(crate) orders: mpsc::UnboundedReceiver<Order>,
+    pub(crate) orders: mpsc::UnboundedReceiver<Instruction>,
     ended: oneshot::Receiver<()>,
 }
 
 /// An order to the task that runs the replica.
 #[derive(Debug)]
-pub(crate) enum Order {
+pub(crate) enum Instruction {
     /// Runs the replica in the current configuration.
     Serve,
     /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
@@ -43,7 +43,7 @@ struct Worker {
     dir: DataDir,
     history: History,
     pollers: Pollers,
-    orders: mpsc::UnboundedSender<Order>,
+    orders: mpsc::UnboundedSender<Instruction>,
     started: Instant,
 }
 
@@ -95,7 +95,7 @@ impl Reconfiguration {
 impl Worker {
     fn run(mut self, inputs: &Inputs) -> Result<(), Shutdown> {
         match self.machine.is_serving() {
-            true => self.order(Order::Serve)?,
+            true => self.order(Instruction::Serve)?,
             false => self.log_waiting(),
         }
         loop {
@@ -184,7 +184,7 @@ impl Worker {
                 let owner = owner();
                 self.pollers.clear();
                 self.persist(|| self.dir.create_store(number, &owner, &state))?;
-                self.order(Order::Serve)?;
+                self.order(Instruction::Serve)?;
             }
         }
         Ok(None)
@@ -195,7 +195,7 @@ impl Worker {
         self.pollers.clear();
         self.history.add(transition);
         self.log_waiting();
-        self.order(Order::Enter(Box::new(self.history.clone())))
+        self.order(Instruction::Enter(Box::new(self.history.clone())))
     }
 
     fn log_waiting(&self) {
@@ -213,7 +213,7 @@ impl Worker {
 
     fn stop_replica(&self) -> Result<(), Shutdown> {
         let (sender, stopped) = oneshot::channel();
-        self.order(Order::Stop(sender))?;
+        self.order(Instruction::Stop(sender))?;
         let _ = stopped.blocking_recv();
         match self.orders.is_closed() {
             true => Err(Shutdown),
@@ -235,7 +235,7 @@ impl Worker {
         Err(Shutdown)
     }
 
-    fn order(&self, order: Order) -> Result<(), Shutdown> {
+    fn order(&self, order: Instruction) -> Result<(), Shutdown> {
         self.orders.send(order).map_err(|_| Shutdown)
     }
 

@@ -67,6 +67,31 @@ fn words_only_one_file_of_the_replica_discloses() {
     );
 }
 
+/// The files of bts-core that may skip signature checks. A reviewer must check each call.
+const MAY_ASSUME_VERIFIED: &[&str] = &[
+    "verified.rs",                       // defines the functions
+    "content.rs",                        // expiry requests have no signature
+    "client/operations/pending_take.rs", // the client has just signed the request
+    "replica/kernel/restore.rs",         // the replica's own write-ahead log
+    "replica/kernel/state/packed.rs",    // the replica's own memory
+    "reconfiguration/snapshot.rs",       // records that were verified in another snapshot
+];
+
+#[test]
+fn words_only_listed_files_skip_signature_checks() {
+    let mut findings = Vec::new();
+    for file in tree::files("rs") {
+        let path = file.path.strip_prefix("bts-core/src/");
+        if path.is_some_and(|path| !MAY_ASSUME_VERIFIED.contains(&path)) {
+            findings.extend(occurrences(&file, &["assume_verified"], |line| line));
+        }
+    }
+    demand_none(
+        "this code skips a signature check: use a `Verifier`",
+        &findings,
+    );
+}
+
 #[test]
 fn words_first_line_says_what_the_file_is() {
     let findings: Vec<String> = tree::files("rs").iter().filter_map(headless).collect();

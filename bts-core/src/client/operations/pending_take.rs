@@ -33,7 +33,10 @@ impl PendingTake {
     ) {
         if let Self::Signing(payload) = self {
             let payload = TakePayload::clone(payload);
-            let take = step.shared.verifier.own(Kind::Take, payload, signed);
+            let take = step
+                .shared
+                .verifier
+                .assume_verified_own(Kind::Take, payload, signed);
             *self = Self::Sent(Box::new(Attempt::begin(step, content, take, holders)));
         }
     }

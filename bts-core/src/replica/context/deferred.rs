@@ -51,11 +51,11 @@ pub(in crate::replica) enum Deferred {
 #[derive(Debug)]
 pub(in crate::replica) enum Need {
     /// The end of the entry's instance, in which this replica takes part (R-4.2d).
-    Outcome,
+    Votes,
     /// The decision about the entry, which is known to exist.
     Decision,
     /// The decision about the entry, which may still be pending. The replica first waits for the votes.
-    OutcomeOrDecision,
+    VotesThenDecision,
     /// These contents of the entry.
     Contents(Vec<ContentHash>),
 }
@@ -66,9 +66,9 @@ impl Context {
         let by = message.sender();
         self.deferred_for_entry.keep(id, message);
         match need {
-            Need::Outcome => self.mark_urgent(id),
+            Need::Votes => self.mark_urgent(id),
             Need::Decision => self.fetch(FetchTarget::Decision(id.clone()), by),
-            Need::OutcomeOrDecision => {
+            Need::VotesThenDecision => {
                 self.mark_urgent(id);
                 self.fetch_after(FetchTarget::Decision(id.clone()), by, EXPECT_WITHIN);
             }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use super::context::Context;
 use super::id_map::IdMap;
 use super::kernel::DurableState;
-use super::outcome::reply_outcome;
 use super::timers::Timer;
 use super::usage::Usage;
 use crate::consensus::ballot::proposer;
@@ -153,7 +152,8 @@ impl Instances {
         let told = decided.map(|it| it.hash());
         for (client, waiting) in pending.clients() {
             if told != Some(waiting.hash) || waiting.has_asked_again {
-                reply_outcome(ctx, *client, waiting.request, id, waiting.hash);
+                ctx.kernel
+                    .reply_outcome(*client, waiting.request, id, waiting.hash);
             }
         }
     }

@@ -10,8 +10,8 @@
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel trusts its callers to report three things correctly: which records the driver has synced, what a peer or a client has
-//! said without a signature, and which Takes a promise may name.
+//! The kernel trusts its callers in three ways. They must report correctly which records the driver has synced, and what a peer or a
+//! client has said without a signature. And `q` replicas must have announced each expiry that they name in a promise.
 
 mod collect;
 mod expiry;
@@ -38,7 +38,7 @@ pub use outbox::Outgoing;
 pub(crate) use outbox::{DurableVote, EntryReply};
 use record::Mutation;
 pub use record::Record;
-pub(crate) use removal::{ForgottenByWeakQuorum, ForgottenClaims, Order};
+pub(crate) use removal::{DecisionOrder, ForgottenByWeakQuorum, ForgottenClaims};
 pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
 pub(crate) use state::{DurableState, Kept, Observer, PresentContent, VerifiedRecord};
 pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};

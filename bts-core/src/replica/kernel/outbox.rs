@@ -97,6 +97,13 @@ impl Outbox {
         self.obsolete.append(&mut records);
     }
 
+    pub(super) fn send(&mut self, message: Outgoing) {
+        match message.waits_for_disk() {
+            true => self.hold(Unsynced::Message(message)),
+            false => self.ready.push(message),
+        }
+    }
+
     /// Sends a message at once. The caller must know that the records behind it are durable.
     pub(super) fn send_durable(&mut self, message: Outgoing) {
         self.ready.push(message);
@@ -124,10 +131,11 @@ impl Outbox {
 impl Kernel {
     /// Sends a message. If it must wait for the disk, it leaves when everything logged so far is durable.
     pub(crate) fn send(&mut self, message: Outgoing) {
-        match message.waits_for_disk() {
-            true => self.outbox.hold(Unsynced::Message(message)),
-            false => self.outbox.ready.push(message),
+        if let Outgoing::Client(_, reply) = &message {
+            let is_verdict = matches!(reply.body, ReplyBody::Voted | ReplyBody::Won);
+            assert!(!is_verdict, "only the kernel reports votes and wins");
         }
+        self.outbox.send(message);
     }
 
     /// Replies to a read with entries. For an operation that takes an entry, the replies are only hints, so they do not wait for

@@ -24,7 +24,7 @@ pub enum Record {
     FirstVote(SignedBytes),
     /// A ballot was entered: the promise, and the Takes it names.
     Entered(SignedBytes, Vec<SignedBytes>),
-    /// A prepare vote.
+    /// The prepare vote of a ballot, for the Take with this hash.
     PrepareVote(EntryId, Ballot, TakeHash),
     /// A commit vote: the prepared certificate behind it, and the Take.
     CommitVote(QuorumCertificate, SignedBytes),

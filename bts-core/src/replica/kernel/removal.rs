@@ -4,17 +4,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Kernel;
+use super::outbox::Outgoing;
 use super::record::Mutation;
 use super::state::Observer;
 use crate::content::DecidedTake;
-use crate::ids::{EntryId, ReplicaId};
+use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
+use crate::message::{Reply, ReplyBody};
 use crate::quorum::reached_by;
 use crate::replica::ranges::WriterSession;
 
-/// The peers that say they have forgotten the decision about a version, and all later ones below the given version.
+/// For each peer, the version below which it claims to have forgotten the decisions.
 pub(crate) type ForgottenClaims = BTreeMap<ReplicaId, u64>;
 
-/// Proof that `f+1` peers have forgotten the decisions about the versions from `from` to before `until`. One of these peers is
+/// Proof that `f+1` peers have forgotten the decisions about the versions in `from..until`. One of these peers is
 /// correct, so the decisions exist, and their winners know of them.
 pub(crate) struct ForgottenByWeakQuorum {
     from: EntryId,
@@ -33,7 +35,7 @@ impl ForgottenByWeakQuorum {
 }
 
 /// The place of a decision in the order of its entry's versions (R-4.5a).
-pub(crate) enum Order {
+pub(crate) enum DecisionOrder {
     /// The version is already removed.
     Past,
     Next(NextDecision),
@@ -57,13 +59,13 @@ impl Kernel {
         Some(ForgottenByWeakQuorum { from, until })
     }
 
-    /// Returns whether a decision can be applied now. `forgotten` can bridge the gap between the current version and that of the
+    /// Classifies a decision as already applied, next, or too early. `forgotten` can bridge the gap between the current version and that of the
     /// decision.
     pub(crate) fn order_of(
         &self,
         decided: &Arc<DecidedTake>,
         forgotten: Option<&ForgottenByWeakQuorum>,
-    ) -> Order {
+    ) -> DecisionOrder {
         let id = decided.id();
         if let Some(known) = self.state.decision(id) {
             assert_eq!(
@@ -71,16 +73,16 @@ impl Kernel {
                 decided.hash(),
                 "two decisions for {id}: over f replicas are faulty"
             );
-            return Order::Past;
+            return DecisionOrder::Past;
         }
         if self.state.is_removed(id) {
-            return Order::Past;
+            return DecisionOrder::Past;
         }
         let current = self.state.current(id);
         let is_bridged = forgotten.is_some_and(|it| it.covers(&current, id.version()));
         match current == *id || is_bridged {
-            true => Order::Next(NextDecision(Arc::clone(decided))),
-            false => Order::Early,
+            true => DecisionOrder::Next(NextDecision(Arc::clone(decided))),
+            false => DecisionOrder::Early,
         }
     }
 
@@ -106,6 +108,22 @@ impl Kernel {
         self.agreed_expiries.remove(&current);
         let (session, seq) = WriterSession::of(&current);
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
+    }
+
+    /// Tells a client whether its Take has won a version that is removed.
+    pub(crate) fn reply_outcome(
+        &mut self,
+        to: ClientRef,
+        request: RequestId,
+        id: &EntryId,
+        hash: TakeHash,
+    ) {
+        let body = match self.state.decision(id) {
+            Some(decided) if decided.hash() == hash => ReplyBody::Won,
+            _ => ReplyBody::Removed { id: id.clone() },
+        };
+        self.outbox
+            .send(Outgoing::Client(to, Reply { request, body }));
     }
 
     /// Drops the votes and promises about versions that were skipped. This is not logged, because a restart drops them too.

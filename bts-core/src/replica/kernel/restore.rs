@@ -55,7 +55,7 @@ impl WalReader {
     /// Creates a reader for logs of this configuration.
     pub fn new(configuration: Arc<Configuration>) -> Self {
         Self {
-            verifier: Verifier::without_signature_checks(configuration),
+            verifier: Verifier::assume_verified_signatures(configuration),
             session: None,
         }
     }

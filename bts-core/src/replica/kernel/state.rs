@@ -65,7 +65,7 @@ impl Observer for () {
     fn on_removed(&mut self, _: &Arc<PresentContent>) {}
 }
 
-/// The durable state.
+/// The state that the write-ahead log restores.
 #[derive(Debug, Default)]
 pub(crate) struct DurableState {
     present: Present,
@@ -334,6 +334,8 @@ impl DurableState {
     }
 
     fn acceptor_state_mut(&mut self, id: &EntryId) -> &mut AcceptorState {
+        // A removal drops the votes. A later vote or promise would claim that the replica had never voted.
+        assert!(!self.is_removed(id), "no vote follows the removal of {id}");
         self.acceptors.get_or_insert_with(id, Box::default)
     }
 

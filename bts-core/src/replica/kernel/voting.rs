@@ -20,9 +20,9 @@ use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakePayload};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, EntryId, ReplicaId};
+use crate::ids::{Ballot, ClientRef, EntryId, ReplicaId, RequestId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
-use crate::message::PeerMessage;
+use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::verified::Verified;
 
 /// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
@@ -56,15 +56,28 @@ impl Kernel {
         FirstVoteOutcome::New
     }
 
+    /// Tells a client that its Take has this replica's first vote. The client counts such replies, although they are unsigned.
+    pub(crate) fn reply_voted(&mut self, to: ClientRef, request: RequestId, take: &AllowedTake) {
+        let first = self.state.acceptor(&take.id).first();
+        assert_eq!(
+            first,
+            Some(take.hash()),
+            "a replica reports only the vote that it gave"
+        );
+        let body = ReplyBody::Voted;
+        self.outbox
+            .send(Outgoing::Client(to, Reply { request, body }));
+    }
+
     /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
-    /// and the prepared certificate. An expiry among `takes` must have been agreed, because a restart accepts it as proof of that.
+    /// and the prepared certificate. Pass an expiry request only after `q` replicas have announced it: a restart treats
+    /// every logged one as agreed.
     pub(crate) fn promise(
         &mut self,
         id: &EntryId,
         ballot: Ballot,
         takes: Vec<Verified<TakePayload>>,
     ) -> (SignedPromise, Vec<Verified<TakePayload>>) {
-        debug_assert!(!self.state.is_removed(id), "{id} is removed");
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
         let payload = PromisePayload::of(id, self.state.acceptor(id), ballot, names);
@@ -135,11 +148,13 @@ impl Kernel {
         }
     }
 
+    /// Returns the proof that the replica may vote for this Take, if it may.
     pub(crate) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    pub(crate) fn allow(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+    /// Returns the proof that the replica may give its first vote to this Take, if the content and the policy allow that.
+    pub(crate) fn allowed(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }
 

@@ -56,7 +56,7 @@ impl Readers {
                 Some(id) => {
                     let again = Deferred::Client(from, request, ClientBody::Read(read));
                     ctx.count(counters::READ_DEFERRED);
-                    ctx.wait(&id, Need::Outcome, again);
+                    ctx.wait(&id, Need::Votes, again);
                 }
                 None => self.answer_empty(ctx, from, request, read),
             };
@@ -156,7 +156,7 @@ impl Readers {
         let swap = undecided_swap(ctx, &from, (space, template, false), asked.arrived);
         if let Some(id) = swap {
             ctx.count(counters::READ_DEFERRED);
-            return ctx.wait(&id, Need::Outcome, Deferred::List(from, request, asked));
+            return ctx.wait(&id, Need::Votes, Deferred::List(from, request, asked));
         }
         let (entries_max, bytes_max) = {
             let limits = &ctx.options.limits;

@@ -127,7 +127,7 @@ impl PackedEntry {
             tuple,
             attributes,
         };
-        Verified::restored(value, signed, self.leaf)
+        Verified::assume_verified(value, signed, self.leaf)
     }
 
     pub(super) fn body(&self) -> (Tuple, Option<Attributes>) {
@@ -248,7 +248,7 @@ mod tests {
         };
         let (session, seq) = WriterSession::of(&value.id);
         let leaf = Digest([9; 32]);
-        let before = Verified::restored(value.clone(), signed.clone(), leaf);
+        let before = Verified::assume_verified(value.clone(), signed.clone(), leaf);
         let packed = PackedEntry::pack(&before, Arc::new(session), &codec::encode(&value.id));
         let after = packed.unpack();
         assert_eq!((&*after, after.signed()), (&value, &signed));
