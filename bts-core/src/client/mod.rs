@@ -117,7 +117,7 @@ pub struct Client {
 /// An operation, with the state that all kinds of operations have.
 #[derive(Debug)]
 struct Live {
-    operation: Operation,
+    operation: Box<dyn Operation>,
     /// `None` for an operation in the background.
     handle: Option<Handle>,
     answered: BTreeMap<ReplicaId, Option<Refused>>,
@@ -269,9 +269,7 @@ impl Client {
             return;
         };
         self.step(now, op_id, out, |operation, _| {
-            if let Operation::Watch(watch) = operation {
-                watch.on_consumed(events);
-            }
+            operation.on_consumed(events);
             None
         });
     }
@@ -331,7 +329,7 @@ impl Client {
             shared: &mut self.shared,
             out,
         };
-        match Operation::begin(&mut step, op) {
+        match operations::begin(&mut step, op) {
             Ok(operation) => {
                 let live = Live {
                     operation,
@@ -357,7 +355,7 @@ impl Client {
         now: Time,
         op_id: OperationId,
         out: &mut Outputs,
-        act: impl FnOnce(&mut Operation, &mut Step<'_>) -> Option<Outcome>,
+        act: impl FnOnce(&mut dyn Operation, &mut Step<'_>) -> Option<Outcome>,
     ) {
         let Some(live) = self.live.get_mut(&op_id) else {
             return;
@@ -369,12 +367,12 @@ impl Client {
             shared: &mut self.shared,
             out,
         };
-        let outcome = act(&mut live.operation, &mut step)
+        let outcome = act(&mut *live.operation, &mut step)
             .or_else(|| live.operation.advance(&mut step, &mut wake));
         live.wake = wake.time();
-        if let (Operation::Watch(watch), Some(handle)) = (&mut live.operation, live.handle) {
-            out.watched
-                .extend(watch.take_events().into_iter().map(|event| (handle, event)));
+        if let Some(handle) = live.handle {
+            let events = live.operation.take_events().into_iter();
+            out.watched.extend(events.map(|event| (handle, event)));
         }
         match outcome {
             None => self.set_timer(op_id),
@@ -390,9 +388,7 @@ impl Client {
         let Some(live) = self.live.remove(&op_id) else {
             return;
         };
-        if matches!(live.operation, Operation::End(_)) {
-            self.shared.is_ending = false;
-        }
+        live.operation.on_finished(&mut self.shared);
         if let Some(timer) = live.timer {
             self.timers.remove(&(timer, op_id));
         }

@@ -2,7 +2,7 @@
 
 use super::ClientBody;
 
-/// The kind of a request. `Other` stands for those about sessions, those without a reply, and new ones.
+/// The kind of a request. `Other` stands for those about sessions, and those without a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RequestKind {
     Out,
@@ -45,7 +45,10 @@ impl RequestKind {
             ClientBody::List { .. } => Self::List,
             ClientBody::Watch(_) => Self::Watch,
             ClientBody::Inspect => Self::Inspect,
-            _ => Self::Other,
+            ClientBody::Dropped { .. }
+            | ClientBody::Cancel { .. }
+            | ClientBody::EndSession(_)
+            | ClientBody::Sessions => Self::Other,
         }
     }
 

@@ -2,23 +2,42 @@
 
 use super::attempt::AttemptOutcome;
 use super::pending_take::PendingTake;
+use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::NewTuple;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ContentHash, EntryId, ReplicaId};
-use crate::message::ReplyBody;
+use crate::message::Reply;
 
 #[derive(Debug)]
-pub(in crate::client) enum CompareAndSwap {
+pub(super) enum CompareAndSwap {
     /// The operation waits while another one of this client tries to take the same version.
     Waiting(EntryId, ContentHash, Option<NewTuple>),
     Taking(PendingTake),
 }
 
-impl CompareAndSwap {
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+impl Operation for CompareAndSwap {
+    fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
+        if let Self::Taking(take) = self {
+            // Replicas that lack the version fetch it from their peers.
+            take.send(step, signed, None, &[]);
+        }
+    }
+
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        let Self::Taking(take) = self else {
+            return None;
+        };
+        Some(match take.on_reply(step, from, reply.body)? {
+            AttemptOutcome::Won { .. } => Outcome::Replaced(ContentHash(take.attempt()?.hash().0)),
+            AttemptOutcome::Lost => Outcome::None,
+            AttemptOutcome::Refused(refused) => Outcome::Refused(refused),
+        })
+    }
+
+    fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         match self {
             Self::Waiting(id, hash, replacement) => {
                 if step.shared.taken_entries.has_taken(id) {
@@ -37,40 +56,17 @@ impl CompareAndSwap {
         None
     }
 
-    pub(super) fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        if let Self::Taking(take) = self {
-            // Replicas that lack the version fetch it from their peers.
-            take.send(step, signed, None, &[]);
-        }
-    }
-
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
+    fn restart(&mut self, step: &mut Step<'_>) {
         if let Self::Taking(take) = self {
             take.restart(step);
         }
     }
 
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        body: ReplyBody,
-    ) -> Option<Outcome> {
-        let Self::Taking(take) = self else {
-            return None;
-        };
-        Some(match take.on_reply(step, from, body)? {
-            AttemptOutcome::Won { .. } => Outcome::Replaced(ContentHash(take.attempt()?.hash().0)),
-            AttemptOutcome::Lost => Outcome::None,
-            AttemptOutcome::Refused(refused) => Outcome::Refused(refused),
-        })
-    }
-
-    /// Cancels the operation. Returns whether a Take must finish in the background, because it may still win.
-    pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> bool {
-        match self {
+    fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
+        let was_sent = match self {
             Self::Waiting(..) => false,
             Self::Taking(take) => take.cancel(step),
-        }
+        };
+        Cancelled::of_take(was_sent)
     }
 }

@@ -4,8 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
-use crate::client::step::Step;
+use crate::client::step::{Shared, Step};
+use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session};
 use crate::limits::SESSIONS_ENDED_AT_ONCE_MAX;
@@ -13,7 +15,7 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 
 /// The state of an operation that ends sessions.
 #[derive(Debug)]
-pub(in crate::client) struct EndSessions {
+pub(super) struct EndSessions {
     /// Whether the client's own session ends too. Then the operation does not wait for replicas that have just started.
     own: bool,
     /// The request for the sessions of this client key, until enough replicas have answered.
@@ -47,48 +49,6 @@ impl EndSessions {
         }
     }
 
-    pub(super) fn on_signed(&mut self, step: &mut Step<'_>, end: SignedBytes) {
-        self.unsigned -= 1;
-        let request = step.ask_all(ClientBody::EndSession(end));
-        self.sent.insert(request, ReplicaSet::default());
-    }
-
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        *self = Self::begin(step, self.own);
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        reply: Reply,
-    ) -> Option<Outcome> {
-        match reply.body {
-            ReplyBody::Ack => {
-                self.sent.get_mut(&reply.request)?.insert(from);
-            }
-            ReplyBody::Sessions { live, gone } => {
-                let live = live.into_iter().collect();
-                let gone = gone.into_iter().collect();
-                self.reports.insert(from, SessionReport { live, gone });
-                self.end_crashed(step);
-            }
-            // The replica does not know yet which sessions are connected. A client that closes does not wait for that.
-            ReplyBody::Refused(Refused::Starting) if self.own => self.close_query(step),
-            _ => {}
-        }
-        None
-    }
-
-    /// Returns the outcome when `q` replicas have acknowledged each end.
-    pub(super) fn advance(&mut self, step: &mut Step<'_>) -> Option<Outcome> {
-        let needed = step.size().quorum();
-        let mut sent = self.sent.values();
-        let all_acknowledged = sent.all(|acks| acks.len() >= needed);
-        let is_over = self.query.is_none() && self.unsigned == 0 && all_acknowledged;
-        is_over.then_some(Outcome::Ended)
-    }
-
     fn end_crashed(&mut self, step: &mut Step<'_>) {
         if self.query.is_none() || self.reports.len() < step.size().quorum() {
             return;
@@ -117,5 +77,52 @@ impl EndSessions {
         if let Some(query) = self.query.take() {
             step.close(query);
         }
+    }
+}
+
+impl Operation for EndSessions {
+    fn on_signed(&mut self, step: &mut Step<'_>, end: SignedBytes) {
+        self.unsigned -= 1;
+        let request = step.ask_all(ClientBody::EndSession(end));
+        self.sent.insert(request, ReplicaSet::default());
+    }
+
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        match reply.body {
+            ReplyBody::Ack => {
+                self.sent.get_mut(&reply.request)?.insert(from);
+            }
+            ReplyBody::Sessions { live, gone } => {
+                let live = live.into_iter().collect();
+                let gone = gone.into_iter().collect();
+                self.reports.insert(from, SessionReport { live, gone });
+                self.end_crashed(step);
+            }
+            // The replica does not know yet which sessions are connected. A client that closes does not wait for that.
+            ReplyBody::Refused(Refused::Starting) if self.own => self.close_query(step),
+            _ => {}
+        }
+        None
+    }
+
+    /// Returns the outcome when `q` replicas have acknowledged each end.
+    fn advance(&mut self, step: &mut Step<'_>, _: &mut Wake) -> Option<Outcome> {
+        let needed = step.size().quorum();
+        let mut sent = self.sent.values();
+        let all_acknowledged = sent.all(|acks| acks.len() >= needed);
+        let is_over = self.query.is_none() && self.unsigned == 0 && all_acknowledged;
+        is_over.then_some(Outcome::Ended)
+    }
+
+    fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.own);
+    }
+
+    fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
+        Cancelled::Ended(Outcome::Unknown)
+    }
+
+    fn on_finished(&self, shared: &mut Shared) {
+        shared.is_ending = false;
     }
 }

@@ -3,16 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use super::{Cancelled, Operation};
 use crate::client::contents::UnverifiedContent;
 use crate::client::op::{KeyVersion, Outcome};
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
-use crate::message::{ClientBody, Disclosed, ReplyBody};
+use crate::message::{ClientBody, Disclosed, Reply, ReplyBody};
 
 #[derive(Debug)]
-pub(in crate::client) struct Get {
+pub(super) struct Get {
     id: EntryId,
     answered: ReplicaSet,
     /// The versions above 0 that replicas have reported.
@@ -29,43 +30,6 @@ impl Get {
             written: BTreeMap::new(),
             refusals: Refusals::default(),
         }
-    }
-
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        *self = Self::begin(step, self.id.clone());
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        body: ReplyBody,
-    ) -> Option<Outcome> {
-        let current = match body {
-            ReplyBody::Current(current) if self.answered.insert(from) => current,
-            ReplyBody::Refused(refused) => {
-                return self
-                    .refusals
-                    .count(from, refused, step.size())
-                    .map(Outcome::Refused);
-            }
-            _ => return None,
-        };
-        if let Some((version, Disclosed(content))) = current {
-            let (context, id) = (
-                step.shared.options.configuration.signing_context(),
-                self.id.at(version),
-            );
-            match UnverifiedContent::new(context, &id, from, content) {
-                Some(content) => drop(self.written.insert((version, from), content)),
-                None => step.accuse(
-                    from,
-                    format_args!("sent a content that is not that of {id}"),
-                ),
-            }
-        }
-        let is_done = self.answered.len() >= step.size().quorum();
-        is_done.then(|| Outcome::Current(self.highest(step)))
     }
 
     /// Returns the highest version that has a valid decision. If `f+1` replicas report it, a correct one has verified the decision.
@@ -92,5 +56,43 @@ impl Get {
             }
         }
         KeyVersion::unwritten(&self.id)
+    }
+}
+
+impl Operation for Get {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        let current = match reply.body {
+            ReplyBody::Current(current) if self.answered.insert(from) => current,
+            ReplyBody::Refused(refused) => {
+                return self
+                    .refusals
+                    .count(from, refused, step.size())
+                    .map(Outcome::Refused);
+            }
+            _ => return None,
+        };
+        if let Some((version, Disclosed(content))) = current {
+            let (context, id) = (
+                step.shared.options.configuration.signing_context(),
+                self.id.at(version),
+            );
+            match UnverifiedContent::new(context, &id, from, content) {
+                Some(content) => drop(self.written.insert((version, from), content)),
+                None => step.accuse(
+                    from,
+                    format_args!("sent a content that is not that of {id}"),
+                ),
+            }
+        }
+        let is_done = self.answered.len() >= step.size().quorum();
+        is_done.then(|| Outcome::Current(self.highest(step)))
+    }
+
+    fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.id.clone());
+    }
+
+    fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }

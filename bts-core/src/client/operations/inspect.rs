@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::ids::ReplicaId;
-use crate::message::{ClientBody, ReplyBody, StatusReport};
+use crate::message::{ClientBody, Reply, ReplyBody, StatusReport};
 use crate::time::{Span, Time};
 
 #[derive(Debug)]
-pub(in crate::client) struct Inspect {
+pub(super) struct Inspect {
     began: Time,
     reports: BTreeMap<ReplicaId, (StatusReport, Span)>,
 }
@@ -23,13 +24,15 @@ impl Inspect {
         }
     }
 
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        body: ReplyBody,
-    ) -> Option<Outcome> {
-        if let ReplyBody::Report(report) = body {
+    fn collected(&mut self) -> Outcome {
+        let reports = std::mem::take(&mut self.reports);
+        Outcome::Inspected(reports)
+    }
+}
+
+impl Operation for Inspect {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        if let ReplyBody::Report(report) = reply.body {
             self.reports
                 .insert(from, (*report, step.now.since(self.began)));
         }
@@ -37,8 +40,11 @@ impl Inspect {
         is_done.then(|| self.collected())
     }
 
-    pub(super) fn collected(&mut self) -> Outcome {
-        let reports = std::mem::take(&mut self.reports);
-        Outcome::Inspected(reports)
+    fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step);
+    }
+
+    fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
+        Cancelled::Ended(self.collected())
     }
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
 use crate::client::replies::Refusals;
@@ -20,7 +21,7 @@ use crate::template::Template;
 use crate::time::Time;
 
 #[derive(Debug)]
-pub(in crate::client) struct List {
+pub(super) struct List {
     space: SpaceName,
     template: Template,
     /// Where the previous part ended.
@@ -86,54 +87,6 @@ impl List {
             list.ask(step, replica, after);
         }
         list
-    }
-
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        *self = Self::begin(step, self.space.clone(), self.template.clone(), self.after);
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        reply: Reply,
-    ) -> Option<Outcome> {
-        let Reply { request, body } = reply;
-        let asked = match self.pages.get(&from) {
-            Some(Page::Asked(asked, after)) if *asked == request => Some(*after),
-            _ => None,
-        };
-        match (body, asked) {
-            (ReplyBody::Page { candidates, next }, Some(after)) => {
-                self.on_page(step, from, candidates, after, next);
-            }
-            (ReplyBody::Refused(refused), Some(_)) => return self.on_refused(step, from, refused),
-            (body, _) => self
-                .candidates
-                .on_reply(step, from, Reply { request, body }),
-        }
-        None
-    }
-
-    /// Returns the entries once `q` replicas have finished and the client knows which candidates are present.
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        let wait_until = self.wait_until?;
-        if !self.pages.is_empty() {
-            let finished = self.finished();
-            let mut missing = step.everyone().filter(|r| !finished.contains(*r));
-            let rtt = &step.shared.rtt;
-            if step.now < wait_until && !missing.all(|r| rtt.is_slow(r, step.now)) {
-                wake.at(wait_until);
-                return None;
-            }
-            self.end_pages(step);
-        }
-        self.candidates.resolve(step, true, wake);
-        if self.candidates.has_unresolved(step) {
-            return None;
-        }
-        let found = self.candidates.all_present(step, wake);
-        Some(Outcome::Listed(found, self.end?.hash()))
     }
 
     /// Ignores further pages, and drops entries that were not present throughout.
@@ -225,5 +178,54 @@ impl List {
     ) -> Option<Outcome> {
         let fact = self.refusals.count(from, refused, step.size());
         fact.map(Outcome::Refused)
+    }
+}
+
+impl Operation for List {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        let Reply { request, body } = reply;
+        let asked = match self.pages.get(&from) {
+            Some(Page::Asked(asked, after)) if *asked == request => Some(*after),
+            _ => None,
+        };
+        match (body, asked) {
+            (ReplyBody::Page { candidates, next }, Some(after)) => {
+                self.on_page(step, from, candidates, after, next);
+            }
+            (ReplyBody::Refused(refused), Some(_)) => return self.on_refused(step, from, refused),
+            (body, _) => self
+                .candidates
+                .on_reply(step, from, Reply { request, body }),
+        }
+        None
+    }
+
+    /// Returns the entries once `q` replicas have finished and the client knows which candidates are present.
+    fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+        let wait_until = self.wait_until?;
+        if !self.pages.is_empty() {
+            let finished = self.finished();
+            let mut missing = step.everyone().filter(|r| !finished.contains(*r));
+            let rtt = &step.shared.rtt;
+            if step.now < wait_until && !missing.all(|r| rtt.is_slow(r, step.now)) {
+                wake.at(wait_until);
+                return None;
+            }
+            self.end_pages(step);
+        }
+        self.candidates.resolve(step, true, wake);
+        if self.candidates.has_unresolved(step) {
+            return None;
+        }
+        let found = self.candidates.all_present(step, wake);
+        Some(Outcome::Listed(found, self.end?.hash()))
+    }
+
+    fn restart(&mut self, step: &mut Step<'_>) {
+        *self = Self::begin(step, self.space.clone(), self.template.clone(), self.after);
+    }
+
+    fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }

@@ -15,8 +15,10 @@ mod take_prefetch;
 mod watch;
 mod watch_tally;
 
-use crate::client::op::{Op, Outcome};
-use crate::client::step::Step;
+use std::fmt::Debug;
+
+use crate::client::op::{Op, Outcome, WatchEvent};
+use crate::client::step::{Shared, Step};
 use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
@@ -32,17 +34,33 @@ use read::Read;
 use take::Take;
 use watch::Watch;
 
-#[derive(Debug)]
-pub(super) enum Operation {
-    Out(Out),
-    Read(Box<Read>),
-    Take(Box<Take>),
-    List(Box<List>),
-    Inspect(Inspect),
-    End(EndSessions),
-    Get(Get),
-    CompareAndSwap(Box<CompareAndSwap>),
-    Watch(Box<Watch>),
+/// An operation in progress. Methods that return an outcome end the operation.
+pub(super) trait Operation: Debug + Send {
+    /// Continues with a message that the operation wanted to be signed.
+    fn on_signed(&mut self, _: &mut Step<'_>, _: SignedBytes) {}
+
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
+
+    /// Does everything that is due after an input or a timeout.
+    fn advance(&mut self, _: &mut Step<'_>, _: &mut Wake) -> Option<Outcome> {
+        None
+    }
+
+    /// Continues with the replicas of the next configuration. No answer of the old ones counts any more.
+    fn restart(&mut self, step: &mut Step<'_>);
+
+    fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled;
+
+    /// Returns the new events for the caller. Only watches have events.
+    fn take_events(&mut self) -> Vec<WatchEvent> {
+        Vec::new()
+    }
+
+    /// Notes that the caller has consumed this many further events.
+    fn on_consumed(&mut self, _: usize) {}
+
+    /// Runs once after the operation has ended, for whatever reason.
+    fn on_finished(&self, _: &mut Shared) {}
 }
 
 /// The result of cancelling an operation.
@@ -62,135 +80,50 @@ impl Cancelled {
     }
 }
 
-impl Operation {
-    /// Begins an operation. Fails before anything is sent if a tuple or template is ill-formed.
-    pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Self, Malformed> {
-        if let Some(template) = op.template() {
-            template.check()?;
-        }
-        Ok(match op {
-            Op::Out { space, new } => Self::Out(Out::begin(step, space, new)?),
-            Op::Read {
+/// Begins an operation. Fails before anything is sent if a tuple or template is malformed.
+pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, Malformed> {
+    if let Some(template) = op.template() {
+        template.check()?;
+    }
+    Ok(match op {
+        Op::Out { space, new } => Box::new(Out::begin(step, space, new)?),
+        Op::Read {
+            space,
+            template,
+            wait,
+        } => Box::new(Read::begin(step, space, template, wait)),
+        Op::Take {
+            space,
+            template,
+            wait,
+            with,
+        } => Box::new(Take::begin(step, space, template, wait, with)),
+        Op::List {
+            space,
+            template,
+            after,
+        } => Box::new(List::begin(step, space, template, after)),
+        Op::Inspect => Box::new(Inspect::begin(step)),
+        Op::End { own } => Box::new(EndSessions::begin(step, own)),
+        Op::Get { id } => Box::new(Get::begin(step, id)),
+        Op::CompareAndSwap {
+            id,
+            hash,
+            replacement,
+        } => Box::new(CompareAndSwap::Waiting(id, hash, replacement)),
+        Op::Watch {
+            space,
+            template,
+            with_existing,
+            with_taken,
+        } => {
+            let first = WatchRequest {
                 space,
                 template,
-                wait,
-            } => Self::Read(Box::new(Read::begin(step, space, template, wait))),
-            Op::Take {
-                space,
-                template,
-                wait,
-                with,
-            } => Self::Take(Box::new(Take::begin(step, space, template, wait, with))),
-            Op::List {
-                space,
-                template,
-                after,
-            } => Self::List(Box::new(List::begin(step, space, template, after))),
-            Op::Inspect => Self::Inspect(Inspect::begin(step)),
-            Op::End { own } => Self::End(EndSessions::begin(step, own)),
-            Op::Get { id } => Self::Get(Get::begin(step, id)),
-            Op::CompareAndSwap {
-                id,
-                hash,
-                replacement,
-            } => Self::CompareAndSwap(Box::new(CompareAndSwap::Waiting(id, hash, replacement))),
-            Op::Watch {
-                space,
-                template,
-                with_existing,
                 with_taken,
-            } => {
-                let first = WatchRequest {
-                    space,
-                    template,
-                    with_taken,
-                    cursor: None,
-                };
-                Self::Watch(Box::new(Watch::begin(step, first, with_existing)))
-            }
-        })
-    }
-
-    /// Continues with a message that the operation wanted to be signed.
-    pub(super) fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        match self {
-            Self::Out(out) => out.on_signed(step, signed),
-            Self::Take(take) => take.on_signed(step, signed),
-            Self::End(end) => end.on_signed(step, signed),
-            Self::CompareAndSwap(swap) => swap.on_signed(step, signed),
-            Self::Read(_) | Self::List(_) | Self::Inspect(_) | Self::Get(_) | Self::Watch(_) => {}
+                cursor: None,
+            };
+            Box::new(Watch::begin(step, first, with_existing))
         }
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        reply: Reply,
-    ) -> Option<Outcome> {
-        match self {
-            Self::Out(out) => out.on_reply(step, from, reply.body),
-            Self::Read(read) => {
-                read.on_reply(step, from, reply);
-                None
-            }
-            Self::Take(take) => take.on_reply(step, from, reply),
-            Self::List(list) => list.on_reply(step, from, reply),
-            Self::Inspect(inspect) => inspect.on_reply(step, from, reply.body),
-            Self::End(end) => end.on_reply(step, from, reply),
-            Self::Get(get) => get.on_reply(step, from, reply.body),
-            Self::CompareAndSwap(swap) => swap.on_reply(step, from, reply.body),
-            Self::Watch(watch) => watch.on_reply(step, from, reply.body),
-        }
-    }
-
-    /// Does everything that is due after an input or a timeout.
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        match self {
-            Self::Out(_) | Self::Inspect(_) | Self::Get(_) => None,
-            Self::Read(read) => read.advance(step, wake),
-            Self::Take(take) => take.advance(step, wake),
-            Self::List(list) => list.advance(step, wake),
-            Self::End(end) => end.advance(step),
-            Self::CompareAndSwap(swap) => swap.advance(step, wake),
-            Self::Watch(watch) => {
-                watch.advance(step, wake);
-                None
-            }
-        }
-    }
-
-    /// Continues with the replicas of the next configuration. No answer of the old ones counts any more.
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        match self {
-            Self::Out(out) => out.restart(step),
-            Self::Read(read) => read.restart(step),
-            Self::Take(take) => take.restart(step),
-            Self::List(list) => list.restart(step),
-            Self::Inspect(inspect) => *inspect = Inspect::begin(step),
-            Self::End(end) => end.restart(step),
-            Self::Get(get) => get.restart(step),
-            Self::CompareAndSwap(swap) => swap.restart(step),
-            Self::Watch(watch) => watch.restart(step),
-        }
-    }
-
-    pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
-        match self {
-            Self::Out(_) => Cancelled::Ended(Outcome::Unknown),
-            Self::Read(read) => {
-                read.cancel(step);
-                Cancelled::Ended(Outcome::Cancelled)
-            }
-            Self::Take(take) => Cancelled::of_take(take.cancel(step)),
-            Self::CompareAndSwap(swap) => Cancelled::of_take(swap.cancel(step)),
-            Self::Watch(watch) => {
-                watch.close(step);
-                Cancelled::Ended(Outcome::Cancelled)
-            }
-            Self::List(_) | Self::Get(_) => Cancelled::Ended(Outcome::Cancelled),
-            Self::Inspect(inspect) => Cancelled::Ended(inspect.collected()),
-            Self::End(_) => Cancelled::Ended(Outcome::Unknown),
-        }
-    }
+    })
 }

@@ -1,6 +1,7 @@
 //! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry for now, the client repeats the
 //! request later.
 
+use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
@@ -8,10 +9,10 @@ use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, SpaceName};
 use crate::invalid::Malformed;
-use crate::message::{ClientBody, ReplyBody};
+use crate::message::{ClientBody, Reply, ReplyBody};
 
 #[derive(Debug)]
-pub(in crate::client) struct Out {
+pub(super) struct Out {
     id: EntryId,
     /// The entry and its hash, once it is signed.
     signed: Option<(SignedBytes, ContentHash)>,
@@ -33,29 +34,19 @@ impl Out {
             refusals: Refusals::default(),
         })
     }
+}
 
-    pub(super) fn on_signed(&mut self, step: &mut Step<'_>, entry: SignedBytes) {
+impl Operation for Out {
+    fn on_signed(&mut self, step: &mut Step<'_>, entry: SignedBytes) {
         let context = step.shared.options.configuration.signing_context();
         let hash = ContentHash(context.leaf(Kind::Entry, &entry.signer, &entry.payload));
         self.signed = Some((entry.clone(), hash));
         step.ask_all(ClientBody::Out { entry });
     }
 
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        (self.acknowledged, self.refusals) = Default::default();
-        if let Some((entry, _)) = self.signed.take() {
-            self.on_signed(step, entry);
-        }
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        body: ReplyBody,
-    ) -> Option<Outcome> {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
         let size = step.size();
-        match body {
+        match reply.body {
             ReplyBody::Ack => {
                 self.acknowledged.insert(from);
                 let is_done = self.acknowledged.len() >= size.quorum();
@@ -68,5 +59,16 @@ impl Out {
             }
             _ => None,
         }
+    }
+
+    fn restart(&mut self, step: &mut Step<'_>) {
+        (self.acknowledged, self.refusals) = Default::default();
+        if let Some((entry, _)) = self.signed.take() {
+            self.on_signed(step, entry);
+        }
+    }
+
+    fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
+        Cancelled::Ended(Outcome::Unknown)
     }
 }

@@ -2,6 +2,7 @@
 //! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas report later matches to `rd` and `in`.
 
 use super::absent::Absence;
+use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
 use crate::client::replies::{Answer, Refusals, Replies};
@@ -383,7 +384,7 @@ fn read_start(step: &Step<'_>, request: RequestId) -> u64 {
 
 /// An `rdp` or `rd`.
 #[derive(Debug)]
-pub(in crate::client) struct Read {
+pub(super) struct Read {
     reading: Reading,
 }
 
@@ -398,16 +399,15 @@ impl Read {
         let reading = Reading::begin(step, space, template, mode);
         Self { reading }
     }
+}
 
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        self.reading.restart(step);
-    }
-
-    pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
+impl Operation for Read {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
         self.reading.on_reply(step, from, reply);
+        None
     }
 
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+    fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let outcome = match self.reading.candidates.present(step, wake) {
             Some(found) => Outcome::Found(found),
             None => match self.reading.advance(step, wake) {
@@ -420,7 +420,12 @@ impl Read {
         Some(outcome)
     }
 
-    pub(super) fn cancel(&mut self, step: &mut Step<'_>) {
+    fn restart(&mut self, step: &mut Step<'_>) {
+        self.reading.restart(step);
+    }
+
+    fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         self.reading.close(step);
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }

@@ -8,6 +8,7 @@ use super::attempt::{Attempt, AttemptOutcome};
 use super::pending_take::PendingTake;
 use super::read::{Reading, Verdict};
 use super::take_prefetch::TakePrefetch;
+use super::{Cancelled, Operation};
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
@@ -17,7 +18,7 @@ use crate::ids::{EntryId, ReplicaId, SpaceName};
 use crate::message::{FoundEntry, ReadMode, Refused, Reply};
 use crate::template::Template;
 
-pub(in crate::client) struct Take {
+pub(super) struct Take {
     reading: Reading,
     with: TakeCallback,
     stage: Stage,
@@ -64,92 +65,6 @@ impl Take {
             refused: BTreeMap::new(),
             is_cancelled: false,
             prefetch,
-        }
-    }
-
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        self.prefetch.restart();
-        self.refused.clear();
-        self.reading.restart(step);
-        if self.is_cancelled {
-            self.reading.close(step);
-        }
-        match &mut self.stage {
-            Stage::Taking(take, _) => take.restart(step),
-            Stage::Choosing | Stage::Declining(_) => self.stage = Stage::Choosing,
-        }
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        reply: Reply,
-    ) -> Option<Outcome> {
-        if self.prefetch.owns(reply.request) {
-            self.prefetch.on_reply(step, from, reply);
-            return None;
-        }
-        match &mut self.stage {
-            Stage::Taking(take, _) if take.attempt().is_some_and(|it| it.owns(reply.request)) => {
-                let end = take.on_reply(step, from, reply.body)?;
-                return self.on_end(step, end);
-            }
-            Stage::Declining(reading) if reading.owns(reply.request) => {
-                reading.on_reply(step, from, reply);
-            }
-            Stage::Choosing | Stage::Taking(..) | Stage::Declining(_) => {
-                self.reading.on_reply(step, from, reply);
-            }
-        }
-        None
-    }
-
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        loop {
-            match &mut self.stage {
-                Stage::Taking(take, _) => {
-                    take.advance(step, wake);
-                    return None;
-                }
-                Stage::Declining(reading) => {
-                    if let Some(found) = reading.candidates.present(step, wake) {
-                        return self.finish(step, Outcome::Declined(found));
-                    }
-                    match reading.advance(step, wake) {
-                        Verdict::Pending => return None,
-                        Verdict::Refused(refused) => {
-                            return self.finish(step, Outcome::Refused(refused));
-                        }
-                        Verdict::Absent => {}
-                    }
-                    reading.close(step);
-                    self.stage = Stage::Choosing;
-                    self.reading.renew(step);
-                }
-                Stage::Choosing => match self.choose(step, wake) {
-                    Some(choice) => {
-                        if let Some(outcome) = self.try_take(step, choice) {
-                            return self.finish(step, outcome);
-                        }
-                    }
-                    None => return self.look_further(step, wake),
-                },
-            }
-        }
-    }
-
-    /// Cancels the operation. Returns whether a Take must finish in the background, because it may still win.
-    pub(super) fn cancel(&mut self, step: &mut Step<'_>) -> bool {
-        self.reading.close(step);
-        self.is_cancelled = true;
-        match &mut self.stage {
-            Stage::Choosing => false,
-            Stage::Taking(take, _) => take.cancel(step),
-            Stage::Declining(reading) => {
-                reading.close(step);
-                false
-            }
         }
     }
 
@@ -201,22 +116,6 @@ impl Take {
         };
         self.stage = Stage::Taking(PendingTake::new(payload), Box::new(choice));
         None
-    }
-
-    /// Sends the signed Take, unless the entry has been removed meanwhile.
-    pub(super) fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        let Stage::Taking(take, choice) = &mut self.stage else {
-            return;
-        };
-        let Some(view) = self.reading.candidates.view(&choice.id) else {
-            take.cancel(step);
-            self.stage = Stage::Choosing;
-            return;
-        };
-        let holders: Vec<_> = view.holders(choice.hash).collect();
-        let content = view.contents.get(&choice.hash).cloned();
-        take.send(step, signed, content, &holders);
-        self.prefetch.on_sent(step);
     }
 
     /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
@@ -283,5 +182,104 @@ impl Take {
             self.reading.close(step);
         }
         Some(outcome)
+    }
+}
+
+impl Operation for Take {
+    /// Sends the signed Take, unless the entry has been removed meanwhile.
+    fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
+        let Stage::Taking(take, choice) = &mut self.stage else {
+            return;
+        };
+        let Some(view) = self.reading.candidates.view(&choice.id) else {
+            take.cancel(step);
+            self.stage = Stage::Choosing;
+            return;
+        };
+        let holders: Vec<_> = view.holders(choice.hash).collect();
+        let content = view.contents.get(&choice.hash).cloned();
+        take.send(step, signed, content, &holders);
+        self.prefetch.on_sent(step);
+    }
+
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        if self.prefetch.owns(reply.request) {
+            self.prefetch.on_reply(step, from, reply);
+            return None;
+        }
+        match &mut self.stage {
+            Stage::Taking(take, _) if take.attempt().is_some_and(|it| it.owns(reply.request)) => {
+                let end = take.on_reply(step, from, reply.body)?;
+                return self.on_end(step, end);
+            }
+            Stage::Declining(reading) if reading.owns(reply.request) => {
+                reading.on_reply(step, from, reply);
+            }
+            Stage::Choosing | Stage::Taking(..) | Stage::Declining(_) => {
+                self.reading.on_reply(step, from, reply);
+            }
+        }
+        None
+    }
+
+    fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+        loop {
+            match &mut self.stage {
+                Stage::Taking(take, _) => {
+                    take.advance(step, wake);
+                    return None;
+                }
+                Stage::Declining(reading) => {
+                    if let Some(found) = reading.candidates.present(step, wake) {
+                        return self.finish(step, Outcome::Declined(found));
+                    }
+                    match reading.advance(step, wake) {
+                        Verdict::Pending => return None,
+                        Verdict::Refused(refused) => {
+                            return self.finish(step, Outcome::Refused(refused));
+                        }
+                        Verdict::Absent => {}
+                    }
+                    reading.close(step);
+                    self.stage = Stage::Choosing;
+                    self.reading.renew(step);
+                }
+                Stage::Choosing => match self.choose(step, wake) {
+                    Some(choice) => {
+                        if let Some(outcome) = self.try_take(step, choice) {
+                            return self.finish(step, outcome);
+                        }
+                    }
+                    None => return self.look_further(step, wake),
+                },
+            }
+        }
+    }
+
+    fn restart(&mut self, step: &mut Step<'_>) {
+        self.prefetch.restart();
+        self.refused.clear();
+        self.reading.restart(step);
+        if self.is_cancelled {
+            self.reading.close(step);
+        }
+        match &mut self.stage {
+            Stage::Taking(take, _) => take.restart(step),
+            Stage::Choosing | Stage::Declining(_) => self.stage = Stage::Choosing,
+        }
+    }
+
+    fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
+        self.reading.close(step);
+        self.is_cancelled = true;
+        let was_sent = match &mut self.stage {
+            Stage::Choosing => false,
+            Stage::Taking(take, _) => take.cancel(step),
+            Stage::Declining(reading) => {
+                reading.close(step);
+                false
+            }
+        };
+        Cancelled::of_take(was_sent)
     }
 }

@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::watch_tally::WatchTally;
+use super::{Cancelled, Operation};
 use crate::client::op::{Outcome, WatchEvent};
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::ids::{ReplicaId, RequestId};
-use crate::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
+use crate::message::{ClientBody, Cursor, JournalPage, Reply, ReplyBody, WatchRequest};
 use crate::quorum::reached_by;
 use crate::time::{Span, Time};
 
@@ -25,7 +26,7 @@ const LAG_MAX: Span = Span::from_millis(30_000);
 const UNCONSUMED_MAX: usize = 256;
 
 #[derive(Debug)]
-pub(in crate::client) struct Watch {
+pub(super) struct Watch {
     /// The first request. The later ones have the same id, and differ in the cursor.
     first: WatchRequest,
     request: RequestId,
@@ -72,69 +73,8 @@ impl Watch {
         }
     }
 
-    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed changes.
-    pub(super) fn restart(&mut self, step: &mut Step<'_>) {
-        let is_resumed = self.has_started || self.is_resumed;
-        *self = Self {
-            is_resumed,
-            unconsumed: self.unconsumed,
-            ..Self::begin(step, self.first.clone(), self.with_existing && !is_resumed)
-        };
-    }
-
-    pub(super) fn on_reply(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        body: ReplyBody,
-    ) -> Option<Outcome> {
-        match body {
-            ReplyBody::Journal(page) if page.from.is_none() => self.on_start(step, from, page.next),
-            ReplyBody::Journal(page) => self.on_page(step, from, *page),
-            ReplyBody::NewEvents => self.journals.get_mut(&from)?.has_more = true,
-            ReplyBody::Refused(refused) => {
-                let refused = self.refusals.count(from, refused, step.size())?;
-                self.close(step);
-                return Some(Outcome::Refused(refused));
-            }
-            _ => {}
-        }
-        None
-    }
-
-    pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        let Some(starts_at) = self.starts_at else {
-            return;
-        };
-        if !self.has_started {
-            if step.now < starts_at && self.journals.len() < step.size().replicas() {
-                return wake.at(starts_at);
-            }
-            self.has_started = true;
-            self.tally.events.push(match self.is_resumed {
-                true => WatchEvent::Missed,
-                false => WatchEvent::Started,
-            });
-        }
-        let lagging = Time::ZERO + step.now.since(Time::ZERO + LAG_MAX);
-        self.tally.advance(self.read_by_quorum(step).max(lagging));
-        if self.unconsumed + self.tally.events.len() < UNCONSUMED_MAX {
-            self.request_pages(step, wake);
-        }
-    }
-
-    /// Returns the new events for the caller.
-    pub(in crate::client) fn take_events(&mut self) -> Vec<WatchEvent> {
-        self.unconsumed += self.tally.events.len();
-        std::mem::take(&mut self.tally.events)
-    }
-
-    pub(in crate::client) fn on_consumed(&mut self, events: usize) {
-        self.unconsumed = self.unconsumed.saturating_sub(events);
-    }
-
     /// Ends the watch at the replicas.
-    pub(super) fn close(&self, step: &mut Step<'_>) {
+    fn close(&self, step: &mut Step<'_>) {
         let waiter = self.request;
         step.tell(step.everyone(), ClientBody::Cancel { waiter });
     }
@@ -219,5 +159,67 @@ impl Watch {
     fn read_by_quorum(&self, step: &Step<'_>) -> Time {
         let times = self.journals.values().map(|it| it.read_until);
         reached_by(step.size().quorum(), times).unwrap_or_default()
+    }
+}
+
+impl Operation for Watch {
+    fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
+        match reply.body {
+            ReplyBody::Journal(page) if page.from.is_none() => self.on_start(step, from, page.next),
+            ReplyBody::Journal(page) => self.on_page(step, from, *page),
+            ReplyBody::NewEvents => self.journals.get_mut(&from)?.has_more = true,
+            ReplyBody::Refused(refused) => {
+                let refused = self.refusals.count(from, refused, step.size())?;
+                self.close(step);
+                return Some(Outcome::Refused(refused));
+            }
+            _ => {}
+        }
+        None
+    }
+
+    fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+        let starts_at = self.starts_at?;
+        if !self.has_started {
+            if step.now < starts_at && self.journals.len() < step.size().replicas() {
+                wake.at(starts_at);
+                return None;
+            }
+            self.has_started = true;
+            self.tally.events.push(match self.is_resumed {
+                true => WatchEvent::Missed,
+                false => WatchEvent::Started,
+            });
+        }
+        let lagging = Time::ZERO + step.now.since(Time::ZERO + LAG_MAX);
+        self.tally.advance(self.read_by_quorum(step).max(lagging));
+        if self.unconsumed + self.tally.events.len() < UNCONSUMED_MAX {
+            self.request_pages(step, wake);
+        }
+        None
+    }
+
+    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed changes.
+    fn restart(&mut self, step: &mut Step<'_>) {
+        let is_resumed = self.has_started || self.is_resumed;
+        *self = Self {
+            is_resumed,
+            unconsumed: self.unconsumed,
+            ..Self::begin(step, self.first.clone(), self.with_existing && !is_resumed)
+        };
+    }
+
+    fn take_events(&mut self) -> Vec<WatchEvent> {
+        self.unconsumed += self.tally.events.len();
+        std::mem::take(&mut self.tally.events)
+    }
+
+    fn on_consumed(&mut self, events: usize) {
+        self.unconsumed = self.unconsumed.saturating_sub(events);
+    }
+
+    fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
+        self.close(step);
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }
