@@ -226,7 +226,7 @@ impl Operator {
         if !self.identity.has_authority() && change.policy.clients == Allow::All {
             return Err(AdminError::ClientsNotListed);
         }
-        let is_new = |member: &&ReplicaInfo| self.cluster.members().all(|(_, old)| old != *member);
+        let is_new = |member: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *member);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
         let identity = self.identity.clone().also_trusting(&next);
         let all = next.configuration().size().promise_quorum();
@@ -263,7 +263,7 @@ impl Operator {
         timeout: Duration,
         enough: (usize, impl Fn(&Reply) -> bool),
     ) -> Result<Polled, AdminError> {
-        let members: Vec<_> = self.cluster.members().map(|(_, it)| it.clone()).collect();
+        let members: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
         self.poll((&self.identity.clone(), &members), request, timeout, enough)
             .await
     }

@@ -225,7 +225,7 @@ impl Client {
             };
         Ok(self
             .cluster()
-            .members()
+            .replicas()
             .zip(self.shared.connections.states())
             .map(status)
             .collect())

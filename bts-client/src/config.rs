@@ -179,7 +179,7 @@ mod tests {
         let path = settings_path(folder.path(), "alice");
         let config = Config::load(&path).expect("written to be read");
         assert_eq!(config.identity().name, "alice");
-        assert_eq!(config.cluster().members().count(), 4);
+        assert_eq!(config.cluster().replicas().count(), 4);
         let usual = Timeout::ExceptWaiting(OPERATION_TIMEOUT);
         assert_eq!(config.timeout, usual);
         let text = std::fs::read_to_string(path).expect("it is there");

@@ -102,7 +102,7 @@ pub enum Error {
     /// The timeout passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
     #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
     WaitedTooLong { name: String, after: Duration },
-    /// Other clients won all attempts to write the key or log. The operation had no effect.
+    /// Other clients won every attempt to take or replace a tuple, or to write a key or log. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
     /// A [`Lease`](crate::Lease) was not renewed in time, so another client may hold it now.
@@ -153,27 +153,29 @@ impl Error {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum SealingKeyError {
-    /// The founder has not created a key.
+    /// The founder has not created a sealing key.
     #[error(
-        "the client {founder} has created no key for the space {space}: check the founder and the space"
+        "the client {founder} has created no sealing key for the space {space}: check the founder and the space"
     )]
     NotCreated { space: String, founder: PublicKey },
-    /// This client has created a key before.
+    /// This client has created a sealing key before.
     #[error(
-        "this client has already created a key for the space {space}: use that key, or change its members"
+        "this client has already created a sealing key for the space {space}: use it, or change its members"
     )]
     AlreadyCreated { space: String },
-    /// The current key is not shared with this client.
+    /// The current sealing key is not shared with this client.
     #[error("this client is not a member of the sealed space {space}: ask a member to add it")]
     NotAMember { space: String },
     /// A public key is not that of a certificate.
-    #[error("{0} is not a valid public key: take the key from the member's certificate")]
+    #[error("{0} is not a valid public key: take it from the member's certificate")]
     InvalidMember(PublicKey),
     /// The client to remove is not a member.
     #[error("{0} cannot be removed, because it is not a member")]
     UnknownMember(PublicKey),
     /// A client tried to remove itself.
-    #[error("a client cannot remove itself, because it would know the new key: ask another member")]
+    #[error(
+        "a client cannot remove itself, because it would know the new sealing key: ask another member"
+    )]
     RemovesItself,
 }
 

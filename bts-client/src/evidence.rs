@@ -147,7 +147,7 @@ impl VerifiedEvidence {
         let equivocation = evidence.verify(cluster.id());
         let equivocation = equivocation.map_err(|reason| ProofError::Invalid { line, reason })?;
         let signer = equivocation.signer;
-        let member = cluster.members().find(|(_, member)| member.key == signer);
+        let member = cluster.replicas().find(|(_, member)| member.key == signer);
         let (_, member) = member.ok_or(ProofError::NotAReplica { line, signer })?;
         Ok(Self {
             replica: member.name.clone(),

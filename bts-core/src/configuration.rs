@@ -107,7 +107,7 @@ impl Policy {
     }
 
     /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may show
-    /// entries and Takes of clients that never connected.
+    /// entries and take requests of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
         self.clients.includes(client)
     }

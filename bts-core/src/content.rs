@@ -1,4 +1,4 @@
-//! Entries, Takes and decisions. A *content* is the tuple of an entry, with its attributes and a proof.
+//! Entries, take requests and decisions. A *content* is the tuple of an entry, with its attributes.
 //! Replicas and clients can relay contents, but cannot forge them.
 
 use std::fmt;
@@ -36,18 +36,18 @@ impl Attributes {
 }
 
 impl Policy {
-    /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a writer could remove its tuple
+    /// Returns whether the policy allows an entry. A TTL also needs the right to take. Otherwise a creator could remove its tuple
     /// at any time, by signing a second content that expires.
     pub fn allows_entry(&self, entry: &EntryPayload) -> bool {
-        let (Some(writer), space) = (entry.id.writer(), entry.id.space()) else {
+        let (Some(creator), space) = (entry.id.creator(), entry.id.space()) else {
             return false;
         };
         let expires = Attributes::expires(entry.attributes.as_ref());
-        self.may_insert(writer, space) && (!expires || self.may_take(writer, space, None))
+        self.may_insert(creator, space) && (!expires || self.may_take(creator, space, None))
     }
 
-    /// Returns whether the policy allows the Take of an entry with these attributes. The client needs the right to take and,
-    /// for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
+    /// Returns whether the policy allows the take request of an entry with these attributes. The client needs the right to take
+    /// and, for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
     pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes);
@@ -100,7 +100,7 @@ impl From<Tuple> for NewTuple {
 }
 
 /// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
-/// Takes.
+/// take requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndPayload {
     /// The client key of the session, which is also the signer.
@@ -124,19 +124,19 @@ impl EndPayload {
     }
 }
 
-/// The signed payload of a Take: a request to remove one version of an entry and, for a swap, to put the next version in its
-/// place. Votes name the hash of the whole Take (A3).
+/// The signed payload of a take request: a request to remove one version of an entry and, for a swap, to put the next version in
+/// its place. Votes name the hash of the whole take request (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePayload {
     /// The public key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
     pub client: PublicKey,
     pub session: Session,
-    /// The number of this Take within its session (E4).
+    /// The number of this take request within its session (E4).
     pub number: TakeNumber,
     pub id: EntryId,
-    /// The hash of the content to take. A faulty writer may have signed several for one entry (A2).
+    /// The hash of the content to take. A faulty creator may have signed several for one entry (A2).
     pub content: ContentHash,
-    /// The replacement tuple, if this is a swap. The signature of the Take covers it.
+    /// The replacement tuple, if this is a swap. The signature of the take request covers it.
     pub replacement: Option<NewTuple>,
 }
 
@@ -149,7 +149,7 @@ impl TakePayload {
         }
     }
 
-    /// Returns whether the replicas made this Take, to remove an expired content.
+    /// Returns whether the replicas made this take request, to remove an expired content.
     pub fn is_expiry(&self) -> bool {
         self.number == TakeNumber::EXPIRY
     }
@@ -184,7 +184,7 @@ impl TakePayload {
         check_body(tuple, attributes.as_ref())
     }
 
-    /// Returns the Take that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
+    /// Returns the take request that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
     fn expiry(author: PublicKey, id: EntryId, content: ContentHash, tuple: Option<&Tuple>) -> Self {
         let tombstone = tuple.and_then(|tuple| key::tombstone(&id, tuple));
         Self {
@@ -203,11 +203,11 @@ fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malf
     attributes.map_or(Ok(()), Attributes::check)
 }
 
-/// A valid promise in an instance that decides a Take.
+/// A valid promise in an instance that decides a take request.
 pub type TakePromise = ValidPromise<Verified<TakePayload>>;
 
 impl Verified<TakePayload> {
-    /// Returns the hash by which votes name this Take.
+    /// Returns the hash by which votes name this take request.
     pub fn hash(&self) -> TakeHash {
         TakeHash(self.leaf())
     }
@@ -232,7 +232,7 @@ impl Value for Verified<TakePayload> {
     }
 }
 
-/// A prepared certificate with the Take that it names. A replica that accepts one gives a commit vote.
+/// A prepared certificate with the take request that it names. A replica that accepts one gives a commit vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedTake {
     certificate: ValidQuorumCertificate,
@@ -240,7 +240,7 @@ pub struct PreparedTake {
 }
 
 impl PreparedTake {
-    /// Joins a prepared certificate with the Take that it names.
+    /// Joins a prepared certificate with the take request that it names.
     pub fn new(
         certificate: ValidQuorumCertificate,
         take: Verified<TakePayload>,
@@ -269,7 +269,7 @@ pub struct Decision {
     pub take: SignedBytes,
 }
 
-/// A verified decision: the Take that removed an entry.
+/// A verified decision: the take request that removed an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecidedTake {
     certificate: ValidQuorumCertificate,
@@ -277,7 +277,7 @@ pub struct DecidedTake {
 }
 
 impl DecidedTake {
-    /// Joins a deciding certificate with the Take that it names.
+    /// Joins a deciding certificate with the take request that it names.
     pub fn new(
         certificate: ValidQuorumCertificate,
         take: Verified<TakePayload>,
@@ -304,7 +304,7 @@ impl DecidedTake {
         &self.take.id
     }
 
-    /// Returns the hash of the Take. It identifies the decision, because each version of an entry is taken at most once.
+    /// Returns the hash of the take request. It identifies the decision, because each version of an entry is taken at most once.
     pub fn hash(&self) -> TakeHash {
         self.take.hash()
     }
@@ -331,7 +331,7 @@ impl DecidedTake {
 }
 
 impl Verifier {
-    /// Verifies a signed entry: its signature and form, and that the signer is the writer in its id.
+    /// Verifies a signed entry: its signature and form, and that the signer is the creator in its id.
     pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, InvalidMessage> {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
         entry
@@ -340,8 +340,8 @@ impl Verifier {
         Ok(entry)
     }
 
-    /// Verifies a signed Take: its signature and form, and that the signer is the client that it names.
-    /// Also accepts an unsigned expiry Take, without checking that the content has expired.
+    /// Verifies a signed take request: its signature and form, and that the signer is the client that it names.
+    /// Also accepts an unsigned expiry take request, without checking that the content has expired.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
@@ -352,7 +352,7 @@ impl Verifier {
         Ok(take)
     }
 
-    /// Returns the Take that removes an expired content. All replicas compute the same bytes.
+    /// Returns the take request that removes an expired content. All replicas compute the same bytes.
     pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakePayload> {
         let (id, tuple) = (content.id.clone(), Some(&content.tuple));
         self.unsigned(TakePayload::expiry(
@@ -363,8 +363,8 @@ impl Verifier {
         ))
     }
 
-    /// Checks that a Take without a signature has exactly the form of an expiry. Anybody can make such a Take, so replicas vote for
-    /// it only after they have agreed that the content has expired.
+    /// Checks that a take request without a signature has exactly the form of an expiry. Anybody can make such a take request, so
+    /// replicas vote for it only after they have agreed that the content has expired.
     fn unsigned_take(
         &self,
         received: &SignedBytes,
@@ -398,7 +398,7 @@ impl Verifier {
         Ok(end)
     }
 
-    /// Verifies a decision: its votes, its Take, and that the votes name the Take.
+    /// Verifies a decision: its votes, its take request, and that the votes name the take request.
     pub fn decision(&self, decision: Decision) -> Result<Arc<DecidedTake>, InvalidMessage> {
         let certificate = self.decision_certificate(decision.certificate)?;
         let decided = DecidedTake::new(certificate, self.take(decision.take)?)?;
@@ -424,7 +424,7 @@ impl Verifier {
 /// A content in wire format. It has not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    /// An entry with its writer's signature.
+    /// An entry with its creator's signature.
     Signed(SignedBytes),
     /// The replacement of a swap, with the decision as its proof.
     Replacement(Box<Decision>),
@@ -433,7 +433,7 @@ pub enum Content {
 /// The proof of a content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContentProof {
-    /// The writer's signature.
+    /// The creator's signature.
     Entry(Verified<EntryPayload>),
     /// The decision of the swap. Replicas apply the whole decision, never the replacement alone (A7).
     Replacement(Arc<DecidedTake>),

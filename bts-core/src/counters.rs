@@ -4,18 +4,18 @@
 pub const DECIDED: &str = "decided";
 
 /// Counts commit votes that the replica has given.
-pub const COMMIT_VOTES: &str = "locked";
+pub const COMMIT_VOTES: &str = "commit votes";
 
 /// Counts ballots above 0 that the replica has entered.
 pub const BALLOT_ENTERED: &str = "ballot entered";
 
-/// Counts ballots that the replica has entered because no Take could get `q` first votes any more.
+/// Counts ballots that the replica has entered because no take request could get `q` first votes any more.
 pub const BALLOT_AFTER_SPLIT: &str = "ballot: votes are split";
 
 /// Counts ballots that the replica has entered because the previous one timed out, or its proposer was unreachable.
 pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
 
-/// Counts requests that got no first vote, because the replica had voted for another Take or had promised a ballot.
+/// Counts requests that got no first vote, because the replica had voted for another take request or had promised a ballot.
 pub const TAKE_CONTENDED: &str = "take contended";
 
 /// Counts reads and listings that wait for the end of an instance.
@@ -44,15 +44,15 @@ pub(crate) const BALLOT_FOLLOWED: &str = "ballot: followed f+1";
 pub(crate) const VOTES_SENT: &str = "votes sent";
 /// Counts instances in which the replica stopped waiting for first votes.
 pub(crate) const VOTES_LATE: &str = "votes late";
-/// Counts proposals of a Take that may have been decided.
+/// Counts proposals of a take request that may have been decided.
 pub(crate) const PROPOSED_FORCED: &str = "proposed forced";
-/// Counts proposals in which the replica could choose the Take.
+/// Counts proposals in which the replica could choose the take request.
 pub(crate) const PROPOSED_FREE: &str = "proposed free";
-/// Counts attempts to propose a Take that the replica does not know.
+/// Counts attempts to propose a take request that the replica does not know.
 pub(crate) const PROPOSAL_LACKS_TAKE: &str = "proposal lacks its take";
 /// Counts justified proposals that the acceptor refused.
 pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
-/// Counts proposals of a Take that is not among the choices which this replica finds.
+/// Counts proposals of a take request that is not among the choices which this replica finds.
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
 /// Counts proposals that got no vote, because they would use the reserve of the disk.
 pub(crate) const FREE_CHOICE_WITHOUT_ROOM: &str = "free choice without room";
@@ -62,7 +62,7 @@ pub(crate) const PROMISE_NOT_VALID: &str = "promise not valid";
 pub(crate) const PROMISE_OVER_LIMIT: &str = "promise over the limit";
 /// Counts votes that exceeded the limit of their sender.
 pub(crate) const VOTE_OVER_LIMIT: &str = "vote over the limit";
-/// Counts Takes that would have opened too many instances.
+/// Counts take requests that would have opened too many instances.
 pub(crate) const INSTANCE_OVER_LIMIT: &str = "instance over the limit";
 /// Counts expiries for which the replica tried to vote.
 pub(crate) const EXPIRED: &str = "expired";
@@ -76,12 +76,12 @@ pub(crate) const WRITE_BACK_DEFERRED: &str = "write-back deferred";
 /// Counts write-backs of a content that the replica lacked.
 pub(crate) const WRITE_BACK_STORED: &str = "write-back stored";
 /// Counts new matches that were sent to blocked operations.
-pub(crate) const NEW_MATCHES_SENT: &str = "pushed";
+pub(crate) const NEW_MATCHES_SENT: &str = "new matches sent";
 
 // Catching up, and garbage collection.
 
 /// Counts repetitions of fetches.
-pub(crate) const FETCH_REPEATED: &str = "fetch";
+pub(crate) const FETCH_REPEATED: &str = "fetch repeated";
 /// Counts gaps in the streams of peers.
 pub(crate) const STREAM_GAP: &str = "stream gap";
 /// Counts streams that were paused at the limit on fetches.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::EntryId;
 use crate::time::Span;
 
-/// The tolerated difference between the wall clocks of writers and replicas. TTLs up to this length do not depend on wall clocks.
+/// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length do not depend on wall clocks.
 pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
 
 /// The time after which the replicas remove a content.
@@ -13,7 +13,7 @@ pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
 pub struct Expiry {
     /// The time to live, in milliseconds.
     pub ttl_ms: u64,
-    /// The writer's wall clock, in milliseconds since 1970.
+    /// The author's wall clock, in milliseconds since 1970.
     pub written_at_ms: u64,
     /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is gone.
     pub parent: Option<Box<EntryId>>,

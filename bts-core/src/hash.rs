@@ -68,7 +68,7 @@ pub enum Domain {
     ReadStart = 5,
     /// The proposers of the ballots of an instance.
     Proposer = 6,
-    /// The order in which a recovery prefers equally good Takes.
+    /// The order in which a recovery prefers equally good take requests.
     TakeOrder = 7,
     /// The order in which client keys with a blocked `in` are offered an entry.
     WaiterOrder = 8,

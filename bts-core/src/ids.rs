@@ -54,7 +54,7 @@ number!(
     Session(u64), "{:x}"
 );
 number!(
-    /// Number of a Take within its session. Each attempt to take an entry gets a new number (E4).
+    /// Number of a take request within its session. Each attempt to take an entry gets a new number (E4).
     TakeNumber(u64), "#{}"
 );
 number!(
@@ -76,7 +76,7 @@ impl Ballot {
 }
 
 impl TakeNumber {
-    /// The number of the Takes by which replicas remove expired contents.
+    /// The number of the take requests by which replicas remove expired contents.
     pub const EXPIRY: Self = Self(u64::MAX);
 }
 
@@ -127,17 +127,17 @@ macro_rules! digest {
 }
 
 digest!(
-    /// The hash of a whole signed Take. Votes name a Take by this hash. It also identifies a decision, because each version of an
-    /// entry is taken at most once.
+    /// The hash of a whole signed take request. Votes name a take request by this hash. It also identifies a decision, because
+    /// each version of an entry is taken at most once.
     TakeHash
 );
 digest!(
-    /// The hash of a content: that of the signed entry or, for a replacement, that of the Take that contains it.
+    /// The hash of a content: that of the signed entry or, for a replacement, that of the take request that contains it.
     ContentHash
 );
 
-/// A client session: the client key and the session number. Takes are numbered and settled per session. Rights and limits on
-/// storage belong to the client key (C3).
+/// A client session: the client key and the session number. Take requests are numbered and settled per session. Rights and limits
+/// on storage belong to the client key (C3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientRef {
     pub key: PublicKey,

@@ -26,9 +26,9 @@ pub enum InvalidMessage {
     NotPrepared,
     #[error("the Merkle path is too long")]
     PathTooLong,
-    #[error("the certificate names another Take")]
+    #[error("the certificate names another take request")]
     TakeMismatch,
-    #[error("the Take that the certificate names is missing")]
+    #[error("the take request that the certificate names is missing")]
     TakeMissing,
     #[error("{0} votes are too few for a certificate")]
     TooFewVotes(usize),
@@ -42,14 +42,14 @@ pub enum InvalidMessage {
     WrongInstance,
     #[error("a proposal needs the promises of exactly n-f different replicas")]
     WrongPromises,
-    #[error("the promises do not permit the proposed Take")]
+    #[error("the promises do not permit the proposed take request")]
     NotPermitted,
     #[error("the sender of a proposal is not the proposer of its ballot")]
     NotTheProposer,
 }
 
-/// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which Takes are
-/// valid.
+/// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which take
+/// requests are valid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
     #[error("the signer is not the client that the message names")]
@@ -63,7 +63,7 @@ pub enum Malformed {
     AccessTooLong,
     #[error("a vote of this kind cannot have this ballot")]
     BadVote,
-    #[error("a promise names too many Takes or has ballot 0")]
+    #[error("a promise names too many take requests or has ballot 0")]
     BadPromise,
     #[error(
         "a space whose name ends in #keys holds only keys: use the operations on keys, or another space"

@@ -8,7 +8,7 @@ use crate::invalid::Malformed;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
 
-/// The hash by which a Take names version 0 of a key, which has no content.
+/// The hash by which a take request names version 0 of a key, which has no content.
 pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 
 /// Returns the id of version 0 of a key. Keys that belong together, such as the permits of a semaphore, differ only in `index`.

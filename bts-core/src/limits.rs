@@ -43,11 +43,11 @@ pub const WATCH_CHANGES_MAX: usize = 128 * 1024;
 /// Maximum number of entries in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
-/// Maximum number of undecided first votes for Takes of one client key.
+/// Maximum number of undecided first votes for take requests of one client key.
 pub const OPEN_VOTES_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
-/// Maximum number of unsettled Takes of a session.
+/// Maximum number of unsettled take requests of a session.
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Maximum memory for the blocked operations and absence checks of one client key, in bytes. Each counts its template and
 /// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
@@ -72,31 +72,31 @@ pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
 /// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
 /// log and the indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
-/// The charge for each further content of an entry grows by this number of bytes. Only faulty writers sign several.
+/// The charge for each further content of an entry grows by this number of bytes. Only faulty creators sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 /// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
-/// Bytes charged to the client of a Take while the decision is kept. Every content costs at least as much, so a client can always
-/// take what it wrote.
+/// Bytes charged to the client of a take request while the decision is kept. Every content costs at least as much, so a client
+/// can always take what it wrote.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
-/// Bytes charged permanently to the writer for each range of forgotten entries. A session has one range if it writes into one
+/// Bytes charged permanently to the creator for each range of forgotten entries. A session has one range if it writes into one
 /// space and all its entries are taken.
 pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
 /// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
-/// Maximum number of contents of one id that a replica accepts from their writer. Two already prove that the writer is faulty.
+/// Maximum number of contents of one id that a replica accepts from their creator. Two already prove that the creator is faulty.
 /// Readers may write back further contents. If replicas refused those too, nobody could read the entry, or prove that nothing
 /// matches.
 pub const CONTENTS_PER_ID_MAX: usize = 4;
 /// Maximum number of contents that a reply lists for one entry.
 pub const CONTENTS_PER_STATUS_MAX: usize = 64;
-/// Maximum number of Takes that a replica remembers for an instance: that of its first vote, and those that a recovery would
-/// prefer.
+/// Maximum number of take requests that a replica remembers for an instance: that of its first vote, and those that a recovery
+/// would prefer.
 pub const TAKES_PER_INSTANCE_MAX: usize = 3;
-/// Maximum number of bytes of the Takes in the promises of one peer, in all pending instances. The replica ignores a promise over
-/// this limit until other instances have ended.
+/// Maximum number of bytes of the take requests in the promises of one peer, in all pending instances. The replica ignores a
+/// promise over this limit until other instances have ended.
 pub const PROMISED_BYTES_PER_REPLICA_MAX: usize = 4 * PEER_FRAME_BYTES_MAX;
-/// Maximum number of Takes in a promise.
+/// Maximum number of take requests in a promise.
 pub const TAKES_PER_PROMISE_MAX: usize = 2;
 /// Maximum number of deferred messages of one peer or client key. A new one replaces the oldest.
 pub const DEFERRED_PER_SENDER_MAX: usize = 64;
@@ -105,7 +105,7 @@ pub const FETCHES_PER_SENDER_MAX: usize = 4096;
 /// Maximum number of connected sessions of one client key.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of disconnected sessions of one client key that have not ended. Only sessions that won a kept decision count. At
-/// this number, Takes of new sessions get no first vote.
+/// this number, take requests of new sessions get no first vote.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for which a session counts as live after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;
@@ -119,7 +119,7 @@ pub const APPLIED_BATCH_MAX: usize = 512;
 /// Maximum number of contents in a range of anti-entropy.
 pub const RANGE_CONTENTS_MAX: usize = 1024;
 /// Maximum number of contents of one entry that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
-/// writers sign more than one.
+/// creators sign more than one.
 pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 64;
@@ -135,7 +135,7 @@ pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 
 const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIENT_FRAME_BYTES_MAX);
 /// The longest proposal. With f = 0, it contains the promises of all `n` replicas. Each has a prepared certificate with `n`
-/// votes, and two Takes of the largest size, in the longest encoding that the format allows.
+/// votes, and two take requests of the largest size, in the longest encoding that the format allows.
 const PROPOSE_BYTES_MAX: usize =
     REPLICAS_MAX * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + 40 * 1024) + REPLICAS_MAX * 1200);
 const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);

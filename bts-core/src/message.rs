@@ -36,7 +36,7 @@ pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 pub struct ClientRequest {
     /// The number of the request. Replies repeat it. The client may send the same request several times.
     pub request: RequestId,
-    /// The client knows the outcome of all Takes of the session below this number.
+    /// The client knows the outcome of all take requests of the session below this number.
     pub settled_below: TakeNumber,
     pub body: ClientBody,
 }
@@ -59,13 +59,14 @@ pub enum ClientBody {
     /// Writes back an entry that fewer than `q` replicas report. The replica replies `Ack` once it holds the entry and the entry
     /// is not contested.
     WriteBack { id: EntryId, content: Content },
-    /// Takes an entry. The replica replies `Voted` if it votes for this Take, and `Won` or `Removed` when the entry is gone.
-    Take(TakeRequest),
+    /// Takes an entry. The replica replies `Voted` if it votes for this take request, and `Won` or `Removed` when the entry is
+    /// gone.
+    Take(TakeMessage),
     /// Requests a content of an entry. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: EntryId, hash: ContentHash },
     /// Tells a replica that one of its reported entries is gone. The replica asks its peers for the decision (E5). There is no
     /// reply.
-    Dropped { id: EntryId },
+    RemovalHint { id: EntryId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
     Cancel {
         /// The request that began it.
@@ -93,7 +94,7 @@ pub enum ClientBody {
 
 impl ClientBody {
     /// Returns whether a replica keeps this request after its reply, until the client cancels it.
-    pub(crate) fn is_waiter(&self) -> bool {
+    pub(crate) fn stays_registered(&self) -> bool {
         match self {
             Self::Read(read) => read.mode.waits(),
             Self::Watch(_) => true,
@@ -102,7 +103,7 @@ impl ClientBody {
             | Self::WriteBack { .. }
             | Self::Take(_)
             | Self::Fetch { .. }
-            | Self::Dropped { .. }
+            | Self::RemovalHint { .. }
             | Self::Cancel { .. }
             | Self::Inspect
             | Self::List { .. }
@@ -118,7 +119,7 @@ impl ClientBody {
             Self::Out { .. }
             | Self::WriteBack { .. }
             | Self::Take(_)
-            | Self::Dropped { .. }
+            | Self::RemovalHint { .. }
             | Self::EndSession(_) => true,
             Self::Read(_)
             | Self::StillEmpty { .. }
@@ -173,11 +174,11 @@ impl ReadMode {
     }
 }
 
-/// A Take, with the content that a replica needs to vote for it.
+/// A take request, with the content that a replica needs to vote for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakeRequest {
+pub struct TakeMessage {
     pub take: SignedBytes,
-    /// The content that the Take names, if the replica may lack it.
+    /// The content that the take request names, if the replica may lack it.
     pub content: Option<Content>,
 }
 
@@ -223,13 +224,13 @@ pub enum ReplyBody {
         /// Whether a match has arrived since the absence check began.
         since: Since,
     },
-    /// The replica has voted for this Take.
+    /// The replica has voted for this take request.
     Voted,
-    /// This Take took the entry.
+    /// This take request took the entry.
     Won,
     /// An entry that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The entry is gone, and this client's Take did not take it.
+    /// The entry is gone, and this client's take request did not take it.
     Removed {
         id: EntryId,
     },
@@ -352,7 +353,7 @@ pub enum Refused {
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
     /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
-    /// Take.
+    /// take request.
     #[error("too many disconnected sessions of this client key have not ended yet")]
     TooManySessions,
 }
@@ -378,10 +379,10 @@ pub enum PeerMessage {
     Promise {
         /// The signed [`crate::consensus::promise::PromisePayload`].
         promise: SignedBytes,
-        /// The Takes that the promise names.
+        /// The take requests that the promise names.
         takes: Vec<SignedBytes>,
     },
-    /// Proposes a Take. A receiver that has promised a higher ballot replies with its promise.
+    /// Proposes a take request. A receiver that has promised a higher ballot replies with its promise.
     Propose(Proposal),
     Votes(VoteBatch),
     /// A decision that the sender has applied.
@@ -390,7 +391,7 @@ pub enum PeerMessage {
     Applied {
         /// The record after which this part begins. The sender keeps no decision between this record and the first item.
         after: u64,
-        /// The record number, entry and Take of each decision, in the order of the sender's write-ahead log.
+        /// The record number, entry and take request of each decision, in the order of the sender's write-ahead log.
         items: Vec<(u64, EntryId, TakeHash)>,
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
@@ -457,7 +458,7 @@ pub struct Proposal {
     pub hash: TakeHash,
     /// Exactly `P` promises for this ballot, by different replicas.
     pub promises: Vec<SignedBytes>,
-    /// The Takes that the promises name.
+    /// The take requests that the promises name.
     pub takes: Vec<SignedBytes>,
 }
 

@@ -13,7 +13,7 @@ use crate::replica::Input;
 
 /// The last known state of a peer's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Known {
+pub struct KnownWal {
     /// The random identity of the WAL.
     pub incarnation: Incarnation,
     /// The last record that is known to have been durable.
@@ -21,11 +21,11 @@ pub struct Known {
 }
 
 /// The WALs of all peers that have ever connected.
-pub type Peers = BTreeMap<ReplicaId, Known>;
+pub type Peers = BTreeMap<ReplicaId, KnownWal>;
 
 /// The state of a peer's WAL, as the peer reports it in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Presented {
+pub struct ReportedWal {
     /// The random identity of the WAL.
     pub incarnation: Incarnation,
     /// The last durable record.
@@ -49,7 +49,6 @@ pub enum WalLoss {
          lost votes. `bts admin change` gives it a new copy of the data"
     )]
     Part {
-        /// The peer.
         peer: ReplicaId,
         /// The last durable record of its WAL now.
         now: Lsn,
@@ -78,8 +77,8 @@ impl PeerWals {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
-    pub(crate) fn check(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
-        let Presented {
+    pub(crate) fn check(&mut self, peer: ReplicaId, presented: ReportedWal) -> Result<(), WalLoss> {
+        let ReportedWal {
             incarnation,
             position,
             run,
@@ -99,7 +98,7 @@ impl PeerWals {
             });
         }
         self.runs.insert(peer, run);
-        let now = Known {
+        let now = KnownWal {
             incarnation,
             position: position.max(before),
         };
@@ -138,12 +137,12 @@ pub(crate) struct WalAcceptance {
     rejected_by: ReplicaSet,
     /// Whether the WAL says that enough peers have accepted it, in this run or an earlier one.
     is_stored: bool,
-    state: WalState,
+    state: WalVerdict,
 }
 
 /// The conclusion from the answers of the peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WalState {
+pub enum WalVerdict {
     /// Too few peers have answered since the replica started.
     Pending,
     /// `n-f` replicas accept the WAL, including this one. If it had lost records, enough correct peers would reject it.
@@ -152,7 +151,7 @@ pub enum WalState {
     Rejected,
 }
 
-impl WalState {
+impl WalVerdict {
     /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events,
     /// so it gives no vote that contradicts a lost one.
     pub(crate) fn admits(self, input: &Input) -> bool {
@@ -182,12 +181,12 @@ impl WalAcceptance {
             accepted_by: ReplicaSet::default(),
             rejected_by: ReplicaSet::default(),
             is_stored,
-            state: WalState::Pending,
+            state: WalVerdict::Pending,
         }
     }
 
     /// Returns the conclusion so far.
-    pub(crate) fn state(&self) -> WalState {
+    pub(crate) fn state(&self) -> WalVerdict {
         self.state
     }
 
@@ -207,23 +206,23 @@ impl WalAcceptance {
 
     /// Returns whether the caller must store that enough peers have accepted the WAL, and then call [`Self::on_stored`].
     pub(crate) fn must_store(&self) -> bool {
-        self.state == WalState::Pending && !self.is_stored && self.has_quorum()
+        self.state == WalVerdict::Pending && !self.is_stored && self.has_quorum()
     }
 
     /// Notes that the WAL durably says that enough peers have accepted it.
     pub(crate) fn on_stored(&mut self) {
         self.is_stored = true;
-        if self.state == WalState::Pending {
-            self.state = WalState::Accepted;
+        if self.state == WalVerdict::Pending {
+            self.state = WalVerdict::Accepted;
         }
     }
 
     /// Draws the conclusion from the answers so far.
     pub(crate) fn update(&mut self) {
         if self.rejected_by.len() >= self.size.weak_quorum() {
-            self.state = WalState::Rejected;
-        } else if self.state == WalState::Pending && self.is_stored && self.has_quorum() {
-            self.state = WalState::Accepted;
+            self.state = WalVerdict::Rejected;
+        } else if self.state == WalVerdict::Pending && self.is_stored && self.has_quorum() {
+            self.state = WalVerdict::Accepted;
         }
     }
 
@@ -238,8 +237,8 @@ mod tests {
 
     const PEER: ReplicaId = ReplicaId(1);
 
-    fn presented(incarnation: u64, position: u64, run: u64) -> Presented {
-        Presented {
+    fn presented(incarnation: u64, position: u64, run: u64) -> ReportedWal {
+        ReportedWal {
             incarnation: Incarnation(incarnation),
             position: Lsn(position),
             run,
@@ -302,12 +301,12 @@ mod tests {
                 .take(n - 1 - remember)
                 .for_each(|peer| acceptance.on_accepted(peer));
             if f > 0 {
-                assert_eq!(acceptance.state(), WalState::Pending, "n = {n}");
+                assert_eq!(acceptance.state(), WalVerdict::Pending, "n = {n}");
             }
             let mut acceptance = WalAcceptance::new(size, true);
             let faulty = (1..).map(ReplicaId).take(f);
             faulty.for_each(|peer| acceptance.on_rejected(peer));
-            assert_eq!(acceptance.state(), WalState::Pending, "n = {n}");
+            assert_eq!(acceptance.state(), WalVerdict::Pending, "n = {n}");
         }
     }
 
@@ -316,26 +315,26 @@ mod tests {
         let size = ClusterSize::new(4, 1).expect("a legal size");
         let accept = |acceptance: &mut WalAcceptance| {
             acceptance.on_accepted(ReplicaId(1));
-            assert_eq!(acceptance.state(), WalState::Pending);
+            assert_eq!(acceptance.state(), WalVerdict::Pending);
             assert!(!acceptance.must_store());
             acceptance.on_accepted(ReplicaId(2));
         };
         let mut new = WalAcceptance::new(size, false);
         accept(&mut new);
-        assert_eq!(new.state(), WalState::Pending);
+        assert_eq!(new.state(), WalVerdict::Pending);
         assert!(new.must_store());
         new.on_stored();
-        assert_eq!(new.state(), WalState::Accepted);
+        assert_eq!(new.state(), WalVerdict::Accepted);
         let mut old = WalAcceptance::new(size, true);
         accept(&mut old);
-        assert_eq!(old.state(), WalState::Accepted);
+        assert_eq!(old.state(), WalVerdict::Accepted);
         assert!(!old.must_store());
         old.on_rejected(ReplicaId(1));
         old.on_rejected(ReplicaId(2));
-        assert_eq!(old.state(), WalState::Rejected);
+        assert_eq!(old.state(), WalVerdict::Rejected);
         old.on_accepted(ReplicaId(1));
         old.on_accepted(ReplicaId(2));
         old.on_stored();
-        assert_eq!(old.state(), WalState::Rejected, "this is final");
+        assert_eq!(old.state(), WalVerdict::Rejected, "this is final");
     }
 }

@@ -26,7 +26,7 @@ pub enum ClusterSizeError {
 }
 
 impl ClusterSize {
-    /// Checks the sizes of a cluster of `n` replicas, of which `f` may be Byzantine. in docs/protocol.md has a table of the sizes.
+    /// Checks the sizes of a cluster of `n` replicas, of which `f` may be Byzantine.
     pub fn new(n: usize, f: usize) -> Result<Self, ClusterSizeError> {
         if n == 0 || n > REPLICAS_MAX {
             return Err(ClusterSizeError::OutOfRange { n });
@@ -69,11 +69,11 @@ impl ClusterSize {
         self.n - self.f
     }
 
-    /// Returns whether first votes may have decided a Take. `heard` replicas have reported their first votes, `votes` of them for
-    /// this Take. All others may have voted for it too, and `f` faulty replicas may deny that they did.
+    /// Returns whether first votes may have decided a take request. `heard` replicas have reported their first votes, `votes` of
+    /// them for this take request. All others may have voted for it too, and `f` faulty replicas may deny that they did.
     ///
     /// If `heard` is at least `q`, the claims of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for
-    /// at most one Take.
+    /// at most one take request.
     pub fn may_be_decided(self, votes: usize, heard: usize) -> bool {
         let possible = votes + (self.n - heard.min(self.n)) + self.f;
         possible >= self.fast_quorum()

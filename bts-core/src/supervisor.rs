@@ -1,8 +1,8 @@
 //! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three tasks:
 //!
 //! - **Group commit.** One commit runs at a time. The records that arrive meanwhile form the next one.
-//! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. A peer learns that its own WAL
-//!   is accepted only after this replica has stored the state of that WAL.
+//! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
+//!   id and length of a peer's WAL before it accepts that peer.
 //! - **A full disk** (R-3.3). The supervisor tells the replica how much room the disk has, and checks for more every second.
 //!
 //! After reporting an event, the driver executes each [`Supervisor::next_action`]. It passes [`Supervisor::next_job`] to the disk.
@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::ids::{Lsn, ReplicaId};
 use crate::message::PeerMessage;
-use crate::peer_wals::{PeerWals, Peers, Presented, WalAcceptance, WalLoss, WalState};
+use crate::peer_wals::{PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict};
 use crate::quorum::ClusterSize;
 use crate::replica::{Input, Outputs, Record, Room};
 use crate::time::{Span, Time};
@@ -67,7 +67,7 @@ pub enum Job {
     FindRoom,
 }
 
-/// The content of one commit.
+/// The data that one write to the WAL makes durable.
 #[derive(Debug, Default)]
 pub struct Commit {
     /// Records with increasing numbers, also from commit to commit.
@@ -80,7 +80,7 @@ pub struct Commit {
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether only the reserve is left. Then obsolete records are deleted even if there are no new ones.
+    /// Whether to delete obsolete records even if the commit has no new ones.
     pub frees_space: bool,
 }
 
@@ -123,7 +123,7 @@ impl<H> Supervisor<H> {
     }
 
     /// Returns whether the peers accept the WAL.
-    pub fn wal_state(&self) -> WalState {
+    pub fn wal_verdict(&self) -> WalVerdict {
         self.acceptance.state()
     }
 
@@ -182,7 +182,7 @@ impl<H> Supervisor<H> {
     /// Notes what an input says about a peer. Returns the input if the replica may handle it. `PeerConnected` means that the peer
     /// has accepted the WAL.
     pub fn admit(&mut self, input: Input) -> Option<Input> {
-        let is_admitted = self.wal_state().admits(&input);
+        let is_admitted = self.wal_verdict().admits(&input);
         match input {
             Input::PeerConnected(peer, stream_next) => {
                 self.connected.insert(peer, stream_next);
@@ -206,7 +206,7 @@ impl<H> Supervisor<H> {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the state of that WAL.
-    pub fn check_peer(&mut self, peer: ReplicaId, presented: Presented) -> Result<(), WalLoss> {
+    pub fn check_peer(&mut self, peer: ReplicaId, presented: ReportedWal) -> Result<(), WalLoss> {
         self.peer_wals.check(peer, presented)
     }
 
@@ -271,7 +271,7 @@ impl<H> Supervisor<H> {
         self.peer_wals.on_store_failed();
         self.position = position;
         self.set_disk(now, DiskState::Full, Room::Nothing(why));
-        if self.wal_state() == WalState::Accepted {
+        if self.wal_verdict() == WalVerdict::Accepted {
             self.announce_peers();
         }
     }
@@ -288,16 +288,16 @@ impl<H> Supervisor<H> {
     }
 
     fn update_acceptance(&mut self, update: impl FnOnce(&mut WalAcceptance)) {
-        let before = self.wal_state();
+        let before = self.wal_verdict();
         update(&mut self.acceptance);
-        match self.wal_state() {
+        match self.wal_verdict() {
             after if after == before => {}
-            WalState::Pending => {}
-            WalState::Accepted => {
+            WalVerdict::Pending => {}
+            WalVerdict::Accepted => {
                 self.announce_peers();
                 self.actions.push_back(Action::Serve);
             }
-            WalState::Rejected => self.actions.push_back(Action::Refuse),
+            WalVerdict::Rejected => self.actions.push_back(Action::Refuse),
         }
     }
 
@@ -310,6 +310,7 @@ impl<H> Supervisor<H> {
     }
 
     fn on_room(&mut self, now: Time, room: Room) {
+        // Only a failed write makes the disk `Full`, because the replica must then be restored first.
         let disk = match room {
             Room::Enough => DiskState::HasRoom,
             Room::Reserve(_) | Room::Nothing(_) => DiskState::Reserve,

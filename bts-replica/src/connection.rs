@@ -8,7 +8,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::message::{Hello, HelloReply};
-use bts_core::peer_wals::{Presented, WalLoss};
+use bts_core::peer_wals::{ReportedWal, WalLoss};
 use bts_link::{Authenticated, FrameReader, FrameWriter, Identity, Link, LinkError};
 use serde::Serialize;
 use tokio::sync::oneshot;
@@ -96,7 +96,7 @@ async fn serve_client(
 async fn serve_peer(
     shared: &Shared,
     peer: ReplicaId,
-    presented: Presented,
+    presented: ReportedWal,
     identity: &Identity,
     link: Link,
     handshake: HandshakeGuard,
@@ -130,7 +130,7 @@ async fn serve_peer(
 pub(crate) async fn check_wal(
     lane: &Lane<Arrival>,
     peer: ReplicaId,
-    presented: Presented,
+    presented: ReportedWal,
 ) -> Option<Result<(), WalLoss>> {
     let (answer, answered) = oneshot::channel();
     lane.tell(Arrival::WalPresented(peer, presented, answer));

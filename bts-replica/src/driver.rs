@@ -17,7 +17,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::Time;
@@ -238,7 +238,7 @@ where
 
     /// Returns whether the replica takes part: its peers accept its write-ahead log.
     fn takes_part(&self) -> bool {
-        self.supervisor.wal_state() == WalState::Accepted
+        self.supervisor.wal_verdict() == WalVerdict::Accepted
     }
 
     /// Passes an input to the machine, unless the replica may have lost records (A8).
@@ -269,7 +269,7 @@ where
                     tracing::info!(
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
-                    self.shared.wal_state.send_replace(WalState::Accepted);
+                    self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
                 }
                 Action::Refuse => {
                     tracing::error!(
@@ -278,7 +278,7 @@ where
                          docs/operations.md",
                         self.shared.configuration().size().weak_quorum()
                     );
-                    self.shared.wal_state.send_replace(WalState::Rejected);
+                    self.shared.wal_verdict.send_replace(WalVerdict::Rejected);
                     self.disconnect_clients(WAL_REJECTED);
                 }
             }
@@ -299,7 +299,7 @@ where
             }
             let mut send = std::mem::take(&mut self.out.send);
             let events = std::mem::take(&mut self.out.events);
-            let may_send = self.supervisor.wal_state().may_send();
+            let may_send = self.supervisor.wal_verdict().may_send();
             for outgoing in send.drain(..).filter(|_| may_send) {
                 match outgoing {
                     Outgoing::Client(client, reply) => self.send_to_client(client, reply),

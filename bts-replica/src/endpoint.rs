@@ -7,7 +7,7 @@ use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::PublicKey;
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
@@ -154,7 +154,7 @@ impl Endpoint {
             let Stage { history, running } = self.stage.borrow().clone();
             let condition = Condition {
                 has_lost_records: running
-                    .is_some_and(|it| *it.wal_state.borrow() == WalState::Rejected),
+                    .is_some_and(|it| *it.wal_verdict.borrow() == WalVerdict::Rejected),
                 lacks_room: history.lacks_room(),
             };
             handle.ask(key, request, condition)

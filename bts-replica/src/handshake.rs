@@ -6,7 +6,7 @@
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientRef, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::peer_wals::{Presented, WalLoss};
+use bts_core::peer_wals::{ReportedWal, WalLoss};
 use bts_link::cluster::Cluster;
 use bts_link::{Identity, Role};
 
@@ -18,7 +18,7 @@ pub(crate) enum Admitted {
     /// A client session.
     Client(ClientRef),
     /// A peer, and the state of its write-ahead log, which is not checked yet.
-    Replica(ReplicaId, Presented),
+    Replica(ReplicaId, ReportedWal),
 }
 
 /// Why a connection is refused. The text is sent to the other side.
@@ -124,7 +124,7 @@ impl Handshake {
                 run,
             } => {
                 self.recognize(replica, identity)?;
-                let presented = Presented {
+                let presented = ReportedWal {
                     incarnation,
                     position,
                     run,
@@ -171,7 +171,7 @@ impl Handshake {
         &self,
         peer: ReplicaId,
         reply: HelloReply,
-    ) -> Result<(u64, Presented), HelloError> {
+    ) -> Result<(u64, ReportedWal), HelloError> {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
@@ -190,7 +190,7 @@ impl Handshake {
                 run,
                 ..
             } => {
-                let presented = Presented {
+                let presented = ReportedWal {
                     incarnation,
                     position,
                     run,

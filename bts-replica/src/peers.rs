@@ -39,7 +39,7 @@ pub(crate) async fn keep_connected(
     reconfiguration: Option<Handle>,
 ) {
     let mut stop = shared.stop.subscribe();
-    let Some(info) = shared.settings.cluster.member(peer).cloned() else {
+    let Some(info) = shared.settings.cluster.replica(peer).cloned() else {
         return;
     };
     let lane = shared.inbox.lane(Sender::Replica(peer));

@@ -81,8 +81,8 @@ mod tests {
 
     const RECORDS: u64 = 10 * (BATCH as u64) + 7;
 
-    /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more Takes
-    /// than the one before it.
+    /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more take
+    /// requests than the one before it.
     fn start(lsns: impl Iterator<Item = u64>) -> Result<Vec<u64>, Unreplayable> {
         let client = ClientRef {
             key: PublicKey([5; 32]),

@@ -282,7 +282,7 @@ fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, Membe
         return Err(MemberError::NotAReplica(identity.to_string()));
     }
     let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
-    let Some((id, info)) = cluster.members().find(of_key) else {
+    let Some((id, info)) = cluster.replicas().find(of_key) else {
         return Err(MemberError::NotAMember(identity.key_hex()));
     };
     if info.name != identity.name {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
-use bts_core::peer_wals::{Presented, WalLoss, WalState};
+use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -33,7 +33,7 @@ pub(crate) enum Arrival {
     /// A peer sent a message on its own connection.
     Peer(ReplicaId, PeerMessage),
     /// A peer presented the state of its write-ahead log in a handshake. The driver checks that no records are missing.
-    WalPresented(ReplicaId, Presented, oneshot::Sender<Result<(), WalLoss>>),
+    WalPresented(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
     /// A handshake needs the positions for its Hello.
     PositionsRequest(PositionsRequest),
     /// This peer has rejected the write-ahead log of this replica, because records are missing.
@@ -75,7 +75,7 @@ pub(crate) struct Shared {
     /// For each peer: notified when the peer connects to this replica, because dialing it should then succeed.
     pub(crate) is_up: BTreeMap<ReplicaId, Notify>,
     /// Whether the peers accept the write-ahead log of this replica. Only the driver changes this.
-    pub(crate) wal_state: watch::Sender<WalState>,
+    pub(crate) wal_verdict: watch::Sender<WalVerdict>,
     connections: AtomicU64,
 }
 
@@ -97,7 +97,7 @@ impl Shared {
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
             is_up: peers.map(|id| (id, Notify::new())).collect(),
-            wal_state: watch::Sender::new(WalState::Pending),
+            wal_verdict: watch::Sender::new(WalVerdict::Pending),
             connections: AtomicU64::new(0),
             settings,
         }
@@ -114,13 +114,13 @@ impl Shared {
 
     /// Waits until the replica serves clients. Returns an error if it never will.
     pub(crate) async fn ready(&self) -> Result<(), &'static str> {
-        let mut state = self.wal_state.subscribe();
-        let known = state.wait_for(|state| *state != WalState::Pending);
+        let mut state = self.wal_verdict.subscribe();
+        let known = state.wait_for(|state| *state != WalVerdict::Pending);
         // This fails only if the replica has ended.
         match known.await.map(|state| *state) {
-            Ok(WalState::Accepted) => Ok(()),
-            Ok(WalState::Rejected) => Err(WAL_REJECTED),
-            Ok(WalState::Pending) | Err(_) => Err("this replica is shutting down"),
+            Ok(WalVerdict::Accepted) => Ok(()),
+            Ok(WalVerdict::Rejected) => Err(WAL_REJECTED),
+            Ok(WalVerdict::Pending) | Err(_) => Err("this replica is shutting down"),
         }
     }
 

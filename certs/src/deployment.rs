@@ -169,7 +169,7 @@ fn settings_files(
     cluster: &Cluster,
 ) -> Vec<(PathBuf, String, Kind)> {
     let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
-    for (replica, info) in cluster.members() {
+    for (replica, info) in cluster.replicas() {
         let text = settings::replica(
             &info.name,
             &info.address,

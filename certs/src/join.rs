@@ -137,7 +137,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
         return Err(JoinError::Altered(why));
     }
     let (policy, expected) = (cluster.configuration().policy(), policy_of(&codes));
-    let replicas = cluster.members().map(|(_, replica)| replica);
+    let replicas = cluster.replicas().map(|(_, replica)| replica);
     if !replicas.eq(&replicas_of(&codes))
         || policy.names != expected.names
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)

@@ -20,7 +20,7 @@ fn deployment_cluster_file_names_the_keys_of_the_certificates() {
     let identities = create_deployment(dir.path(), &plan, Existing::Keep).expect("made");
     assert_eq!(identities.len(), 5);
     let cluster = Cluster::load(&settings_path(dir.path(), "cluster")).expect("a cluster");
-    for (_, replica) in cluster.members() {
+    for (_, replica) in cluster.replicas() {
         let local = load_member(dir.path(), &replica.name).expect("a member");
         assert_eq!(local.identity().key, replica.key.0);
         assert_eq!(local.identity().role, Role::Replica);

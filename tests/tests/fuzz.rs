@@ -15,7 +15,7 @@ use bts_core::message::{
 };
 use bts_core::reconfiguration::{self, SnapshotReader, encode_records};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_core::tuple::{Field, Tuple};
 use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::{TARGETS, Target};
@@ -134,14 +134,14 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
     const MANY: u16 = 30_000;
     let setup = Setup::calm(4, 1);
     let configuration = setup.configuration();
-    let session = WriterSession {
+    let session = CreatorSession {
         space: SpaceName::new("s").expect("a good name"),
-        writer: public(&setup.client_key(0)),
+        creator: public(&setup.client_key(0)),
         session: Session(1),
     };
     let entry = EntryId::written(
         session.space.clone(),
-        session.writer,
+        session.creator,
         session.session,
         Seq(1),
     );

@@ -5,7 +5,7 @@
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::{Lsn, RequestId, Session, SpaceName, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest};
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
@@ -107,9 +107,9 @@ fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {
         let space = SpaceName::new(SPACE).expect("a good name");
         let forgotten = move |session| {
-            let session = WriterSession {
+            let session = CreatorSession {
                 space: space.clone(),
-                writer: writer.public(),
+                creator: writer.public(),
                 session: Session(session),
             };
             Record::Forgot(session, vec![(0, 999)])

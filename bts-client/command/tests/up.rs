@@ -232,7 +232,7 @@ fn fails(home: &Path, arguments: &[&str], code: i32) -> String {
 fn replica_ports(home: &Path) -> Option<Vec<UdpSocket>> {
     let cluster = Cluster::load(&home.join("bts-data/cluster.toml")).expect("it was created");
     cluster
-        .members()
+        .replicas()
         .map(|(_, it)| UdpSocket::bind(&it.address).ok())
         .collect()
 }

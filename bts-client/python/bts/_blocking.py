@@ -206,7 +206,7 @@ class Space:
         return SealingKey(wait(self._native.load_sealing_key(founder)))
 
     def is_sealed(self) -> bool:
-        """Return whether somebody has created a key here. A handle without that key still writes plain tuples."""
+        """Return whether somebody has created a sealing key. A handle without that key still writes plain tuples."""
         return cast(bool, wait(self._native.is_sealed()))
 
     def sealed(self, key: SealingKey) -> Space:

@@ -221,7 +221,7 @@ class Space:
         return SealingKey(await wait_async(self._native.load_sealing_key(founder)))
 
     async def is_sealed(self) -> bool:
-        """Return whether somebody has created a key here. A handle without that key still writes plain tuples."""
+        """Return whether somebody has created a sealing key. A handle without that key still writes plain tuples."""
         return cast(bool, await wait_async(self._native.is_sealed()))
 
     def sealed(self, key: SealingKey) -> Space:

@@ -141,7 +141,7 @@ impl OldKey {
             key => key?,
         };
         let note = format!(
-            "this client is the founder of the new key: add members with `bts seal replace --add`. The old members were {}",
+            "this client is the founder of the new sealing key: add members with `bts seal replace --add`. The old members were {}",
             old_members.join(", ")
         );
         Ok((space.sealed(&key), note))

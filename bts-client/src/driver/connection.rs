@@ -63,7 +63,7 @@ impl Connections {
     ) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (cluster, mut tasks) = (table.cluster(), JoinSet::new());
-        for (replica, member) in cluster.members() {
+        for (replica, member) in cluster.replicas() {
             let connection = Connection {
                 replica,
                 member: member.clone(),

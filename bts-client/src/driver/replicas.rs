@@ -127,7 +127,7 @@ impl ConnectionTable {
     /// Returns which replicas answered, with the state of the connections to the others.
     pub(crate) fn answers(&self, answered: Vec<ReplicaId>) -> ReplicaAnswers {
         let cluster = self.cluster();
-        let silent = cluster.members().zip(self.states());
+        let silent = cluster.replicas().zip(self.states());
         let silent = silent.filter(|((replica, _), _)| !answered.contains(replica));
         ReplicaAnswers {
             needed: cluster.configuration().size().quorum(),

@@ -50,10 +50,9 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.
 ///
-/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take) and [`swap`](Self::swap) wait for a match for as long as it takes. They
-/// end with [`Error::NoQuorum`] if too few replicas can be reached for 30 seconds. Every other operation that is not done within
-/// 30 seconds ends with [`Error::NoQuorum`] or [`Error::Timeout`]. The client's settings can change this time. [`with_timeout`]
-/// also limits the wait for a match, and [`without_timeout`] removes all limits.
+/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take) and [`swap`](Self::swap) wait for a match for as long as a quorum can be
+/// reached. Other operations fail after the timeout in the client's settings. [`with_timeout`] also limits the wait for a match,
+/// and [`without_timeout`] removes all limits.
 ///
 /// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
 /// Templates then match these fields only by type, and the timeout applies to each piece.

@@ -12,7 +12,8 @@ use crate::seal::{MARK, Protection, SealingKey};
 use crate::tuple::Field;
 
 impl Space {
-    /// Creates a sealing key for this space, and shares it with these members. This client is the *founder* of the key, and a member too.
+    /// Creates a sealing key for this space, and shares it with these members. This client is its *founder*, and a
+    /// member too.
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
     pub async fn create_sealing_key(
@@ -31,7 +32,8 @@ impl Space {
     }
 
     /// Returns whether a client has created a sealing key for this space. Use this to notice a missing call of [`sealed`](Self::sealed).
-    /// It is only a hint: any client that may write can set or delete the key `bts-sealed`.
+    /// It is only a hint: any client that may write can set or delete the mark,
+    /// which is the [`key`](Self::key) `bts-sealed`.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
         Ok(self.key(MARK).get::<Field>().await?.value.is_some())
     }

@@ -231,7 +231,7 @@ impl Candidates {
     /// Drops an entry that was removed, and tells the replicas that still report it (E5).
     pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &EntryId) {
         if let Some(mut view) = self.views.remove(id) {
-            let removed = ClientBody::Dropped { id: id.clone() };
+            let removed = ClientBody::RemovalHint { id: id.clone() };
             step.tell(view.reports.keys().copied(), removed);
             view.close_requests(step);
         }

@@ -141,7 +141,7 @@ impl Candidates {
         }
         match self.dropped.get(&report.id) {
             Some(Dropped::Removed) => {
-                return step.tell([from], ClientBody::Dropped { id: report.id });
+                return step.tell([from], ClientBody::RemovalHint { id: report.id });
             }
             Some(Dropped::Refused) => return,
             None => {}

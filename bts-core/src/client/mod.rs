@@ -110,7 +110,7 @@ pub struct Client {
     accepted_by: ReplicaSet,
     /// Whether a correct replica of an earlier configuration has accepted the client.
     was_admitted: bool,
-    /// Whether a change has excluded the client. This is final, because the replicas forget the outcomes of its Takes.
+    /// Whether a change has excluded the client. This is final, because the replicas forget the outcomes of its take requests.
     is_excluded: bool,
 }
 
@@ -179,8 +179,8 @@ impl Client {
 
     /// Signs the waiting messages. The caller then sends everything in `out`.
     pub fn sign(&mut self, now: Time, out: &mut Outputs) {
-        // Terminates: if the entry of a signed Take is gone, the operation chooses another one, and each iteration leaves fewer
-        // candidates.
+        // Terminates: if the entry of a signed take request is gone, the operation chooses another one, and each iteration leaves
+        // fewer candidates.
         loop {
             let signed = self.shared.sign_waiting();
             if signed.is_empty() {
@@ -220,7 +220,7 @@ impl Client {
         self.live.get(&op_id)?.handle
     }
 
-    /// Returns whether the session has sent a Take. If so, replicas may keep decisions for the session until it ends.
+    /// Returns whether the session has sent a take request. If so, replicas may keep decisions for the session until it ends.
     pub fn has_sent_take(&self) -> bool {
         self.shared.takes.any_drawn()
     }

@@ -41,7 +41,7 @@ struct Exchange {
     answered: ReplicaSet,
     /// Whether this is a blocked `rd` or `in`. It ends with the connection, so the client sends it again on the next one, even if
     /// it was answered.
-    is_waiter: bool,
+    stays_registered: bool,
     /// When it was first sent, or `None` if the RTT is no longer measured. Automatic repetitions do not end the measurement,
     /// because some replicas may always need longer.
     sent_at: Option<Time>,
@@ -68,11 +68,11 @@ impl Requests {
         now: Time,
     ) -> Vec<Addressed> {
         let messages = messages(request, &bodies, |_| true);
-        let is_waiter = bodies.values().any(|body| body.is_waiter());
+        let stays_registered = bodies.values().any(|body| body.stays_registered());
         let exchange = Exchange {
             bodies,
             answered: ReplicaSet::default(),
-            is_waiter,
+            stays_registered,
             sent_at: Some(now),
             asked_later: Vec::new(),
             repeat: repeat_after(every, now),
@@ -136,7 +136,8 @@ impl Requests {
     /// other clients.
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
-        let waiting = newest.filter(|(_, asked)| !asked.is_waiter && asked.answered.len() < quorum);
+        let waiting =
+            newest.filter(|(_, asked)| !asked.stays_registered && asked.answered.len() < quorum);
         let mut operations: Vec<OperationId> =
             waiting.map(|((operation, _), _)| *operation).collect();
         operations.dedup();
@@ -229,7 +230,7 @@ impl Requests {
             let Some(body) = exchange.bodies.get(&replica) else {
                 continue;
             };
-            if exchange.is_waiter {
+            if exchange.stays_registered {
                 exchange.answered.remove(replica);
             }
             if !exchange.answered.contains(replica) {

@@ -306,7 +306,8 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    /// Adds a new Take to the messages to be signed. Other operations of this client skip the entry until [`Step::end_take`].
+    /// Adds a new take request to the messages to be signed. Other operations of this client skip the entry until
+    /// [`Step::end_take`].
     pub(super) fn begin_take(
         &mut self,
         id: EntryId,
@@ -331,7 +332,7 @@ impl Step<'_> {
         Ok(take)
     }
 
-    /// Notes that the outcome of a Take is known, or that the Take will never be sent.
+    /// Notes that the outcome of a take request is known, or that the take request will never be sent.
     pub(super) fn end_take(&mut self, take: &TakePayload) {
         self.shared.takes.settle(take.number);
         self.shared.taken_entries.end_attempt(&take.id);

@@ -1,10 +1,11 @@
-//! The numbers of the session's Takes. Each request tells the replicas below which number all Takes are settled (R-6.4, E4).
+//! The numbers of the session's take requests. Each request tells the replicas below which number all take requests are settled
+//! (R-6.4, E4).
 
 use std::collections::BTreeSet;
 
 use crate::ids::TakeNumber;
 
-/// The Takes whose outcome the client does not know yet.
+/// The take requests whose outcome the client does not know yet.
 #[derive(Debug, Default)]
 pub(super) struct TakeNumbers {
     drawn: u64,
@@ -23,12 +24,12 @@ impl TakeNumbers {
         self.drawn > 0
     }
 
-    /// Notes that the outcome of a Take is known.
+    /// Notes that the outcome of a take request is known.
     pub(super) fn settle(&mut self, number: TakeNumber) {
         self.unsettled.remove(&number.0);
     }
 
-    /// Returns the number below which all Takes are settled.
+    /// Returns the number below which all take requests are settled.
     pub(super) fn settled_below(&self) -> TakeNumber {
         TakeNumber(self.unsettled.first().copied().unwrap_or(self.drawn))
     }

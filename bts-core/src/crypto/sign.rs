@@ -19,9 +19,9 @@ pub const PROTOCOL_VERSION: u16 = 7;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Kind {
-    /// An entry, by its writer.
+    /// An entry, by its creator.
     Entry = 0,
-    /// A Take, by its client.
+    /// A take request, by its client.
     Take = 1,
     /// The end of a session, by its client key.
     EndSession = 2,
@@ -105,7 +105,7 @@ impl SignedBytes {
     /// The signer of messages without a signature. This public key has small order, so none of its signatures is valid.
     pub const NOBODY: PublicKey = PublicKey([0; 32]);
 
-    /// Returns a message without a signature. Only expiry Takes have none.
+    /// Returns a message without a signature. Only expiry take requests have none.
     pub fn unsigned(payload: Vec<u8>) -> Self {
         let signature = BatchSignature {
             of_root: [0; 64],

@@ -17,7 +17,7 @@ pub struct EntryId {
     /// The space. Votes name the id, so a vote for an entry of one space does not count in another (E1).
     space: SpaceName,
     /// The client that wrote version 0. Keys have no such client, and store their [`EntryKind`] in this field and the next two.
-    writer: PublicKey,
+    creator: PublicKey,
     session: Session,
     seq: Seq,
     version: u64,
@@ -44,11 +44,11 @@ pub(crate) struct KeyId {
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl EntryId {
-    /// Returns the id of an entry that `writer` writes with `out`.
-    pub fn written(space: SpaceName, writer: PublicKey, session: Session, seq: Seq) -> Self {
+    /// Returns the id of an entry that `creator` writes with `out`.
+    pub fn written(space: SpaceName, creator: PublicKey, session: Session, seq: Seq) -> Self {
         Self {
             space,
-            writer,
+            creator,
             session,
             seq,
             version: 0,
@@ -70,7 +70,7 @@ impl EntryId {
             return EntryKind::Tuple;
         }
         EntryKind::Key(KeyId {
-            name_hash: Digest(self.writer.0),
+            name_hash: Digest(self.creator.0),
             is_log: self.session != Session(0),
             index: self.seq.0,
         })
@@ -83,7 +83,7 @@ impl EntryId {
     pub(crate) fn parts(&self) -> IdParts<'_> {
         IdParts {
             space: &self.space,
-            writer: &self.writer,
+            creator: &self.creator,
             session: self.session,
             seq: self.seq,
             version: self.version,
@@ -92,9 +92,9 @@ impl EntryId {
 
     /// Returns a fast hash of the id. Clients can create ids with equal hashes.
     pub(crate) fn short_hash(&self) -> u64 {
-        let [a, b, c, d, e, f, g, h, ..] = self.writer.0;
-        let writer = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
-        let entry = self.seq.0 ^ self.session.0.rotate_left(32) ^ writer;
+        let [a, b, c, d, e, f, g, h, ..] = self.creator.0;
+        let creator = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
+        let entry = self.seq.0 ^ self.session.0.rotate_left(32) ^ creator;
         let short_hash = entry.wrapping_mul(HASH_FACTOR) ^ self.version;
         short_hash.wrapping_mul(HASH_FACTOR)
     }
@@ -104,13 +104,13 @@ impl EntryId {
     }
 
     /// Returns the client that wrote version 0, or `None` for a key.
-    pub fn writer(&self) -> Option<&PublicKey> {
-        (!self.is_key()).then_some(&self.writer)
+    pub fn creator(&self) -> Option<&PublicKey> {
+        (!self.is_key()).then_some(&self.creator)
     }
 
-    /// Returns the part by which ids are grouped within a space: the writer of a tuple, or the hash of the name of a key.
+    /// Returns the part by which ids are grouped within a space: the creator of a tuple, or the hash of the name of a key.
     pub fn origin(&self) -> &PublicKey {
-        &self.writer
+        &self.creator
     }
 
     pub fn session(&self) -> Session {
@@ -164,7 +164,7 @@ impl PartialOrd for EntryId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct IdParts<'a> {
     pub(crate) space: &'a SpaceName,
-    pub(crate) writer: &'a PublicKey,
+    pub(crate) creator: &'a PublicKey,
     pub(crate) session: Session,
     pub(crate) seq: Seq,
     pub(crate) version: u64,
@@ -172,12 +172,12 @@ pub(crate) struct IdParts<'a> {
 
 impl Ord for IdParts<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // In a large space, most of the ids to compare share the space and the writer in memory.
+        // In a large space, most of the ids to compare share the space and the creator in memory.
         let same_names =
-            std::ptr::eq(self.space, other.space) && std::ptr::eq(self.writer, other.writer);
+            std::ptr::eq(self.space, other.space) && std::ptr::eq(self.creator, other.creator);
         let by_names = match same_names {
             true => Ordering::Equal,
-            false => (self.space, self.writer).cmp(&(other.space, other.writer)),
+            false => (self.space, self.creator).cmp(&(other.space, other.creator)),
         };
         let numbers = |id: &Self| (id.session, id.seq, id.version);
         by_names.then_with(|| numbers(self).cmp(&numbers(other)))
@@ -194,12 +194,12 @@ impl fmt::Display for EntryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             space,
-            writer,
+            creator,
             session,
             seq,
             version,
         } = self;
-        write!(f, "{space}:{writer}/{session}.{seq}")?;
+        write!(f, "{space}:{creator}/{session}.{seq}")?;
         match version {
             0 => Ok(()),
             version => write!(f, "+{version}"),

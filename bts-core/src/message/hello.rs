@@ -30,7 +30,7 @@ pub enum HelloRole {
         stream_next: u64,
         /// The last durable record of its write-ahead log.
         position: Lsn,
-        /// Identifies the run of its process, as in [`Presented`](crate::peer_wals::Presented).
+        /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
         run: u64,
     },
     /// An operator or a replica that sends [requests](crate::reconfiguration::Request) about changes. Its
@@ -49,7 +49,7 @@ pub enum HelloReply {
         stream_next: u64,
         /// The last durable record of its write-ahead log.
         position: Lsn,
-        /// Identifies the run of its process, as in [`Presented`](crate::peer_wals::Presented).
+        /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
         run: u64,
     },
     /// The replica refuses the connection for this reason.

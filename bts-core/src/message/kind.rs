@@ -45,7 +45,7 @@ impl RequestKind {
             ClientBody::List { .. } => Self::List,
             ClientBody::Watch(_) => Self::Watch,
             ClientBody::Inspect => Self::Inspect,
-            ClientBody::Dropped { .. }
+            ClientBody::RemovalHint { .. }
             | ClientBody::Cancel { .. }
             | ClientBody::EndSession(_)
             | ClientBody::Sessions => Self::Other,

@@ -72,7 +72,7 @@ impl InitialState {
     }
 }
 
-/// Returns the statement of the votes for a Take. Its ballot does not matter any more.
+/// Returns the statement of the votes for a take request. Its ballot does not matter any more.
 fn statement_of(take: &Verified<TakePayload>) -> Vec<u8> {
     codec::encode(&Statement {
         id: take.id.clone(),

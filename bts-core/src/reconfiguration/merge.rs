@@ -12,7 +12,7 @@ use crate::content::{ContentProof, DecidedTake, HeldContent, TakePayload};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientRef, ContentHash, EntryId, TakeNumber};
 use crate::quorum::{ClusterSize, reached_by};
-use crate::replica::ranges::{RemovedRanges, WriterSession};
+use crate::replica::ranges::{CreatorSession, RemovedRanges};
 use crate::verified::Verified;
 
 /// Why snapshots cannot be merged.
@@ -24,7 +24,7 @@ pub enum MergeError {
     /// The snapshots do not show whether this entry was removed. Further snapshots will.
     #[error("too few snapshots show whether entry {0} was removed")]
     UnconfirmedRemoval(EntryId),
-    /// There are two decisions about one version of an entry, or a prepared certificate without its Take. So more than `f`
+    /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
     /// replicas are faulty.
     #[error(
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
@@ -36,16 +36,16 @@ pub enum MergeError {
 #[derive(Debug, Default)]
 pub struct MergedState {
     /// Entries that were removed and whose decisions are deleted, as ranges of counters.
-    pub removed: BTreeMap<WriterSession, Vec<(u64, u64)>>,
+    pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Decisions with their votes.
     pub decided: BTreeMap<EntryId, Arc<DecidedTake>>,
-    /// Takes that win because the votes in the snapshots determine them. They have no certificate.
+    /// Take requests that win because the votes in the snapshots determine them. They have no certificate.
     pub recovered: BTreeMap<EntryId, Verified<TakePayload>>,
     /// The present contents of version 0.
     pub written: BTreeMap<(EntryId, ContentHash), HeldContent>,
-    /// The later versions that are present. Each is the replacement of a swap among these Takes.
+    /// The later versions that are present. Each is the replacement of a swap among these take requests.
     pub swapped: BTreeSet<EntryId>,
-    /// For sessions that won one of these Takes, the number below which all their Takes are settled.
+    /// For sessions that won one of these take requests, the number below which all their take requests are settled.
     pub settled: BTreeMap<ClientRef, TakeNumber>,
     /// The signed ends of sessions.
     pub ended: BTreeMap<ClientRef, SignedBytes>,
@@ -64,7 +64,7 @@ impl MergedState {
         self.written.len() + self.swapped.len()
     }
 
-    /// Returns all known Takes that won an entry.
+    /// Returns all known take requests that won an entry.
     pub fn takes(&self) -> impl Iterator<Item = (&EntryId, &Verified<TakePayload>)> {
         let decided = self
             .decided
@@ -73,7 +73,7 @@ impl MergedState {
         decided.chain(&self.recovered)
     }
 
-    /// Returns the Take that won the latest taken version of an entry, if it is known.
+    /// Returns the take request that won the latest taken version of an entry, if it is known.
     pub fn last_take(&self, id: &EntryId) -> Option<&Verified<TakePayload>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone()).next_back();
@@ -200,7 +200,7 @@ impl Merge<'_> {
         }
     }
 
-    /// Finds the present replacements. An entry has one if its last Take is a swap, unless the entry was removed.
+    /// Finds the present replacements. An entry has one if its last take request is a swap, unless the entry was removed.
     fn find_swapped(&mut self) {
         let is_last = |take: &&Verified<TakePayload>| {
             let last = self.merged.last_take(&take.id);
@@ -214,8 +214,8 @@ impl Merge<'_> {
         self.merged.swapped = present.filter(|id| !self.is_removed(id)).collect();
     }
 
-    /// Finds the number below which the Takes of each winner are settled. It is the highest number that `f+1` snapshots confirm,
-    /// because one of these is from a correct replica.
+    /// Finds the number below which the take requests of each winner are settled. It is the highest number that `f+1` snapshots
+    /// confirm, because one of these is from a correct replica.
     fn find_settled(&mut self) {
         let winners: BTreeSet<_> = self.merged.takes().map(|(_, take)| take.taker()).collect();
         for winner in winners {
@@ -247,11 +247,11 @@ impl Merge<'_> {
         let claims: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &claims);
         let mut ended = removed.clone();
-        // A recovered Take confirms no claim: a replica that has forgotten the decision has dropped its votes too, so the
+        // A recovered take request confirms no claim: a replica that has forgotten the decision has dropped its votes too, so the
         // remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
-            let (session, seq) = WriterSession::of(id);
+            let (session, seq) = CreatorSession::of(id);
             ended.insert_range(&session, seq.0, seq.0);
         }
         let unrefuted =

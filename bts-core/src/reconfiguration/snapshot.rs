@@ -1,6 +1,6 @@
 //! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records, and
-//! lie about its votes and about removed entries and settled Takes. It cannot forge entries, Takes and decisions: their signatures
-//! are verified here.
+//! lie about its votes and about removed entries and settled take requests. It cannot forge entries, take requests and decisions:
+//! their signatures are verified here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -138,12 +138,12 @@ impl Snapshot {
         ReportedVotes::of(self.state.acceptor(id))
     }
 
-    /// Returns the number below which the Takes of a session are settled.
+    /// Returns the number below which the take requests of a session are settled.
     pub(super) fn settled(&self, session: &ClientRef) -> TakeNumber {
         self.state.settled(session)
     }
 
-    /// Returns a Take for which the replica voted, or for which it holds a prepared certificate.
+    /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
     pub(super) fn take(&self, id: &EntryId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
         self.state.acceptor_state(id)?.take(&hash)
     }

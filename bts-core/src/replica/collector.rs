@@ -35,13 +35,13 @@ pub(super) struct Collector {
 }
 
 impl Collector {
-    /// Raises a client's watermark: its Takes with numbers less than `below` are settled.
+    /// Raises a client's watermark: its take requests with numbers less than `below` are settled.
     pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientRef, below: TakeNumber) {
         let known = self.watermarks.entry(client).or_default();
         if below <= *known {
             return;
         }
-        // Decisions about earlier Takes were checked when they were applied.
+        // Decisions about earlier take requests were checked when they were applied.
         let before = std::mem::replace(known, below);
         let won: Vec<_> = ctx
             .state()
@@ -51,7 +51,7 @@ impl Collector {
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
-    /// Returns the number below which a client says that its Takes are settled.
+    /// Returns the number below which a client says that its take requests are settled.
     pub(super) fn settled_by(&self, client: &ClientRef) -> TakeNumber {
         let watermark = self.watermarks.get(client);
         watermark.copied().unwrap_or_default()

@@ -11,7 +11,7 @@ use crate::time::Time;
 /// The timers and the announcements of all present contents that expire.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// An entry has several contents only if its writer is faulty.
+    /// An entry has several contents only if its creator is faulty.
     of_entry: BTreeMap<EntryId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
     queues: BTreeMap<PublicKey, BTreeSet<(Time, EntryId, ContentHash)>>,

@@ -191,7 +191,7 @@ mod tests {
         assert_eq!(map.keys().count(), twin.len());
     }
 
-    /// Writers can choose ids with equal short hashes. The map must still tell these ids apart.
+    /// Creators can choose ids with equal short hashes. The map must still tell these ids apart.
     #[test]
     fn id_map_tells_ids_with_equal_hashes_apart() {
         let all = ids();

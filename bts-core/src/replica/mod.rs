@@ -85,7 +85,7 @@ pub struct Replica {
     ctx: Context,
     /// When the replica handled its first input.
     began: Option<Time>,
-    /// Takes that are not decided yet.
+    /// Take requests that are not decided yet.
     instances: Instances,
     /// Reads and blocked operations.
     readers: Readers,
@@ -230,7 +230,7 @@ impl Replica {
             ClientBody::Fetch { id, hash } => {
                 self.on_client_fetch(from, request, (id, hash));
             }
-            ClientBody::Dropped { id } => self.on_dropped(from, &id),
+            ClientBody::RemovalHint { id } => self.on_dropped(from, &id),
             ClientBody::Cancel { waiter } => {
                 self.deferred_for_index.cancel(from, waiter);
                 self.readers.cancel((from, waiter));

@@ -1,6 +1,6 @@
-//! The end of sessions (R-6.9; A5, C3, E7). After the end of a session, no client needs the outcomes of its Takes. So replicas
-//! may forget the decisions that the session won, and its Takes get no more first votes. A Take that replicas already know may
-//! still win. A session is ended by its own client, or by another client with the same client key.
+//! The end of sessions (R-6.9; A5, C3, E7). After the end of a session, no client needs the outcomes of its take requests. So
+//! replicas may forget the decisions that the session won, and its take requests get no more first votes. A take request that
+//! replicas already know may still win. A session is ended by its own client, or by another client with the same client key.
 
 use super::{Principal, Replica};
 use crate::content::EndPayload;
@@ -57,7 +57,7 @@ impl Replica {
             .reply(from, request, ReplyBody::Sessions { live, gone });
     }
 
-    /// Returns a refusal if Takes of this session get no first vote.
+    /// Returns a refusal if take requests of this session get no first vote.
     pub(super) fn refuses_session(&self, session: ClientRef) -> Option<Refused> {
         if self.ctx.state().has_ended(&session) {
             return Some(Refused::SessionEnded);

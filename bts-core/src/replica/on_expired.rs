@@ -1,5 +1,6 @@
 //! Expiry. Replicas first agree that a content has expired, as in Bracha's reliable broadcast. Then each of them
-//! votes for the same Take. If a replica voted by its own clock, the entry would be contested there until the other clocks follow.
+//! votes for the same take request. If a replica voted by its own clock, the entry would be contested there until the other
+//! clocks follow.
 
 use super::Replica;
 use super::timers::Timer;
@@ -11,8 +12,8 @@ use crate::time::{Span, Time};
 
 /// Time after which a replica repeats that a content has expired, if the content is still present.
 const REPEAT_AFTER: Span = Span::from_millis(1_000);
-/// Maximum number of one author's contents that a replica announces at once. The author's undecided Takes reduce the number, so
-/// that expiries slow down when the cluster is busy.
+/// Maximum number of one author's contents that a replica announces at once. The author's undecided take requests reduce the
+/// number, so that expiries slow down when the cluster is busy.
 const BATCH_MAX: usize = 128;
 /// Minimum time between two batches of one author.
 const BATCH_PAUSE: Span = Span::from_millis(20);
@@ -120,7 +121,7 @@ impl Replica {
         instances.add_take(ctx, take.clone(), None);
         ctx.kernel.first_vote(&take);
         instances.advance(ctx, id);
-        // Promises and proposals may have named the Take before this replica allowed it.
+        // Promises and proposals may have named the take request before this replica allowed it.
         ctx.deferred_for_entry.wake(id);
     }
 }

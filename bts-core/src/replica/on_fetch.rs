@@ -1,4 +1,4 @@
-//! Fetches: the answers to peers and clients, and the handling of contents and Takes that peers send.
+//! Fetches: the answers to peers and clients, and the handling of contents and take requests that peers send.
 
 use super::outcome::send_outcome;
 use super::streams::applied_message;
@@ -86,7 +86,7 @@ impl Replica {
         self.anti_entropy.on_not_held(from, key);
     }
 
-    /// Handles a Take that was fetched because votes name it.
+    /// Handles a take request that was fetched because votes name it.
     fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
         let key = FetchTarget::Take(take.id.clone(), take.hash());
         if !self.ctx.fetches.contains(&key) {
@@ -97,10 +97,10 @@ impl Replica {
         self.instances.on_take_fetched(&mut self.ctx, take);
     }
 
-    /// Stops fetching an entry, because its writer's quota is full here. The replica fetches the entry again if something
+    /// Stops fetching an entry, because its creator's quota is full here. The replica fetches the entry again if something
     /// needs it.
     fn on_fetched_without_room(&mut self, from: ReplicaId, id: &EntryId) {
-        self.anti_entropy.skip_writer_of(from, id);
+        self.anti_entropy.skip_creator_of(from, id);
         let open: Vec<_> = self.ctx.fetches.contents_of(id).cloned().collect();
         open.iter().for_each(|key| self.ctx.close_fetch(key));
     }

@@ -1,5 +1,5 @@
-//! New entries (R-4.1, R-4.2b): from the `out` of their writer, from a write-back, from a peer, or with a Take. Quotas limit them
-//!
+//! New entries (R-4.1, R-4.2b): from the `out` of their creator, from a write-back, from a peer, or with a take request. Quotas
+//! limit them.
 
 use super::context::{Deferred, Need};
 use super::quota::Quota;
@@ -13,7 +13,7 @@ use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use crate::verified::Verified;
 
 impl Replica {
-    /// Stores and acknowledges an entry. Entries that were already removed are acknowledged too. Otherwise a writer whose
+    /// Stores and acknowledges an entry. Entries that were already removed are acknowledged too. Otherwise a creator whose
     /// entry is taken early would wait forever.
     pub(super) fn on_out(&mut self, from: ClientRef, request: RequestId, entry: SignedBytes) {
         let entry = match self.ctx.verifier.entry(entry) {
@@ -66,7 +66,7 @@ impl Replica {
             && self.is_forbidden(entry)
         {
             let why = format!(
-                "its writer has no right to insert into space {}",
+                "its creator has no right to insert into space {}",
                 id.space()
             );
             return self.ctx.refuse(from, request, Refused::Forbidden(why));
@@ -138,7 +138,7 @@ impl Replica {
         self.store_attached_verified(by, held)
     }
 
-    /// Stores a verified content that came with another message, if its writer may insert it. Returns a refusal if there is no
+    /// Stores a verified content that came with another message, if its creator may insert it. Returns a refusal if there is no
     /// room for it.
     pub(super) fn store_attached_verified(
         &mut self,
@@ -151,7 +151,7 @@ impl Replica {
         }
     }
 
-    /// Stores a verified content that did not come from its writer. Returns a refusal if there is no room for it.
+    /// Stores a verified content that did not come from its creator. Returns a refusal if there is no room for it.
     fn store_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
@@ -162,7 +162,7 @@ impl Replica {
         }
     }
 
-    /// Inserts an entry that did not come from its writer, unless both quotas are full.
+    /// Inserts an entry that did not come from its creator, unless both quotas are full.
     pub(super) fn insert_copy(
         &mut self,
         by: Principal,
@@ -171,13 +171,13 @@ impl Replica {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
         }
-        let writer = content.author();
+        let creator = content.author();
         let bytes = self.ctx.state().charge_of_new(&content);
         let mut copied_for = None;
-        if self.ctx.refuse_bytes(Quota::Own(writer), bytes).is_some() {
+        if self.ctx.refuse_bytes(Quota::Own(creator), bytes).is_some() {
             let key = match by {
                 Principal::Client(reader) => reader.key,
-                Principal::Replica(_) => writer,
+                Principal::Replica(_) => creator,
             };
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Copies(key), bytes) {
                 self.ctx.count(counters::NO_ROOM_FOR_COPY);
@@ -190,7 +190,7 @@ impl Replica {
     }
 
     /// Inserts a content of a written entry, unless it is held or its entry was removed. A second content of one id proves that
-    /// the writer is faulty, and is stored too. If the quota of the writer is full, `copied_for` is the client
+    /// the creator is faulty, and is stored too. If the quota of the creator is full, `copied_for` is the client
     /// key to which the content is charged instead.
     pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;

@@ -39,7 +39,7 @@ impl Replica {
             return false;
         }
         // A client expects no answer to `Dropped`.
-        if !matches!(body, ClientBody::Dropped { .. }) {
+        if !matches!(body, ClientBody::RemovalHint { .. }) {
             let refused = Refused::NoRoom(why.clone());
             self.ctx.refuse(from, request, refused);
         }

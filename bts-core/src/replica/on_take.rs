@@ -8,10 +8,10 @@ use crate::counters;
 use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
-use crate::message::{ClientBody, Refused, ReplyBody, TakeRequest};
+use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::verified::Verified;
 
-/// The reason why a Take gets no vote now.
+/// The reason why a take request gets no vote now.
 enum NoVote {
     Invalid(InvalidMessage),
     Refused(Refused),
@@ -30,9 +30,9 @@ impl From<Refused> for NoVote {
 }
 
 impl Replica {
-    /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another Take of this
-    /// entry, and if policy and limits allow the Take (R-4.3a).
-    pub(super) fn on_take(&mut self, from: ClientRef, request: RequestId, message: TakeRequest) {
+    /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another take request of
+    /// this entry, and if policy and limits allow the take request (R-4.3a).
+    pub(super) fn on_take(&mut self, from: ClientRef, request: RequestId, message: TakeMessage) {
         let take = match self.ctx.verifier.take(message.take) {
             Ok(take) => take,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
@@ -69,7 +69,7 @@ impl Replica {
         instances.advance(ctx, &take.id);
     }
 
-    /// Checks whether the replica may vote for a Take. Stores the content that came with it.
+    /// Checks whether the replica may vote for a take request. Stores the content that came with it.
     fn admit_take(
         &mut self,
         from: ClientRef,
@@ -114,7 +114,7 @@ impl Replica {
         }
     }
 
-    /// Verifies and stores the content that came with a Take, and returns it in wire format.
+    /// Verifies and stores the content that came with a take request, and returns it in wire format.
     fn store_content_of(
         &mut self,
         from: ClientRef,
@@ -126,9 +126,9 @@ impl Replica {
             .verifier
             .content(content, &take.id)
             .map_err(NoVote::Invalid)?;
-        // A change of the policy has dropped the entry, so the Take cannot win any more.
+        // A change of the policy has dropped the entry, so the take request cannot win any more.
         if matches!(&content.proof, ContentProof::Entry(entry) if self.is_forbidden(entry)) {
-            let why = format!("the writer of {} has no right to insert it", take.id);
+            let why = format!("the creator of {} has no right to insert it", take.id);
             return Err(Refused::Forbidden(why).into());
         }
         let wire = content.to_wire();
@@ -150,15 +150,15 @@ impl Replica {
             }
             NoVote::After(earlier, take, content) => {
                 let (take, content) = (take.signed().clone(), content.map(|it| *it));
-                let body = ClientBody::Take(TakeRequest { take, content });
+                let body = ClientBody::Take(TakeMessage { take, content });
                 let again = Deferred::Client(from, request, body);
                 ctx.wait(&earlier, Need::VotesThenDecision, again);
             }
         }
     }
 
-    /// Returns a refusal if the client has reached a limit, such as that of unsettled Takes. Limits apply only here,
-    /// because refusing a first vote is always safe (C6).
+    /// Returns a refusal if the client has reached a limit, such as that of unsettled take requests. Limits apply only
+    /// here, because refusing a first vote is always safe (C6).
     fn over_limit(&self, take: &Verified<TakePayload>) -> Option<Refused> {
         if self.ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
             return None;

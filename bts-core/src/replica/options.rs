@@ -62,7 +62,7 @@ impl From<Options> for PublicOptions {
 /// Tests lower the others, so that a few entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of undecided first votes for Takes of one client key.
+    /// Maximum number of undecided first votes for take requests of one client key.
     pub open_votes_per_client: usize,
     /// Maximum memory for the blocked operations and absence checks of one client key, in bytes.
     pub waiting_bytes_per_client: usize,
@@ -82,7 +82,7 @@ pub struct Limits {
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply.
     pub reply_bytes: usize,
-    /// Maximum number of bytes of the Takes in the promises of one peer, in all pending instances.
+    /// Maximum number of bytes of the take requests in the promises of one peer, in all pending instances.
     pub promised_bytes_per_replica: usize,
     /// Maximum number of decisions in a message of the stream to a peer.
     pub applied_batch: usize,

@@ -13,7 +13,7 @@ use crate::tuple::Tuple;
 pub(super) enum Quota {
     /// Bytes that the client key stored by its own operations.
     Own(PublicKey),
-    /// Copies of entries whose writers had full quotas.
+    /// Copies of entries whose creators had full quotas.
     Copies(PublicKey),
 }
 
@@ -103,7 +103,7 @@ pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     bounded(encoded) + CONTENT_OVERHEAD_BYTES + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
 }
 
-/// Returns the bytes that are charged for the replacement of a Take, or 0 if there is none.
+/// Returns the bytes that are charged for the replacement of a take request, or 0 if there is none.
 pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     let replacement = take.replacement.as_ref();
     replacement.map_or(0, |replacement| {
@@ -114,8 +114,8 @@ pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     })
 }
 
-/// Returns the extra charge for a content whose entry already has other contents. A Take must remove all contents in one step, so
-/// the charge grows with their number.
+/// Returns the extra charge for a content whose entry already has other contents. A take request must remove all contents in one
+/// step, so the charge grows with their number.
 pub(super) fn surcharge(other_contents: usize) -> u32 {
     let others = u32::try_from(other_contents).unwrap_or(u32::MAX);
     others.saturating_mul(FURTHER_CONTENT_BYTES)

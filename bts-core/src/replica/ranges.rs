@@ -1,4 +1,4 @@
-//! Sets of entries, stored as ranges of counters for each session of a writer. If all entries of a session were removed, the
+//! Sets of entries, stored as ranges of counters for each session of a creator. If all entries of a session were removed, the
 //! session needs only one range.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{EntryId, IdParts, PublicKey, Seq, Session, SpaceName};
 
-/// A session of a writer in one space.
+/// A session of a creator in one space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct WriterSession {
+pub struct CreatorSession {
     pub space: SpaceName,
-    pub writer: PublicKey,
+    pub creator: PublicKey,
     pub session: Session,
 }
 
-impl WriterSession {
+impl CreatorSession {
     /// Returns the session that wrote an entry, and the entry's counter.
     pub(crate) fn of(id: &EntryId) -> (Self, Seq) {
         let session = Self {
             space: id.space().clone(),
-            writer: *id.origin(),
+            creator: *id.origin(),
             session: id.session(),
         };
         (session, id.seq())
@@ -29,7 +29,7 @@ impl WriterSession {
     /// Returns the counter of an entry, or `None` if another session wrote it.
     pub(crate) fn seq_of(&self, id: &EntryId) -> Option<Seq> {
         let is_ours =
-            (id.space(), id.origin(), id.session()) == (&self.space, &self.writer, self.session);
+            (id.space(), id.origin(), id.session()) == (&self.space, &self.creator, self.session);
         is_ours.then_some(id.seq())
     }
 
@@ -37,7 +37,7 @@ impl WriterSession {
     pub(crate) fn id_parts(&self, seq: Seq) -> IdParts<'_> {
         IdParts {
             space: &self.space,
-            writer: &self.writer,
+            creator: &self.creator,
             session: self.session,
             seq,
             version: 0,
@@ -46,19 +46,19 @@ impl WriterSession {
 
     /// Returns the id of an entry, for version 0.
     pub(crate) fn id(&self, seq: u64) -> EntryId {
-        EntryId::written(self.space.clone(), self.writer, self.session, Seq(seq))
+        EntryId::written(self.space.clone(), self.creator, self.session, Seq(seq))
     }
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RemovedRanges {
     /// For each session, the first and the last counter of each range. Ranges neither overlap nor touch.
-    sessions: BTreeMap<WriterSession, BTreeMap<u64, u64>>,
+    sessions: BTreeMap<CreatorSession, BTreeMap<u64, u64>>,
 }
 
 impl RemovedRanges {
     /// Adds the entries from `first` to `last`. Returns whether any of them is new.
-    pub(crate) fn insert_range(&mut self, session: &WriterSession, first: u64, last: u64) -> bool {
+    pub(crate) fn insert_range(&mut self, session: &CreatorSession, first: u64, last: u64) -> bool {
         if first > last {
             return false;
         }
@@ -85,7 +85,7 @@ impl RemovedRanges {
     }
 
     /// Returns the ranges between `first` and `last` that are not in the set.
-    pub(crate) fn gaps(&self, session: &WriterSession, first: u64, last: u64) -> Vec<(u64, u64)> {
+    pub(crate) fn gaps(&self, session: &CreatorSession, first: u64, last: u64) -> Vec<(u64, u64)> {
         let mut gaps = Vec::new();
         let mut next = Some(first);
         let ranges = self.sessions.get(session);
@@ -103,25 +103,25 @@ impl RemovedRanges {
     }
 
     pub(crate) fn contains(&self, id: &EntryId) -> bool {
-        let (session, seq) = WriterSession::of(id);
+        let (session, seq) = CreatorSession::of(id);
         let ranges = self.sessions.get(&session);
         let below = ranges.and_then(|ranges| ranges.range(..=seq.0).next_back());
         below.is_some_and(|(_, last)| *last >= seq.0)
     }
 
     /// Returns the number of ranges of a session.
-    pub(crate) fn count(&self, session: &WriterSession) -> usize {
+    pub(crate) fn count(&self, session: &CreatorSession) -> usize {
         self.sessions.get(session).map_or(0, BTreeMap::len)
     }
 
     /// Returns the first and the last counter of each range of a session.
-    pub(crate) fn ranges_of(&self, session: &WriterSession) -> Vec<(u64, u64)> {
+    pub(crate) fn ranges_of(&self, session: &CreatorSession) -> Vec<(u64, u64)> {
         let ranges = self.sessions.get(session).into_iter().flatten();
         ranges.map(|(first, last)| (*first, *last)).collect()
     }
 
     /// Returns all ranges, by session.
-    pub(crate) fn into_ranges(self) -> impl Iterator<Item = (WriterSession, Vec<(u64, u64)>)> {
+    pub(crate) fn into_ranges(self) -> impl Iterator<Item = (CreatorSession, Vec<(u64, u64)>)> {
         let ranges =
             |(session, ranges): (_, BTreeMap<_, _>)| (session, ranges.into_iter().collect());
         self.sessions.into_iter().map(ranges)
@@ -158,10 +158,10 @@ impl RemovedRanges {
 mod tests {
     use super::*;
 
-    fn session() -> WriterSession {
-        WriterSession {
+    fn session() -> CreatorSession {
+        CreatorSession {
             space: SpaceName::new("s").expect("legal"),
-            writer: PublicKey([1; 32]),
+            creator: PublicKey([1; 32]),
             session: Session(1),
         }
     }

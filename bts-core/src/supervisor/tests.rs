@@ -54,7 +54,7 @@ struct World {
     ever_accepted_by: BTreeSet<ReplicaId>,
     rejected_by: BTreeSet<ReplicaId>,
     /// The state according to `Serve` and `Refuse`.
-    state: WalState,
+    state: WalVerdict,
 }
 
 impl World {
@@ -70,7 +70,7 @@ impl World {
             connected: BTreeSet::new(),
             ever_accepted_by: BTreeSet::new(),
             rejected_by: BTreeSet::new(),
-            state: WalState::Pending,
+            state: WalVerdict::Pending,
             wal,
         }
     }
@@ -94,8 +94,8 @@ impl World {
             31 => {
                 self.rejected_by.insert(peer);
                 self.supervisor.on_rejected(peer);
-                let is_rejected = self.supervisor.wal_state() == WalState::Rejected;
-                let must_be = self.rejected_by.len() >= 2 || self.state == WalState::Rejected;
+                let is_rejected = self.supervisor.wal_verdict() == WalVerdict::Rejected;
+                let must_be = self.rejected_by.len() >= 2 || self.state == WalVerdict::Rejected;
                 assert_eq!(is_rejected, must_be);
             }
             32..37 => self.message(peer),
@@ -116,7 +116,7 @@ impl World {
             self.start_job();
         }
         assert!(self.job.is_none() && self.supervisor.deadline().is_none());
-        assert_ne!(self.state, WalState::Pending);
+        assert_ne!(self.state, WalVerdict::Pending);
         assert_eq!(self.replica.room, Room::Enough);
         assert_eq!(self.replica.synced, self.replica.logged);
         assert_eq!(positions(&self.wal.peers), self.reported);
@@ -183,7 +183,7 @@ impl World {
     fn handshake(&mut self, peer: ReplicaId, has_grown: bool) {
         let position = self.reported.entry(peer).or_default();
         position.0 += u64::from(has_grown);
-        let presented = Presented {
+        let presented = ReportedWal {
             incarnation: Incarnation(1),
             position: *position,
             run: 1,
@@ -214,7 +214,7 @@ impl World {
 
     fn input(&mut self, input: Input) {
         if let Some(input) = self.supervisor.admit(input) {
-            assert_eq!(self.state, WalState::Accepted);
+            assert_eq!(self.state, WalVerdict::Accepted);
             self.handle(input);
         }
     }
@@ -229,18 +229,18 @@ impl World {
                     self.unanswered -= 1;
                 }
                 Action::Serve => {
-                    assert_eq!(self.state, WalState::Pending);
+                    assert_eq!(self.state, WalVerdict::Pending);
                     assert!(self.wal.is_accepted && self.ever_accepted_by.len() >= 2);
-                    self.state = WalState::Accepted;
+                    self.state = WalVerdict::Accepted;
                 }
-                Action::Refuse => self.state = WalState::Rejected,
+                Action::Refuse => self.state = WalVerdict::Rejected,
             }
         }
-        assert_eq!(self.state, self.supervisor.wal_state());
+        assert_eq!(self.state, self.supervisor.wal_verdict());
         match self.state {
-            WalState::Pending => assert!(self.replica.connected.is_empty()),
-            WalState::Accepted => assert_eq!(self.replica.connected, self.connected),
-            WalState::Rejected => {}
+            WalVerdict::Pending => assert!(self.replica.connected.is_empty()),
+            WalVerdict::Accepted => assert_eq!(self.replica.connected, self.connected),
+            WalVerdict::Rejected => {}
         }
     }
 

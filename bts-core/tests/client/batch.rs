@@ -19,7 +19,7 @@ fn write(harness: &mut Harness, number: u64) {
     harness.gather(Input::Invoke(Handle(1000 + number), out));
 }
 
-/// Begins a take that has chosen one of these entries, but has not signed its Take yet.
+/// Begins a take that has chosen one of these entries, but has not signed its take request yet.
 fn choosing(harness: &mut Harness, entries: &[Entry]) -> (Handle, RequestId) {
     let take = harness.take(false, None);
     let (request, _) = harness.read_request();
@@ -82,7 +82,7 @@ fn batch_omits_operations_cancelled_before_signing() {
     );
 }
 
-/// The chosen entry is gone before the Take is signed. So the client takes the other one.
+/// The chosen entry is gone before the take request is signed. So the client takes the other one.
 #[test]
 fn batch_omits_takes_of_entries_removed_before_signing() {
     for gone in 0..2 {

@@ -117,7 +117,7 @@ fn cancel_swap_that_wins_takes_effect() {
     assert!(outs(&mut harness).is_empty());
 }
 
-/// The client repeats the Take of a cancelled operation until it knows the outcome, however long this takes.
+/// The client repeats the take request of a cancelled operation until it knows the outcome, however long this takes.
 #[test]
 fn cancel_sent_take_is_repeated_until_it_ends() {
     let mut harness = Harness::new(4, 1);

@@ -97,8 +97,8 @@ fn ends_r69_own_session_without_delay() {
     assert_eq!(harness.outcome(), Outcome::Ended);
 }
 
-/// Replicas refuse a Take because too many sessions of the key have not ended. The client ends the dead ones, and repeats the
-/// Take.
+/// Replicas refuse a take request because too many sessions of the key have not ended. The client ends the dead ones, and repeats
+/// the take request.
 #[test]
 fn ends_r69_refused_take_ends_dead_sessions_and_is_repeated() {
     let mut harness = Harness::new(4, 1);
@@ -133,7 +133,7 @@ fn ends_f5_an_ended_session_takes_nothing() {
     assert_eq!(harness.outcome(), Outcome::Refused(Refused::SessionEnded));
 }
 
-/// Begins an `inp` that has found one entry and sent its Take.
+/// Begins an `inp` that has found one entry and sent its take request.
 fn sent_take(harness: &mut Harness) -> RequestId {
     harness.take(false, None);
     let (request, _) = harness.read_request();

@@ -14,7 +14,7 @@ use bts_core::ids::{
     ContentHash, EntryId, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber,
 };
 use bts_core::message::{
-    ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeRequest,
+    ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeMessage,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
@@ -223,7 +223,7 @@ impl Harness {
         self.now = end;
     }
 
-    /// Returns the number below which all Takes are settled, according to the last request.
+    /// Returns the number below which all take requests are settled, according to the last request.
     pub(crate) fn settled_below(&self) -> TakeNumber {
         self.settled_below
     }
@@ -260,8 +260,8 @@ impl Harness {
         (request, read)
     }
 
-    /// Returns the Take that was just sent to all replicas, and the request that each of them got.
-    pub(crate) fn take_request(&mut self) -> (RequestId, TakePayload, Vec<TakeRequest>) {
+    /// Returns the take request that was just sent to all replicas, and the request that each of them got.
+    pub(crate) fn take_request(&mut self) -> (RequestId, TakePayload, Vec<TakeMessage>) {
         let takes = self.sent_of(|body| match body {
             ClientBody::Take(take) => Some(take.clone()),
             _ => None,

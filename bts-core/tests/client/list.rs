@@ -138,8 +138,8 @@ fn list_requests_missing_content() {
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
-/// all replicas have given a vote for a Take, so the entry may be taken already. It is written back, and the replicas
-/// reply when they know the outcome.
+/// all replicas have given a vote for a take request, so the entry may be taken already. It is written back, and the
+/// replicas reply when they know the outcome.
 #[test]
 fn list_contested_entry_is_decided_before_the_listing_ends() {
     for is_taken in [false, true] {

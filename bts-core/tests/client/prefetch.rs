@@ -1,5 +1,5 @@
 //! Tests of candidate prefetch (R-4.3c). A client that takes in a loop asks for its next candidates during each take. So the next
-//! take can begin with its Take. Candidates are used only for takes, and only for as long as a reservation lasts.
+//! take can begin with its take request. Candidates are used only for takes, and only for as long as a reservation lasts.
 
 use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::ids::RequestId;
@@ -208,7 +208,7 @@ fn take_r43_operations_of_one_client_do_not_compete() {
     assert_eq!(take.id, two.id);
 }
 
-/// An operation waits because another one of the client is taking the entry. It continues when the Take of the other one is
+/// An operation waits because another one of the client is taking the entry. It continues when the take request of the other one is
 /// refused.
 #[test]
 fn take_r43_operation_continues_when_another_take_is_refused() {
@@ -287,7 +287,7 @@ fn first_take(harness: &mut Harness) -> Entry {
     if take.id == one.id { two } else { one }
 }
 
-/// Begins to take the second entry. Returns the requests of its Take, and of the read that asks for further candidates.
+/// Begins to take the second entry. Returns the requests of its take request, and of the read that asks for further candidates.
 fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
     harness.take(false, None);
     let sent = harness.sent();

@@ -26,7 +26,7 @@ pub(crate) fn in_full(entry: &Entry) -> Candidate {
     }
 }
 
-/// Returns the report of a replica that has given a vote for a Take of the entry.
+/// Returns the report of a replica that has given a vote for a take request of the entry.
 pub(crate) fn contested(entry: &Entry) -> Candidate {
     let mut candidate = in_full(entry);
     candidate.status.is_contested = true;

@@ -1,4 +1,4 @@
-//! Tests of swaps. A swap ends when its Take has won, or when it has declined the tuple and read it again.
+//! Tests of swaps. A swap ends when its take request has won, or when it has declined the tuple and read it again.
 
 use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
@@ -11,7 +11,7 @@ use crate::absent::{answer, round_2};
 use crate::harness::{Entry, Harness, any, space, tuple};
 use crate::reports::{by_hash, empty, given, in_full, named};
 
-/// A worker that swaps one tuple again and again begins with its Take. The replacement of its last swap is the next entry.
+/// A worker that swaps one tuple again and again begins with its take request. The replacement of its last swap is the next entry.
 #[test]
 fn swap_r43c_takes_its_own_replacement_next() {
     let mut harness = Harness::new(4, 1);
@@ -37,7 +37,7 @@ fn swap_r43c_leaves_its_replacement_to_competing_clients() {
     harness.read_request();
 }
 
-/// Begins a swap that puts `tuple(2)` and has sent its Take.
+/// Begins a swap that puts `tuple(2)` and has sent its take request.
 fn swapping(harness: &mut Harness) -> (RequestId, Entry) {
     harness.take(true, Some(Box::new(|_| Some(NewTuple::from(tuple(2))))));
     let (request, _) = harness.read_request();

@@ -8,7 +8,7 @@ use bts_core::message::{ClientBody, ReadMode, Refused, ReplyBody};
 use crate::harness::{Entry, Harness, payload_of, tuple};
 use crate::reports::{by_hash, empty, in_full, named, no_room, not_held, removed, reserved};
 
-/// Begins an `inp` that sends its Take for the only candidate, which `q` replicas report.
+/// Begins an `inp` that sends its take request for the only candidate, which `q` replicas report.
 fn sent_take(harness: &mut Harness) -> (Entry, RequestId) {
     harness.take(false, None);
     let (request, read) = harness.read_request();
@@ -20,7 +20,7 @@ fn sent_take(harness: &mut Harness) -> (Entry, RequestId) {
     (entry, request)
 }
 
-/// Begins an `inp` that sends its Take for one of two candidates. Returns the other one as well.
+/// Begins an `inp` that sends its take request for one of two candidates. Returns the other one as well.
 fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
     harness.take(false, None);
     let (request, _) = harness.read_request();
@@ -34,7 +34,7 @@ fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
     }
 }
 
-/// Returns the Takes that were sent since the last call, with their contents.
+/// Returns the take requests that were sent since the last call, with their contents.
 fn takes(harness: &mut Harness) -> Vec<(u16, TakePayload, Option<Content>)> {
     let sent = harness.sent_of(|body| match body {
         ClientBody::Take(take) => Some((payload_of(&take.take), take.content.clone())),
@@ -81,7 +81,7 @@ fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
     harness.assert_pending();
     let sent = harness.sent();
     let is_dropped =
-        |body: &ClientBody| matches!(body, ClientBody::Dropped { id } if *id == lost.id);
+        |body: &ClientBody| matches!(body, ClientBody::RemovalHint { id } if *id == lost.id);
     let told = sent.iter().filter(|sent| is_dropped(&sent.body));
     assert_eq!(told.count(), 3, "the replicas that named the entry");
     let takes = sent.iter().filter_map(|sent| match &sent.body {
@@ -124,8 +124,8 @@ fn take_a9_content_is_sent_to_replicas_that_lost_it() {
     assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
 }
 
-/// The Take may win without the client knowing, so the client never gives up. It repeats the Take to all replicas, also to
-/// those that have voted: they may know the outcome by now.
+/// The take request may win without the client knowing, so the client never gives up. It repeats the take request to all
+/// replicas, also to those that have voted: they may know the outcome by now.
 #[test]
 fn take_is_repeated_while_replicas_do_not_answer() {
     let mut harness = Harness::new(4, 1);
@@ -180,7 +180,7 @@ fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
     ));
 }
 
-/// If replicas refuse the Take of one entry, the client takes another one.
+/// If replicas refuse the take request of one entry, the client takes another one.
 #[test]
 fn take_e6_forbidden_entry_is_skipped() {
     let mut harness = Harness::new(4, 1);
@@ -238,7 +238,7 @@ fn take_b6_only_candidate_is_taken_after_its_reservation() {
     assert_eq!(takes(&mut harness).len(), 4);
 }
 
-/// Every request tells below which number all Takes of the session are settled.
+/// Every request tells below which number all take requests of the session are settled.
 #[test]
 fn take_e4_requests_contain_the_settled_watermark() {
     let mut harness = Harness::new(4, 1);

@@ -59,7 +59,7 @@ fn wait_r44_ends_after_pushes_of_q_replicas() {
     );
 }
 
-/// A push does not count if its replica has given a vote for a Take of the entry.
+/// A push does not count if its replica has given a vote for a take request of the entry.
 #[test]
 fn wait_contested_push_does_not_count() {
     let mut harness = Harness::new(4, 1);

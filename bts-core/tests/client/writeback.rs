@@ -63,7 +63,7 @@ fn writeback_of_invented_entries_does_not_delay_others() {
     assert!(matches!(harness.outcome(), Outcome::Found(found) if found.id == entry.id));
 }
 
-/// Replicas that have given a vote for a Take reply when that Take has lost.
+/// Replicas that have given a vote for a take request reply when that take request has lost.
 #[test]
 fn writeback_r42b_contested_entry_is_written_back() {
     let (mut harness, request) = Harness::reading();
@@ -144,7 +144,7 @@ fn writeback_e5_entry_is_dropped_if_f_plus_1_call_it_removed() {
     let (_, request) = harness.write_backs()[0];
     let told = |harness: &mut Harness| {
         let told = harness.sent_of(|body| match body {
-            ClientBody::Dropped { id } => Some(id.clone()),
+            ClientBody::RemovalHint { id } => Some(id.clone()),
             _ => None,
         });
         told.into_iter()

@@ -167,7 +167,7 @@ fn decision_with_another_take_is_refused() {
     assert_eq!(decide(&entry(), hash, forged), bad);
 }
 
-/// R-2.3 (A3) Two Takes that differ only in the replacement are different values.
+/// R-2.3 (A3) Two take requests that differ only in the replacement are different values.
 #[test]
 fn decision_a3_takes_with_different_replacements_are_different_values() {
     let cluster = Keys::of_four();

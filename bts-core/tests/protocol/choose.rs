@@ -33,7 +33,7 @@ fn built(signed: &Statements, ballot: u32, promises: &[ReportedVotes]) -> BTreeS
 }
 
 /// Returns whether these promises are possible with at most `f` faulty replicas: all prepared certificates of one ballot are for
-/// one Take.
+/// one take request.
 fn is_possible(promises: &[ReportedVotes]) -> bool {
     let mut certificates: Vec<_> = promises.iter().filter_map(|told| told.prepared).collect();
     certificates.sort();
@@ -42,7 +42,7 @@ fn is_possible(promises: &[ReportedVotes]) -> bool {
     ballots.len() == certificates.len()
 }
 
-/// Returns everything that a promise for ballot 2 can contain, in an instance with two Takes.
+/// Returns everything that a promise for ballot 2 can contain, in an instance with two take requests.
 fn everything() -> Vec<ReportedVotes> {
     let mut certificates = vec![None];
     for ballot in 0..=1 {
@@ -80,11 +80,11 @@ fn choose_r52_exhaustively_for_three_promises() {
             }
         }
     }
-    // 77 possible triples of prepared certificates, times 6^3 votes and Takes.
+    // 77 possible triples of prepared certificates, times 6^3 votes and take requests.
     assert_eq!(compared, 77 * 216);
 }
 
-/// Uses clusters of 4 to 8 replicas, and three Takes, the last of which the policy forbids.
+/// Uses clusters of 4 to 8 replicas, and three take requests, the last of which the policy forbids.
 #[test]
 fn choose_r52_on_random_promises() {
     let sizes = [(4, 1), (4, 0), (5, 1), (6, 1), (7, 2), (8, 2)];
@@ -137,8 +137,8 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
     assert_eq!(choose(size, &ballots), Err(BadPromises::Mixed));
 }
 
-/// (A4) The policy restricts the free choice only. A Take that may have been decided is proposed even if the policy seems to
-/// forbid it.
+/// (A4) The policy restricts the free choice only. A take request that may have been decided is proposed even if the policy seems
+/// to forbid it.
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
@@ -155,7 +155,8 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
     assert_eq!(built(&signed, 1, &free), [0].into());
 }
 
-/// (B2) A promise is invalid if the policy allows none of its Takes. So no recovery starts without a Take that it can choose.
+/// (B2) A promise is invalid if the policy allows none of its take requests. So no recovery starts without a take request that it
+/// can choose.
 #[test]
 fn promise_b2_needs_an_allowed_take() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
@@ -173,7 +174,7 @@ fn promise_b2_needs_an_allowed_take() {
     assert_eq!(check(told(Some(0), vec![])), Ok(()));
 }
 
-/// (D3) If no Take can have been decided, any allowed one may be chosen.
+/// (D3) If no take request can have been decided, any allowed one may be chosen.
 #[test]
 fn choose_d3_free_choice_is_among_allowed_takes() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false]);
@@ -193,8 +194,8 @@ fn choose_d3_free_choice_is_among_allowed_takes() {
     assert_eq!(ops, [0, 1].map(|take| signed.hash(take)).into());
 }
 
-/// (D3) A proposal contains the Takes of all first votes, also forbidden ones, because the promises are checked with them. Of the
-/// other Takes it contains only those that the policy allows.
+/// (D3) A proposal contains the take requests of all first votes, also forbidden ones, because the promises are checked with
+/// them. Of the other take requests it contains only those that the policy allows.
 #[test]
 fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false, false]);

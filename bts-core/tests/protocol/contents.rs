@@ -1,4 +1,4 @@
-//! Entries and Takes are accepted only if they are well-formed and signed by their author.
+//! Entries and take requests are accepted only if they are well-formed and signed by their author.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -227,7 +227,7 @@ fn take_ill_formed_is_refused() {
     );
 }
 
-/// a tuple that a swap put in place can be swapped again, so a Take may name any version.
+/// a tuple that a swap put in place can be swapped again, so a take request may name any version.
 #[test]
 fn take_of_any_version_is_well_formed() {
     let cluster = Keys::of_four();

@@ -1,4 +1,4 @@
-//! Keys, logs, expiry and watches: samples of their messages, the form of their Takes, and the rights for them.
+//! Keys, logs, expiry and watches: samples of their messages, the form of their take requests, and the rights for them.
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
@@ -46,7 +46,7 @@ impl Samples {
         .unwrap()
     }
 
-    /// Returns the Take that deletes this value.
+    /// Returns the take request that deletes this value.
     pub(crate) fn expiry_take(&self) -> Verified<TakePayload> {
         self.cluster().verifier.expiry_take(&self.key_content())
     }
@@ -86,7 +86,7 @@ impl Samples {
             ("reply.current", current),
             ("reply.current-unwritten", ReplyBody::Current(None)),
             ("reply.journal", ReplyBody::Journal(Box::new(page))),
-            ("reply.changed", ReplyBody::NewEvents),
+            ("reply.new-events", ReplyBody::NewEvents),
         ]
     }
 
@@ -200,7 +200,7 @@ fn log_r82_values_are_permanent() {
     }
 }
 
-/// anybody can make a Take without a signature, so it must not be able to do anything else.
+/// anybody can make a take request without a signature, so it must not be able to do anything else.
 #[test]
 fn expiry_r85_take_has_exactly_one_form() {
     let samples = Samples::new();

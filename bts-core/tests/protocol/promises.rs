@@ -14,7 +14,7 @@ use crate::support::{id_in, keys_of, signed, some_hash, take_payload};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
 
-/// A cluster, a Take of the instance that all promises here are about, and some Takes of other instances.
+/// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
 struct Fixture {
     cluster: Keys,
     take: Verified<TakePayload>,

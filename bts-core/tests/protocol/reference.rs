@@ -36,7 +36,7 @@ fn highest_prepared(promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     values
 }
 
-/// Case b: a Take may have been decided by first votes.
+/// Case b: a take request may have been decided by first votes.
 fn forced(signed: &Statements, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     let size = signed.cluster.configuration.size();
     let enough = size.fast_quorum() - 2 * size.faults();
@@ -55,7 +55,7 @@ fn forced(signed: &Statements, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     values
 }
 
-/// Case c: neither. Any allowed Take may be chosen.
+/// Case c: neither. Any allowed take request may be chosen.
 fn free(signed: &Statements, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
     let mut takes = BTreeSet::new();
     for promise in promises {

@@ -14,7 +14,7 @@ use bts_core::ids::{
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget, Hello,
     HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
-    Since, StatusReport, TakeRequest,
+    Since, StatusReport, TakeMessage,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -102,7 +102,7 @@ impl Samples {
         self.entry.id.clone()
     }
 
-    /// Returns the id of the tuple that the Take puts in place.
+    /// Returns the id of the tuple that the take request puts in place.
     fn next_id(&self) -> EntryId {
         self.id().next()
     }
@@ -269,7 +269,7 @@ impl Samples {
 
     fn writes(&self) -> Vec<Named<ClientBody>> {
         let entry = || self.entry.signed().clone();
-        let take = || TakeRequest {
+        let take = || TakeMessage {
             take: self.take.signed().clone(),
             content: Some(Content::Signed(entry())),
         };
@@ -284,7 +284,7 @@ impl Samples {
                 },
             ),
             ("request.take", ClientBody::Take(take())),
-            ("request.dropped", ClientBody::Dropped { id }),
+            ("request.dropped", ClientBody::RemovalHint { id }),
         ]
     }
 
@@ -336,7 +336,7 @@ impl Samples {
             ("reply.empty", empty),
             ("reply.empty-since", empty_since),
             (
-                "reply.push",
+                "reply.new-match",
                 ReplyBody::NewMatch(Box::new(self.candidate())),
             ),
             ("reply.page", page),

@@ -15,17 +15,17 @@ use bts_test_signing::{Keys, statement};
 
 use crate::support::{id_in, signed, take_payload};
 
-/// The number of a Take.
+/// The number of a take request.
 pub(crate) type Pick = u8;
 
-/// The contents of a promise, with numbers for Takes.
+/// The contents of a promise, with numbers for take requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReportedVotes {
-    /// The Take of its first vote.
+    /// The take request of its first vote.
     pub(crate) first: Option<u8>,
-    /// Ballot and Take of its prepared certificate.
+    /// Ballot and take request of its prepared certificate.
     pub(crate) prepared: Option<(u32, Pick)>,
-    /// Further Takes it names.
+    /// Further take requests it names.
     pub(crate) takes: Vec<u8>,
 }
 
@@ -39,7 +39,7 @@ pub(crate) struct Statements {
 }
 
 impl Statements {
-    /// Signs for one entry, with a Take for each flag. The flag says whether the policy allows the Take.
+    /// Signs for one entry, with a take request for each flag. The flag says whether the policy allows the take request.
     pub(crate) fn new(cluster: Keys, allowed: &[bool]) -> Self {
         let id = id_in("jobs", PublicKey([7; 32]), 1);
         let take = |seed| {
@@ -70,7 +70,7 @@ impl Statements {
         self.take(number).hash()
     }
 
-    /// Returns the numbers of all Takes.
+    /// Returns the numbers of all take requests.
     pub(crate) fn picks(&self) -> impl Iterator<Item = Pick> + use<> {
         0..self.takes.len() as u8
     }

@@ -52,7 +52,7 @@ pub(crate) fn signed(signer: &Signer, kind: Kind, payload: &impl serde::Serializ
     signer.sign(kind, codec::encode(payload))
 }
 
-/// Returns the hash of no particular Take.
+/// Returns the hash of no particular take request.
 pub(crate) fn some_hash(seed: u8) -> TakeHash {
     TakeHash(Digest([seed; 32]))
 }

@@ -99,7 +99,7 @@ fn tally_makes_the_highest_prepared_certificate() {
     assert_eq!(votes.decision(size), None);
 }
 
-/// Correct replicas vote for different Takes in different ballots. Only the vote of the highest ballot counts.
+/// Correct replicas vote for different take requests in different ballots. Only the vote of the highest ballot counts.
 #[test]
 fn tally_votes_in_different_ballots_are_no_equivocation() {
     let cluster = Keys::of_four();
@@ -112,7 +112,7 @@ fn tally_votes_in_different_ballots_are_no_equivocation() {
     }
 }
 
-/// Votes of different kinds are counted apart, also if they are for one Take in one ballot.
+/// Votes of different kinds are counted apart, also if they are for one take request in one ballot.
 #[test]
 fn tally_votes_of_other_kinds_do_not_count() {
     let cluster = Keys::of_four();

@@ -214,7 +214,7 @@ fn durability_a9_proposal_and_prepare_vote_wait() {
     assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), 1);
 }
 
-/// Returns an entry at replica 0 with this proposer in ballot 1, and a Take of it.
+/// Returns an entry at replica 0 with this proposer in ballot 1, and a take request of it.
 fn with_proposer(
     world: &mut World,
     client: &Client,

@@ -87,8 +87,8 @@ pub(crate) fn take_of(
     world.ask(client, at, ClientBody::Take(take))
 }
 
-/// A crashed process never settles its Takes (A5). Another process ends its session at one replica. Then all replicas forget the
-/// decisions that it had won.
+/// A crashed process never settles its take requests (A5). Another process ends its session at one replica. Then all replicas
+/// forget the decisions that it had won.
 #[test]
 fn ends_r69_decisions_of_an_ended_session_are_forgotten() {
     let mut world = World::of_four();
@@ -149,7 +149,7 @@ fn ends_f5_ended_session_gets_no_first_vote() {
         world.prune(0, || dice.below(2) == 0);
         world.restart_with(0, &[&client]);
     }
-    // If its Take is decided later, this decision is forgotten as well.
+    // If its take request is decided later, this decision is forgotten as well.
     let decision = world.decision(&client.take(&voted, 0));
     world.decide(&ALL, &decision);
     world.heal();
@@ -159,7 +159,7 @@ fn ends_f5_ended_session_gets_no_first_vote() {
     }
 }
 
-/// E7: the only known Take is that of an ended session. It wins, because replicas can decide no other.
+/// E7: the only known take request is that of an ended session. It wins, because replicas can decide no other.
 #[test]
 fn ends_e7_take_of_an_ended_session_may_win_a_recovery() {
     let mut world = World::of_four();

@@ -26,8 +26,8 @@ fn scene(told: &[u16]) -> (World, Client, Target) {
     (world, crashed, target)
 }
 
-/// The next configuration forgets the decisions that an ended session won. So it must not vote for further Takes of the session,
-/// whose client would never learn that they won.
+/// The next configuration forgets the decisions that an ended session won. So it must not vote for further take requests of the
+/// session, whose client would never learn that they won.
 #[test]
 fn ends_r69_survive_a_change() {
     for told in [&[0][..], &[0, 2], &ALL] {

@@ -35,7 +35,7 @@ pub(crate) fn said(world: &mut World, client: &Client, at: u16, target: &Target)
     }
 }
 
-/// Makes these replicas apply a decision, after its client has told them which of its Takes are settled.
+/// Makes these replicas apply a decision, after its client has told them which of its take requests are settled.
 fn decide(world: &mut World, client: &Client, at: &[u16], decision: &Decision) {
     for i in at {
         world.ask(client, *i, ClientBody::Inspect);
@@ -117,7 +117,7 @@ fn forget_a5_decision_is_kept_until_the_winner_settles_it() {
     assert_eq!(said(&mut world, &client, 0, &target), Said::Forgotten);
 }
 
-/// C3: a process settles only its own Takes, not those of other processes with its key.
+/// C3: a process settles only its own take requests, not those of other processes with its key.
 #[test]
 fn forget_c3_settling_affects_only_the_own_session() {
     let mut world = World::of_four();
@@ -352,7 +352,7 @@ fn forget_claims_of_one_peer_remove_nothing() {
     }
 }
 
-/// The limit on unsettled Takes counts their numbers, so a session may not use one number for two entries.
+/// The limit on unsettled take requests counts their numbers, so a session may not use one number for two entries.
 #[test]
 fn forget_h6_take_number_cannot_be_reused() {
     let mut world = World::with_real(&[0]);

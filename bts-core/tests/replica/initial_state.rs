@@ -13,7 +13,7 @@ use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody};
 use bts_core::reconfiguration::{InitialState, MergedState};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
@@ -59,9 +59,9 @@ pub(crate) fn next(world: &World, state: &MergedState, empty: &[u16]) -> World {
 fn initial_state_c7_gaps_of_one_session_fill_several_records() {
     let mut world = World::of_four();
     let client = world.client(1);
-    let session = WriterSession {
+    let session = CreatorSession {
         space: SpaceName::new("jobs").expect("a good name"),
-        writer: client.at.key,
+        creator: client.at.key,
         session: client.at.session,
     };
     let gaps: Vec<_> = (0..100_000).map(|i| (2 * i, 2 * i)).collect();
@@ -214,7 +214,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     drop(client);
 }
 
-/// A Take that was not decided in the old configuration may still win in the next one.
+/// A take request that was not decided in the old configuration may still win in the next one.
 #[test]
 fn initial_state_b2_undecided_take_can_still_win() {
     let mut world = World::of_four();

@@ -13,7 +13,7 @@ use crate::merge::{log_of, merged};
 use crate::signed_messages::{Client, bare};
 use crate::support::{Plan, World};
 
-/// A version of a key, as a Take names it.
+/// A version of a key, as a take request names it.
 pub(crate) type Version = (EntryId, ContentHash);
 
 pub(crate) fn jobs() -> SpaceName {
@@ -29,7 +29,7 @@ fn log_index(index: u64) -> Version {
 }
 
 impl Client {
-    /// Returns a Take that writes its own number to a key.
+    /// Returns a take request that writes its own number to a key.
     pub(crate) fn put(
         &self,
         old: &Version,
@@ -204,7 +204,7 @@ fn get_r83_waits_for_the_contested_version_but_not_for_later_ones() {
     let take = client.put(&unwritten(0), 1, None);
     let first = world.submit(&client, &take, &[0]);
     world.restart_with(0, &[&client]);
-    // The replica handles this deferred Take before the deferred read.
+    // The replica handles this deferred take request before the deferred read.
     world.submit(&client, &client.put(&first, 2, None), &[0]);
     let request = world.send(&client, 0, ClientBody::Get { id: unwritten(0).0 });
     assert_eq!(world.answer(0, &client, request), None);

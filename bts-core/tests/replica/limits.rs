@@ -61,7 +61,7 @@ fn limits_open_votes_until_their_entries_are_taken() {
 }
 
 /// C6: a client that has reached its limit of open votes cannot start recoveries through faulty replicas instead. The promises of
-/// each replica that name its Takes are limited too. The end of an instance gives room again.
+/// each replica that name its take requests are limited too. The end of an instance gives room again.
 #[test]
 fn limits_c6_recoveries_of_one_client_are_limited() {
     let (mut world, client) = limited();
@@ -173,7 +173,7 @@ fn limits_b5_write_back_is_not_refused() {
     assert!(is_held(&mut world, &reader, 0, &target));
 }
 
-/// C3: a process that settles its Takes does not settle those of other processes with its key.
+/// C3: a process that settles its take requests does not settle those of other processes with its key.
 #[test]
 fn limits_c3_sessions_of_one_key_settle_separately() {
     let (mut world, one) = limited();
@@ -201,7 +201,7 @@ fn limits_c3_sessions_of_one_key_settle_separately() {
     );
 }
 
-/// A faulty peer sends promises with long Takes of a malicious client. They count up to a limit of bytes, and the end of an
+/// A faulty peer sends promises with long take requests of a malicious client. They count up to a limit of bytes, and the end of an
 /// instance gives room again.
 #[test]
 fn limits_h9_bytes_of_takes_in_promises() {

@@ -65,8 +65,8 @@ fn vote(world: &mut World, client: &Client, take: &SignedBytes, at: &[u16]) {
     }
 }
 
-/// These replicas give commit votes for a Take, because they have received the votes of s0, s1 and s3 for it. No other message
-/// arrives.
+/// These replicas give commit votes for a take request, because they have received the votes of s0, s1 and s3 for it. No other
+/// message arrives.
 fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, at: &[u16]) {
     let kind = match ballot {
         0 => VoteKind::First,
@@ -93,8 +93,8 @@ fn scene() -> (World, Client, Target) {
     (world, client, target)
 }
 
-/// A8, C7: the commit votes of s0, s1 and s3 decided a Take, but no replica has counted them. The Take wins even if one of the
-/// three loses its log.
+/// A8, C7: the commit votes of s0, s1 and s3 decided a take request, but no replica has counted them. The take request wins even
+/// if one of the three loses its log.
 #[test]
 fn merge_a8_votes_decide_a_take_without_the_replaced_replica() {
     let (mut world, client, target) = scene();
@@ -108,8 +108,8 @@ fn merge_a8_votes_decide_a_take_without_the_replaced_replica() {
     }
 }
 
-/// `F` first votes decided a Take, but no replica has counted them. The Take wins even if one replica hides its vote or claims
-/// another one.
+/// `F` first votes decided a take request, but no replica has counted them. The take request wins even if one replica hides its
+/// vote or claims another one.
 #[test]
 fn merge_c7_first_votes_decide_a_take_that_no_replica_counted() {
     let (mut world, client, target) = scene();
@@ -139,7 +139,8 @@ fn merge_b2_entry_without_enough_votes_stays_present() {
     assert!(merged.is_present(&target.id));
 }
 
-/// One replica has a prepared certificate of ballot 1, another one for an earlier Take in ballot 0: the higher ballot counts.
+/// One replica has a prepared certificate of ballot 1, another one for an earlier take request in ballot 0: the higher ballot
+/// counts.
 #[test]
 fn merge_c7_highest_prepared_certificate_wins() {
     let (mut world, client, target) = scene();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::ids::{EntryId, Seq};
 use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 
 use crate::merge::{log_of, merged, snapshot};
 use crate::random_history::{Dice, RandomHistory, Truth, said};
@@ -41,9 +41,9 @@ fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
         Record::Decided(decision) => said(&decision.certificate).id,
         _ => return None,
     };
-    let session = WriterSession {
+    let session = CreatorSession {
         space: id.space().clone(),
-        writer: *id.origin(),
+        creator: *id.origin(),
         session: id.session(),
     };
     let Seq(seq) = id.seq();
@@ -85,7 +85,7 @@ fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
         let last = merged.last_take(id);
         let next = last.map(|take| take.replacement.as_ref().map(|_| take.id.next().version()));
         match next {
-            // The Take that ended the entry may have been forgotten before an earlier one.
+            // The take request that ended the entry may have been forgotten before an earlier one.
             None | Some(Some(_)) if present.is_none() => {
                 assert!(truth.ended.contains(&id.at(0)), "{whose}: {id} is lost");
             }
@@ -111,7 +111,7 @@ fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
     }
     for (session, ranges) in &merged.removed {
         for seq in ranges.iter().flat_map(|(first, last)| *first..=*last) {
-            let (space, writer) = (session.space.clone(), session.writer);
+            let (space, writer) = (session.space.clone(), session.creator);
             let id = EntryId::written(space, writer, session.session, Seq(seq));
             assert_eq!(next_of(&id), None, "{whose}: {id} was removed");
             let last = merged.last_take(&id);

@@ -294,8 +294,8 @@ fn missed_a5_invented_version_does_not_remove_the_entry() {
     }
 }
 
-/// A5: the others have forgotten the Take that ended an entry, but they keep an earlier swap, whose winner does not know that it
-/// won. A late replica must get this swap, or it would tell the winner that it lost.
+/// A5: the others have forgotten the take request that ended an entry, but they keep an earlier swap, whose winner does not know
+/// that it won. A late replica must get this swap, or it would tell the winner that it lost.
 #[test]
 fn missed_a5_swap_before_a_forgotten_take_is_fetched() {
     let mut world = World::with_real(&[0, 1, 2]);
@@ -389,8 +389,8 @@ fn missed_r42d_announcements_of_forgotten_decisions_free_their_memory() {
 }
 
 /// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it skips this
-/// version, because others have forgotten it. A Take of version 1 that arrives late must not make it log anything about that
-/// version: the replica could not restart from such a log.
+/// version, because others have forgotten it. A take request of version 1 that arrives late must not make it log anything about
+/// that version: the replica could not restart from such a log.
 #[test]
 fn missed_r45_skipped_version_is_not_voted_on() {
     let mut world = World::with_real(&[0]);

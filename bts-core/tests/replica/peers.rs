@@ -162,7 +162,7 @@ fn peers_e5_requests_last_longer_if_a_peer_announced_the_decision() {
     world.ask(
         &client,
         2,
-        ClientBody::Dropped {
+        ClientBody::RemovalHint {
             id: target.id.clone(),
         },
     );
@@ -186,7 +186,7 @@ fn peers_e5_dropped_message_makes_a_replica_ask() {
     world.ask(
         &client,
         2,
-        ClientBody::Dropped {
+        ClientBody::RemovalHint {
             id: target.id.clone(),
         },
     );

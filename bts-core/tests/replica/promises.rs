@@ -33,7 +33,7 @@ pub(crate) fn promised(
     }
 }
 
-/// a replica enters ballot 1 as soon as no Take can get `q` first votes any more. Votes that are missing count as
+/// a replica enters ballot 1 as soon as no take request can get `q` first votes any more. Votes that are missing count as
 /// possible until they are late.
 #[test]
 fn recover_r51_split_votes_enter_ballot_1_at_once() {
@@ -216,8 +216,8 @@ fn recover_d2_proposer_without_votes_repeats_its_proposal() {
     assert_eq!(proposals(&world), 2);
 }
 
-/// R-5.1a: if clients need long to decide Takes, the ballot timeout grows, because recoveries would slow them down further. It is
-/// at most eight times as long as configured.
+/// R-5.1a: if clients need long to decide take requests, the ballot timeout grows, because recoveries would slow them down
+/// further. It is at most eight times as long as configured.
 #[test]
 fn recover_r51_ballot_timeout_adapts_to_slow_clients() {
     let mut world = World::with_real(&[0]);

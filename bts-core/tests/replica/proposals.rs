@@ -1,5 +1,5 @@
-//! A replica judges a proposal only by the Takes that the proposal contains. Other Takes that the replica knows do not
-//! change the result.
+//! A replica judges a proposal only by the take requests that the proposal contains. Other take requests that the replica
+//! knows do not change the result.
 
 use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::VoteKind;
@@ -17,8 +17,8 @@ fn voted(world: &World) -> bool {
     !world.votes_of(0, VoteKind::Prepare).is_empty()
 }
 
-/// Returns a proposal with promises of replicas 1 to 3. The promises name the Takes in `named`, and the proposal contains those
-/// in `carried`.
+/// Returns a proposal with promises of replicas 1 to 3. The promises name the take requests in `named`, and the proposal contains
+/// those in `carried`.
 fn proposal(
     world: &World,
     target: &Target,
@@ -42,8 +42,8 @@ fn proposal(
     }
 }
 
-/// The promise of a faulty replica names the first Take in order. A faulty client gave this Take to one voter only. The proposer
-/// cannot know it, and proposes the next one.
+/// The promise of a faulty replica names the first take request in order. A faulty client gave this take request to one voter
+/// only. The proposer cannot know it, and proposes the next one.
 #[test]
 fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     let mut world = World::with_real(&[0]);
@@ -70,8 +70,8 @@ fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
     assert_eq!(world.events, [], "nobody is blamed");
 }
 
-/// (A2) A faulty writer signed two contents. The proposer proposes a Take of the content that a voter lacks. The voter asks the
-/// proposer for the content, and then votes.
+/// (A2) A faulty writer signed two contents. The proposer proposes a take request of the content that a voter lacks. The voter
+/// asks the proposer for the content, and then votes.
 #[test]
 fn proposal_a2_voter_requests_missing_content() {
     let mut world = World::with_real(&[0]);
@@ -94,8 +94,8 @@ fn proposal_a2_voter_requests_missing_content() {
     assert!(voted(&world), "{:?}", world.wire);
 }
 
-/// (A2) A replica requests the missing contents of all Takes in a promise, even if the promise is valid because of another Take.
-/// Otherwise a proposer could not propose the Take that all others allow.
+/// (A2) A replica requests the missing contents of all take requests in a promise, even if the promise is valid because of
+/// another take request. Otherwise a proposer could not propose the take request that all others allow.
 #[test]
 fn promise_a2_proposer_requests_missing_content() {
     let mut world = World::with_real(&[0]);

@@ -117,8 +117,8 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
     assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
 }
 
-/// A client swaps one long tuple for another again and again, and never settles its Takes. The decisions that the replica must
-/// keep count for the client.
+/// A client swaps one long tuple for another again and again, and never settles its take requests. The decisions that the replica
+/// must keep count for the client.
 #[test]
 fn quota_h6_unsettled_swaps_are_limited_by_their_bytes() {
     let mut world = limited(1000);
@@ -245,7 +245,7 @@ fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
     assert!(is_limit(&write(&mut world, &writer, entry())));
 }
 
-/// A Take removes all contents of an entry in one step, so replicas limit how many there can be.
+/// A take request removes all contents of an entry in one step, so replicas limit how many there can be.
 #[test]
 fn quota_r72_further_contents_of_an_entry_count_more() {
     const KIB: u64 = 1024;

@@ -1,5 +1,5 @@
-//! Random histories of a small cluster. Clients send anything, and connections come and go. The logs then show which Takes may
-//! have won.
+//! Random histories of a small cluster. Clients send anything, and connections come and go. The logs then show which take
+//! requests may have won.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, EntryId, TakeHash};
-use bts_core::message::{ClientBody, TakeRequest};
+use bts_core::message::{ClientBody, TakeMessage};
 use bts_core::replica::{Input, Record};
 use bts_core::time::Span;
 
@@ -111,7 +111,7 @@ impl RandomHistory {
         let client = self.dice.below(2) as usize;
         let replacement = (self.dice.below(3) > 0).then(|| task(0).into());
         let take = self.clients[client].take_or_swap(&target, self.next, replacement);
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: take.clone(),
             content: Some(target.content),
         };
@@ -129,7 +129,7 @@ impl RandomHistory {
         });
     }
 
-    /// Makes a client repeat a Take.
+    /// Makes a client repeat a take request.
     fn press(&mut self) {
         let Some(attempt) = self.dice.pick(&self.attempts) else {
             return;
@@ -176,14 +176,14 @@ impl RandomHistory {
         })
     }
 
-    /// Makes a client say that it knows the outcome of all its Takes. If this is false, it harms only the client.
+    /// Makes a client say that it knows the outcome of all its take requests. If this is false, it harms only the client.
     fn settle(&mut self) {
         if let Some(client) = self.dice.pick(&self.clients) {
             self.world.settled.insert(client.at, self.next + 1);
         }
     }
 
-    /// Connects or disconnects a client. Recoveries prefer the Takes of connected clients.
+    /// Connects or disconnects a client. Recoveries prefer the take requests of connected clients.
     fn leave_or_come(&mut self) {
         let Some(client) = self.dice.pick(&self.clients).map(|client| client.at) else {
             return;
@@ -230,7 +230,7 @@ pub(crate) fn said(certificate: &QuorumCertificate) -> Statement {
 /// each.
 #[derive(Debug, Default)]
 pub(crate) struct Truth {
-    /// Takes that clients may believe to have won.
+    /// Take requests that clients may believe to have won.
     pub(crate) won: BTreeSet<(EntryId, TakeHash)>,
     /// Entries that may have been acknowledged.
     pub(crate) acknowledged: BTreeSet<EntryId>,

@@ -13,7 +13,7 @@ use crate::promises::{promised, send_take};
 use crate::signed_messages::{Target, bare, promise_of, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 
-/// Returns the Take that won, for each real replica that knows it.
+/// Returns the take request that won, for each real replica that knows it.
 fn ends(world: &World, target: &Target) -> Vec<Option<TakeHash>> {
     let decided = |i| world.decided(i, &target.id);
     let ends = world.real().into_iter().map(decided);
@@ -21,8 +21,8 @@ fn ends(world: &World, target: &Target) -> Vec<Option<TakeHash>> {
         .collect()
 }
 
-/// Two clients take an entry at three replicas. The first of these votes for one Take, and the others vote for the other
-/// Take, which is returned. The fourth replica is silent, so neither Take gets `q` first votes.
+/// Two clients take an entry at three replicas. The first of these votes for one take request, and the others vote for the other
+/// take request, which is returned. The fourth replica is silent, so neither take request gets `q` first votes.
 fn split_votes(world: &mut World, target: &Target, at: &[u16]) -> TakeHash {
     let (one, two) = (world.client(11), world.client(12));
     let takes = [one.take(target, 1), two.take(target, 1)];
@@ -31,7 +31,7 @@ fn split_votes(world: &mut World, target: &Target, at: &[u16]) -> TakeHash {
     world.hash(&takes[1])
 }
 
-/// if the first votes are split, the replicas still decide one Take, and tell both clients the outcome.
+/// if the first votes are split, the replicas still decide one take request, and tell both clients the outcome.
 #[test]
 fn recover_split_votes_end_in_one_decision() {
     let mut world = World::of_four();
@@ -40,7 +40,7 @@ fn recover_split_votes_end_in_one_decision() {
     let takes = [one.take(&target, 1), two.take(&target, 1)];
     send_take(&mut world, &one, &[0, 1], &takes[0]);
     send_take(&mut world, &two, &[2, 3], &takes[1]);
-    // Then each client sends its Take to the other replicas, which have voted for its rival.
+    // Then each client sends its take request to the other replicas, which have voted for its rival.
     send_take(&mut world, &one, &[2, 3], &takes[0]);
     send_take(&mut world, &two, &[0, 1], &takes[1]);
     // This is shorter than the ballot timeout, so no timer is needed.
@@ -70,14 +70,14 @@ fn recover_client_crashed_after_one_vote() {
     for i in 0..4 {
         world.step(i, Input::ClientGone(crashed.at));
     }
-    // Only s0 knows the Take. Its promise tells the others.
+    // Only s0 knows the take request. Its promise tells the others.
     world.pass(BALLOT_TIMEOUT.times(20));
     let won = Some(world.hash(&take));
     assert_eq!(ends(&world, &target), vec![won; 4]);
 }
 
-/// three of four replicas have voted for a Take. They decide it by commit votes when the missing vote is late, without
-/// their client and without a higher ballot.
+/// three of four replicas have voted for a take request. They decide it by commit votes when the missing vote is late,
+/// without their client and without a higher ballot.
 #[test]
 fn recover_q_first_votes_are_decided_without_their_client() {
     let mut world = World::of_four();
@@ -146,8 +146,8 @@ fn recover_b1_faulty_replica_ahead_preempts_nobody() {
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
 }
 
-/// R-5.1a, D1: a Take reaches only a replica that is cut off for an hour. It stays in ballot 1, so the others need not enter a
-/// higher ballot afterwards.
+/// R-5.1a, D1: a take request reaches only a replica that is cut off for an hour. It stays in ballot 1, so the others need not
+/// enter a higher ballot afterwards.
 #[test]
 fn recover_d1_replica_stays_in_ballot_1_during_a_partition() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -209,8 +209,8 @@ fn recover_d2_everything_is_repeated() {
     assert_eq!(ends(&world, &target), vec![Some(won); 3]);
 }
 
-/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its Take secret. The proposer uses
-/// the promises of the others.
+/// The promise of a faulty replica contains a valid prepared certificate, but the replica keeps its take request secret. The
+/// proposer uses the promises of the others.
 #[test]
 fn recover_prepared_certificate_without_its_take_is_ignored() {
     let mut world = World::with_real(&[1, 2, 3]);
@@ -231,7 +231,7 @@ fn recover_prepared_certificate_without_its_take_is_ignored() {
     assert_eq!(world.ballot(1, &target.id), Ballot(1));
 }
 
-/// B2: three clients crash while they take, and another one wants the entry too. Each Take has one first vote, so that a
+/// B2: three clients crash while they take, and another one wants the entry too. Each take request has one first vote, so that a
 /// recovery may choose. The client that still waits gets the entry.
 #[test]
 fn recover_b2_connected_client_is_preferred() {
@@ -254,8 +254,8 @@ fn recover_b2_connected_client_is_preferred() {
     }
 }
 
-/// B2: the disks are full. A connected client wants to put more than it takes, and the Take of a disconnected client frees space.
-/// The second one wins, because replicas would refuse the first in every ballot.
+/// B2: the disks are full. A connected client wants to put more than it takes, and the take request of a disconnected client
+/// frees space. The second one wins, because replicas would refuse the first in every ballot.
 #[test]
 fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
     for seq in 1..9 {

@@ -20,7 +20,7 @@ fn alone() -> (World, Client, Client) {
     (world, one, other)
 }
 
-/// A11: a replica that voted for a Take before a restart gives no first vote to another one afterwards.
+/// A11: a replica that voted for a take request before a restart gives no first vote to another one afterwards.
 #[test]
 fn restart_a11_first_vote_is_kept() {
     let (mut world, one, other) = alone();
@@ -48,8 +48,8 @@ fn restart_vote_that_was_not_durable_may_be_lost() {
     assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
 }
 
-/// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another Take in the same ballot. The replica
-/// repeats its vote, and gives no other.
+/// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another take request in the same ballot.
+/// The replica repeats its vote, and gives no other.
 #[test]
 fn restart_a10_prepare_vote_is_kept() {
     let (mut world, one, other) = alone();
@@ -98,7 +98,7 @@ fn restart_promise_is_kept_and_repeated() {
     assert_eq!(answer, None, "it gets no vote");
 }
 
-/// After a restart, the timers of pending instances run again, even if nobody sends the Take again.
+/// After a restart, the timers of pending instances run again, even if nobody sends the take request again.
 #[test]
 fn restart_timers_of_pending_instances_continue() {
     let (mut world, one, _) = alone();

@@ -72,7 +72,7 @@ fn reserve_r33_catches_up_when_there_is_room() {
     world.out(&client, 3, task(3), &[0]);
 }
 
-/// A faulty proposer of a ballot cannot use up the reserve by choosing a Take that stores more than it removes.
+/// A faulty proposer of a ballot cannot use up the reserve by choosing a take request that stores more than it removes.
 #[test]
 fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
     let votes = |room: Room, replacement: Tuple| {
@@ -103,8 +103,8 @@ fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
     assert_eq!(votes(reserve(), beyond_limit), 0);
 }
 
-/// A malicious client sends one replica a Take that stores more than it removes. The first replica has a full disk and refuses
-/// this Take in every ballot, and another one is silent. A worker must still be able to take the entry.
+/// A malicious client sends one replica a take request that stores more than it removes. The first replica has a full disk and
+/// refuses this take request in every ballot, and another one is silent. A worker must still be able to take the entry.
 #[test]
 fn reserve_r33_refused_take_does_not_block_others() {
     let mut world = World::with_real(&[0, 1, 2]);

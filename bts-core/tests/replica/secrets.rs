@@ -1,5 +1,5 @@
-//! G1: Alice swaps a public entry for a secret that only she may read. Her Take and the decision contain the secret. Bob sends
-//! every kind of request, and no reply to him may contain it.
+//! G1: Alice swaps a public entry for a secret that only she may read. Her take request and the decision contain the secret. Bob
+//! sends every kind of request, and no reply to him may contain it.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::support::{Plan, World};
 /// The text that Bob must not receive.
 const SECRET: &str = "the word is swordfish";
 
-/// A real replica with a public entry, and Alice's Take that replaces it.
+/// A real replica with a public entry, and Alice's take request that replaces it.
 struct Fixture {
     world: World,
     alice: Client,
@@ -145,7 +145,7 @@ fn secrets_g1_losing_client_learns_only_that_it_lost() {
     fixture.demand_secrecy();
 }
 
-/// R-4.2d: reads that wait until a pending Take is decided are not sent this Take.
+/// R-4.2d: reads that wait until a pending take request is decided are not sent this take request.
 #[test]
 fn secrets_g1_pending_take_is_not_sent_to_readers() {
     let mut fixture = Fixture::hidden();

@@ -11,7 +11,7 @@ use bts_core::ids::{
     Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, Seq, SpaceName, TakeHash,
 };
 use bts_core::message::{
-    ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, StatusReport, TakeRequest,
+    ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, StatusReport, TakeMessage,
 };
 use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
@@ -76,7 +76,7 @@ impl Client {
         self.take_or_swap(target, number, None)
     }
 
-    /// Returns a signed Take that swaps the entry for this tuple.
+    /// Returns a signed take request that swaps the entry for this tuple.
     pub(crate) fn take_and_replace(
         &self,
         target: &Target,
@@ -135,8 +135,8 @@ pub(crate) fn read(template: Template, mode: ReadMode) -> ClientBody {
 }
 
 /// Returns a request for a vote, without the content of the entry.
-pub(crate) fn bare(take: &SignedBytes) -> TakeRequest {
-    TakeRequest {
+pub(crate) fn bare(take: &SignedBytes) -> TakeMessage {
+    TakeMessage {
         take: take.clone(),
         content: None,
     }
@@ -171,7 +171,7 @@ pub(crate) fn with_proposer(
     world.out(client, seq, task(seq), at)
 }
 
-/// Returns a valid proposal of this Take. The promises behind it contain no votes or prepared certificates.
+/// Returns a valid proposal of this take request. The promises behind it contain no votes or prepared certificates.
 pub(crate) fn proposal(
     world: &World,
     id: &EntryId,

@@ -49,7 +49,7 @@ pub(crate) struct World {
     replicas: Vec<Option<Replica>>,
     queue: VecDeque<(u16, u16, PeerMessage)>,
     next_request: u64,
-    /// The number below which each client says that its Takes are settled.
+    /// The number below which each client says that its take requests are settled.
     pub(crate) settled: BTreeMap<ClientRef, u64>,
     obsolete: Vec<Vec<Lsn>>,
 }
@@ -381,7 +381,7 @@ impl World {
         self.target(entry)
     }
 
-    /// Returns an entry with the hash and the proof that a Take needs.
+    /// Returns an entry with the hash and the proof that a take request needs.
     pub(crate) fn target(&self, entry: SignedBytes) -> Target {
         let verified = self
             .keys
@@ -395,7 +395,7 @@ impl World {
         }
     }
 
-    /// Returns the hash of a Take, which votes name.
+    /// Returns the hash of a take request, which votes name.
     pub(crate) fn hash(&self, take: &SignedBytes) -> TakeHash {
         self.keys
             .verifier

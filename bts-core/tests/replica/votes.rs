@@ -7,7 +7,7 @@ use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::Ballot;
 use bts_core::limits::UNSETTLED_TAKES_MAX;
 use bts_core::message::{
-    ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody, TakeRequest,
+    ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody, TakeMessage,
 };
 use bts_core::replica::Event;
 use bts_core::time::Span;
@@ -25,7 +25,7 @@ fn alone() -> (World, Client) {
     (world, client)
 }
 
-/// Asks for a first vote. There is no answer if the replica has voted for another Take, until the instance ends.
+/// Asks for a first vote. There is no answer if the replica has voted for another take request, until the instance ends.
 fn ask_vote(world: &mut World, client: &Client, take: &SignedBytes) -> Option<ReplyBody> {
     world.ask(client, 0, ClientBody::Take(bare(take)))
 }
@@ -34,8 +34,8 @@ fn prepared(world: &World) -> usize {
     world.votes_of(0, VoteKind::Prepare).len()
 }
 
-/// A2: two contents of one id share one instance. A replica that voted for a Take of one does not vote for a Take of the
-/// other.
+/// A2: two contents of one id share one instance. A replica that voted for a take request of one does not vote for a take
+/// request of the other.
 #[test]
 fn votes_a2_two_contents_have_one_instance() {
     let (mut world, client) = alone();
@@ -69,7 +69,7 @@ fn votes_a2_content_must_be_held() {
     let answer = ask_vote(&mut world, &client, &client.take(&other, 1));
     let (id, hash) = (other.id.clone(), other.hash);
     assert_eq!(answer, Some(ReplyBody::NotHeld { id, hash }));
-    let request = TakeRequest {
+    let request = TakeMessage {
         content: Some(other.content.clone()),
         ..bare(&client.take(&other, 1))
     };
@@ -77,7 +77,7 @@ fn votes_a2_content_must_be_held() {
     assert_eq!(answer, Some(ReplyBody::Voted));
 }
 
-/// A3: a vote is for the hash of the whole Take, so Takes with different replacements are different values.
+/// A3: a vote is for the hash of the whole take request, so take requests with different replacements are different values.
 #[test]
 fn votes_a3_takes_with_different_replacements_are_different_values() {
     let (mut world, client) = alone();
@@ -89,7 +89,7 @@ fn votes_a3_takes_with_different_replacements_are_different_values() {
     assert_eq!(ask_vote(&mut world, &client, &other), None);
 }
 
-/// A3: a replacement exists only by a decided Take. A client cannot write an entry with its id.
+/// A3: a replacement exists only by a decided take request. A client cannot write an entry with its id.
 #[test]
 fn votes_a3_client_cannot_write_a_replacement() {
     let (mut world, client) = alone();
@@ -135,8 +135,8 @@ fn closed_space(of_cluster: bool) -> (World, Client, Client) {
     (world, writer, thief)
 }
 
-/// A4: in a free choice the policy counts. A faulty proposer of ballot 1 proposes a Take of a client without the right to take,
-/// with promises that name this Take.
+/// A4: in a free choice the policy counts. A faulty proposer of ballot 1 proposes a take request of a client without the right to
+/// take, with promises that name this take request.
 #[test]
 fn votes_a4_free_choice_obeys_the_policy() {
     check_theft(closed_space(false));
@@ -191,7 +191,7 @@ fn votes_a7_replacement_is_stored_only_with_its_decision() {
     let target = world.out(&client, 1, task(1), &[0]);
     let swap = client.take_and_replace(&target, 1, task(2));
     let replacement = world.replacement_of(&world.decision(&swap));
-    let request = TakeRequest {
+    let request = TakeMessage {
         content: Some(replacement.content.clone()),
         ..bare(&client.take(&replacement, 2))
     };
@@ -223,7 +223,7 @@ fn enter(world: &mut World, target: &Target, ballot: u32, take: &SignedBytes) {
     }
 }
 
-/// A10: a replica gives one prepare vote per ballot, even if a faulty proposer proposes two Takes.
+/// A10: a replica gives one prepare vote per ballot, even if a faulty proposer proposes two take requests.
 #[test]
 fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
     let (mut world, client) = alone();
@@ -237,7 +237,7 @@ fn votes_a10_second_prepare_vote_of_a_ballot_is_refused() {
     }
 }
 
-/// A11: a proposal must contain exactly `P` promises, and must be for the Take that they force.
+/// A11: a proposal must contain exactly `P` promises, and must be for the take request that they force.
 #[test]
 fn votes_a11_choice_is_checked() {
     let (mut world, client) = alone();
@@ -291,8 +291,8 @@ fn votes_a11_prepared_certificate_below_the_promise_is_refused() {
     assert_eq!(world.votes_of(0, VoteKind::Commit), [high]);
 }
 
-/// a replica that lacks the Take that votes name, and the content that the Take names, asks its peers for both. Then
-/// it gives a commit vote.
+/// a replica that lacks the take request that votes name, and the content that the take request names, asks its peers for
+/// both. Then it gives a commit vote.
 #[test]
 fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     let (mut world, client) = alone();
@@ -357,7 +357,7 @@ fn votes_r43_winner_is_told_when_it_repeats_its_take() {
 }
 
 /// `q` equal first votes cause a commit vote at once if `F` cannot be reached, because this replica voted for another
-/// Take. Otherwise the commit vote follows when the missing vote is late.
+/// take request. Otherwise the commit vote follows when the missing vote is late.
 #[test]
 fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
     for has_rival in [true, false] {
@@ -416,8 +416,8 @@ fn votes_contradicting_votes_are_evidence() {
     assert!(world.events.iter().any(is_proof), "{:?}", world.events);
 }
 
-/// The Take of a replacement waits until the replica has applied the swap. Then its number must fit what the client had settled
-/// when it sent the Take.
+/// The take request of a replacement waits until the replica has applied the swap. Then its number must fit what the client had
+/// settled when it sent the take request.
 #[test]
 fn votes_take_of_a_replacement_waits_for_the_swap() {
     let (mut world, client) = alone();
@@ -448,7 +448,7 @@ fn votes_take_with_a_forged_content_is_refused() {
         ..take.clone()
     };
     let content = Some(Content::Signed(forged));
-    let answer = world.ask(&client, 0, ClientBody::Take(TakeRequest { take, content }));
+    let answer = world.ask(&client, 0, ClientBody::Take(TakeMessage { take, content }));
     let is_refused = matches!(answer, Some(ReplyBody::Refused(Refused::Forged(_))));
     assert!(is_refused, "{answer:?}");
 }

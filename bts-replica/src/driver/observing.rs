@@ -110,7 +110,7 @@ where
         let committing = self.observed.commit_began.map(|began| began.elapsed());
         Sample {
             at: Instant::now(),
-            wal: self.supervisor.wal_state(),
+            wal: self.supervisor.wal_verdict(),
             peers: self.peers.keys().copied().collect(),
             disk: self.supervisor.disk_state(),
             committing: committing.unwrap_or_default(),

@@ -8,7 +8,7 @@ use bts_certs::{Authority, Subject, Validity};
 use bts_core::configuration::Policy;
 use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
-use bts_core::peer_wals::{Known, Peers};
+use bts_core::peer_wals::{KnownWal, Peers};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Record, Room};
 use bts_core::supervisor::Commit;
@@ -123,7 +123,7 @@ async fn driver_frees_space_when_the_store_uses_its_reserve() {
 /// The driver stores within a second how far a peer's write-ahead log is durable, even if the replica itself logs nothing.
 #[tokio::test]
 async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
-    let known = Known {
+    let known = KnownWal {
         incarnation: Incarnation(2),
         position: Lsn(3),
     };

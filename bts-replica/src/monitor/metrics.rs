@@ -94,7 +94,7 @@ impl Metrics<'_> {
 
     fn peers(&mut self, status: &Status, sample: &Sample) -> Result {
         let peers = || {
-            let replicas = status.cluster.members();
+            let replicas = status.cluster.replicas();
             let others = replicas.filter(|(id, _)| Some(*id) != status.id);
             others.map(|(id, info)| ([("peer", info.name.as_str())], id, info.key))
         };

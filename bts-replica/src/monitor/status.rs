@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::StatusReport;
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::supervisor::DiskState;
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
@@ -32,7 +32,7 @@ pub(crate) enum Phase {
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) at: Instant,
-    pub(crate) wal: WalState,
+    pub(crate) wal: WalVerdict,
     /// Connected peers.
     pub(crate) peers: Vec<ReplicaId>,
     pub(crate) disk: DiskState,
@@ -104,10 +104,10 @@ impl Sample {
     fn state(&self, quorum: usize) -> State {
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
-            (self.wal == WalState::Rejected, State::LostRecords),
+            (self.wal == WalVerdict::Rejected, State::LostRecords),
             (self.committing > STUCK_AFTER, State::DiskStalled),
             (self.disk == DiskState::Full, State::DiskFull),
-            (self.wal == WalState::Pending, State::NoQuorum),
+            (self.wal == WalVerdict::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
             (self.disk == DiskState::Reserve, State::DiskReserve),
             (!self.report.is_caught_up(quorum), State::CatchingUp),
@@ -189,7 +189,7 @@ mod tests {
         let state = |disk, seconds| {
             let sample = Sample {
                 at: Instant::now(),
-                wal: WalState::Accepted,
+                wal: WalVerdict::Accepted,
                 peers: Vec::new(),
                 disk,
                 committing: Duration::from_secs(seconds),

@@ -82,5 +82,5 @@ impl History {
 }
 
 fn replicas_of(cluster: &Cluster) -> impl Iterator<Item = (PublicKey, ReplicaInfo)> {
-    cluster.members().map(|(_, it)| (it.key, it.clone()))
+    cluster.replicas().map(|(_, it)| (it.key, it.clone()))
 }

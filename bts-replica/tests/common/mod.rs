@@ -129,7 +129,7 @@ impl Fixture {
     }
 
     pub(crate) fn address(&self, index: u16) -> SocketAddr {
-        let info = self.cluster.member(ReplicaId(index)).expect("a replica");
+        let info = self.cluster.replica(ReplicaId(index)).expect("a replica");
         info.address.parse().expect("a socket address")
     }
 

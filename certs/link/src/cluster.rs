@@ -130,11 +130,11 @@ impl Cluster {
     }
 
     /// Returns all replicas in order.
-    pub fn members(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
+    pub fn replicas(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
         self.configuration.replicas().zip(&self.replicas)
     }
 
-    pub fn member(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
+    pub fn replica(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
         self.replicas.get(usize::from(replica.0))
     }
 }
@@ -325,9 +325,9 @@ mod tests {
         assert_eq!(one.configuration(), two.configuration());
         assert_eq!(one.id(), two.id());
         assert_eq!(two.configuration().policy(), &policy);
-        assert!(one.members().eq(two.members()));
-        assert_eq!(two.member(ReplicaId(3)), replicas(4).last());
-        assert_eq!(two.member(ReplicaId(4)), None);
+        assert!(one.replicas().eq(two.replicas()));
+        assert_eq!(two.replica(ReplicaId(3)), replicas(4).last());
+        assert_eq!(two.replica(ReplicaId(4)), None);
     }
 
     #[test]

@@ -64,7 +64,7 @@ fn roles(cluster: &Cluster) -> Roles {
     };
     let clients = clients.into_iter().flatten().chain(&policy.operators);
     let clients = clients.map(|key| (key.0, Role::Client));
-    let replicas = cluster.members().map(|(_, it)| (it.key.0, Role::Replica));
+    let replicas = cluster.replicas().map(|(_, it)| (it.key.0, Role::Replica));
     clients.chain(replicas).collect()
 }
 

@@ -181,7 +181,7 @@ impl ClientForge {
         self.signer.sign(Kind::EndSession, payload)
     }
 
-    /// Signs a Take, even one that names another client.
+    /// Signs a take request, even one that names another client.
     pub fn sign_take(&self, payload: &TakePayload) -> SignedBytes {
         self.signer.sign(Kind::Take, codec::encode(payload))
     }
@@ -201,13 +201,13 @@ pub fn content_hash(configuration: &Configuration, entry: &SignedBytes) -> Conte
     ContentHash(context.leaf(Kind::Entry, &entry.signer, &entry.payload))
 }
 
-/// Returns the hash of a signed Take.
+/// Returns the hash of a signed take request.
 pub fn take_hash_of(configuration: &Configuration, take: &SignedBytes) -> TakeHash {
     let context = configuration.signing_context();
     TakeHash(context.leaf(Kind::Take, &take.signer, &take.payload))
 }
 
-/// Returns the statement of a first vote for this Take.
+/// Returns the statement of a first vote for this take request.
 pub fn first_statement(configuration: &Configuration, take: &SignedBytes) -> Option<Statement> {
     let payload: TakePayload = codec::decode_payload(&take.payload).ok()?;
     Some(statement(&payload.id, 0, take_hash_of(configuration, take)))

@@ -1,5 +1,5 @@
-//! A malicious client. It makes a limited number of random attacks. For example, it sends each replica a different Take, abandons
-//! Takes, signs two contents for one id, forges decisions, and repeats old messages.
+//! A malicious client. It makes a limited number of random attacks. For example, it sends each replica a different take request,
+//! abandons Take requests, signs two contents for one id, forges decisions, and repeats old messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{
     AbsenceCheckId, ContentHash, EntryId, ReplicaId, RequestId, Session, TakeNumber,
 };
-use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeMessage};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 
@@ -130,7 +130,7 @@ impl MaliciousClient {
         everybody.into_iter().map(split).collect()
     }
 
-    /// Sends each replica a different Take of one entry.
+    /// Sends each replica a different take request of one entry.
     fn split_takes(&mut self) -> Sent {
         let Some((id, hash, content)) = self.some_entry() else {
             return self.read();
@@ -138,7 +138,7 @@ impl MaliciousClient {
         let everybody: Vec<_> = self.connected.iter().copied().collect();
         let mut sent = Vec::new();
         for to in everybody {
-            let request = TakeRequest {
+            let request = TakeMessage {
                 take: self.take(&id, hash),
                 content: Some(content.clone()),
             };
@@ -147,12 +147,12 @@ impl MaliciousClient {
         sent
     }
 
-    /// Sends a Take to some replicas only, and abandons it.
+    /// Sends a take request to some replicas only, and abandons it.
     fn take_from_some(&mut self) -> Sent {
         let Some((id, hash, content)) = self.some_entry() else {
             return self.read();
         };
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: self.take(&id, hash),
             content: self.rng.chance(800).then_some(content),
         };
@@ -206,7 +206,7 @@ impl MaliciousClient {
         if self.rng.chance(500) {
             return self.some_hear(ClientBody::WriteBack { id, content });
         }
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: self.take(&id, ContentHash(hash.0)),
             content: Some(content),
         };
@@ -321,7 +321,7 @@ impl MaliciousClient {
             None => (self.new_id(), ContentHash(Digest(self.rng.bytes()))),
         };
         let bodies = [
-            ClientBody::Dropped { id: id.clone() },
+            ClientBody::RemovalHint { id: id.clone() },
             ClientBody::Fetch { id, hash },
             ClientBody::StillEmpty {
                 check: AbsenceCheckId(self.rng.below(20)),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bts_core::client::{Input, Outputs};
 use bts_core::content::{Content, NewTuple};
 use bts_core::ids::{ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeMessage};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::FieldType;
@@ -79,8 +79,8 @@ impl Costly {
         entries.map(write_back).collect()
     }
 
-    /// Takes its own entries and never settles these Takes, so that replicas keep the decisions. All Takes of one call have the
-    /// same number. The counters of the entries have gaps.
+    /// Takes its own entries and never settles these take requests, so that replicas keep the decisions. All take requests of one
+    /// call have the same number. The counters of the entries have gaps.
     fn take_without_settling(&mut self) -> Vec<ClientBody> {
         let first = 1_000_000 + 2 * TAKEN * self.requests;
         let take = |number| {
@@ -89,7 +89,7 @@ impl Costly {
             let entry = self.forge.entry(id.clone(), taken.clone());
             let content = self.forge.content_hash(&entry);
             let replacement = Some(NewTuple::from(taken));
-            ClientBody::Take(TakeRequest {
+            ClientBody::Take(TakeMessage {
                 take: self.forge.take(self.requests, id, content, replacement),
                 content: Some(Content::Signed(entry)),
             })

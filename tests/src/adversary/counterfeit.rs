@@ -46,7 +46,7 @@ pub(super) fn add_invented(context: &mut LiarContext, reply: &mut ReplyBody) {
     }
 }
 
-/// Claims that every Take has won. As proof, it repeats its own vote `F` times.
+/// Claims that every take request has won. As proof, it repeats its own vote `F` times.
 pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let Input::Client(client, request) = input else {
         return Vec::new();
@@ -74,7 +74,7 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
     sent
 }
 
-/// Falsifies the certificates in a message, or their Takes.
+/// Falsifies the certificates in a message, or their take requests.
 pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
     let other = {
         let knowledge = context.adversaries.knowledge();

@@ -75,7 +75,7 @@ fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     vec![answer(to, request, body)]
 }
 
-/// Claims that an entry is gone, or that a Take has votes or has won, whether that is true or not.
+/// Claims that an entry is gone, or that a take request has votes or has won, whether that is true or not.
 fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
@@ -96,7 +96,7 @@ fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest)
     vec![answer(to, request, body)]
 }
 
-/// Claims to have applied a random known Take, perhaps to a later version.
+/// Claims to have applied a random known take request, perhaps to a later version.
 fn boast_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(100) {
         return Vec::new();
@@ -292,7 +292,7 @@ fn false_prepared_certificate(
         .map(|certificate| (*certificate).clone())
 }
 
-/// Sends each peer a proposal with a random Take and random promises, in a ballot whose proposer is this replica.
+/// Sends each peer a proposal with a random take request and random promises, in a ballot whose proposer is this replica.
 fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
     let size = context.adversaries.configuration().size();
     let knowledge = context.adversaries.knowledge();

@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{EntryId, Session, TakeNumber};
 use bts_core::reconfiguration::encode_records;
 use bts_core::replica::Record;
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use ed25519_dalek::SigningKey;
 
 use super::forge::ClientForge;
@@ -32,13 +32,13 @@ enum Lie {
     Unbound,
     /// Leaves out all decisions, and all claims that entries were removed.
     Undecided,
-    /// Claims a first vote for each known Take.
+    /// Claims a first vote for each known take request.
     Voted,
     /// Adds prepared certificates of other replicas.
     Prepared,
     /// Claims that this many entries in 1000 are gone, and that their decisions were forgotten.
     Gone(u64),
-    /// Claims that all sessions have settled all their Takes.
+    /// Claims that all sessions have settled all their take requests.
     Settled,
     /// Adds the records of another replica.
     Mixed,
@@ -155,7 +155,7 @@ fn binds(record: &Record) -> bool {
     )
 }
 
-/// Returns the Takes in a record.
+/// Returns the take requests in a record.
 pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
     match record {
         Record::FirstVote(take) | Record::CommitVote(_, take) => vec![take.clone()],
@@ -194,9 +194,9 @@ fn entry_of(record: &Record) -> Option<EntryId> {
 
 /// Returns a record that says that an entry is gone and its decision forgotten.
 fn forgotten(id: &EntryId) -> Record {
-    let session = WriterSession {
+    let session = CreatorSession {
         space: id.space().clone(),
-        writer: *id.origin(),
+        creator: *id.origin(),
         session: id.session(),
     };
     Record::Forgot(session, vec![(id.seq().0, id.seq().0)])

@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, EntryId, Lsn, Session, TakeNumber};
 use bts_core::key;
 use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeRequest, WatchRequest,
+    ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeMessage, WatchRequest,
 };
 use bts_core::replica::Outgoing;
 
@@ -20,7 +20,7 @@ use crate::kit::keys::{self, LOG, NAMES};
 use crate::kit::rng::Rng;
 use crate::kit::tuples::anything;
 
-/// Returns the requests of one attack by a client. Each replica gets one of them. Takes use the `number`.
+/// Returns the requests of one attack by a client. Each replica gets one of them. Take requests use the `number`.
 pub(super) fn requests(
     forge: &ClientForge,
     adversaries: &Adversaries,
@@ -35,7 +35,7 @@ pub(super) fn requests(
         None => (id.clone(), key::UNWRITTEN),
     };
     let request = |take| {
-        ClientBody::Take(TakeRequest {
+        ClientBody::Take(TakeMessage {
             take,
             content: None,
         })
@@ -91,8 +91,8 @@ pub(super) fn false_version(
     Some((latest.version(), Disclosed(content)))
 }
 
-/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry Take. Other misbehaviors
-/// learn the Take, and may propose it.
+/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry take request. Other misbehaviors
+/// learn the take request, and may propose it.
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
     let take = unsigned(&expiry);
@@ -139,7 +139,7 @@ pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
     }
 }
 
-/// Returns the expiry Take of any known content, even of one without a TTL.
+/// Returns the expiry take request of any known content, even of one without a TTL.
 fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> {
     let knowledge = adversaries.knowledge();
     let entries = knowledge
@@ -160,7 +160,7 @@ fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> 
     });
     let all: Vec<_> = entries.chain(replacements).collect();
     let (client, id, content, key) = rng.pick(&all)?.clone();
-    // An expiry must delete the value. Some of these Takes keep it.
+    // An expiry must delete the value. Some of these take requests keep it.
     let replacement = key
         .map(|(name, value)| key::tuple(name, value.filter(|_| rng.chance(200)).cloned()).into());
     Some(TakePayload {
@@ -177,7 +177,7 @@ pub(super) fn unsigned(take: &TakePayload) -> SignedBytes {
     SignedBytes::unsigned(codec::encode(take))
 }
 
-/// Returns the highest version of a key that a known Take would write, with its hash and the Take.
+/// Returns the highest version of a key that a known take request would write, with its hash and the take request.
 fn latest_write(
     adversaries: &Adversaries,
     id: &EntryId,

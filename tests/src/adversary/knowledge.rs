@@ -42,7 +42,7 @@ pub struct Knowledge {
     pub replicas: Vec<ReplicaForge>,
     /// Keys of malicious clients.
     pub clients: Vec<ClientForge>,
-    /// Takes, by hash.
+    /// Take requests, by hash.
     pub takes: BTreeMap<TakeHash, (SignedBytes, TakePayload)>,
     pub contents: BTreeMap<EntryId, Vec<(ContentHash, Content)>>,
     /// Votes, by statement.
@@ -132,7 +132,7 @@ impl Adversaries {
         forge::certificate(&votes)
     }
 
-    /// Returns a random known Take. If `id` is given, the Take is for this entry.
+    /// Returns a random known take request. If `id` is given, the take request is for this entry.
     pub fn some_take(
         &self,
         rng: &mut Rng,

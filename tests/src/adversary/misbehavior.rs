@@ -11,11 +11,11 @@ use crate::kit::rng::Rng;
 /// One kind of misbehavior.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Misbehavior {
-    /// Votes for every Take and proposal, and repeats the votes of others.
+    /// Votes for every take request and proposal, and repeats the votes of others.
     Agree,
     /// Sends random messages.
     Random,
-    /// Claims to have stored all entries, and that all Takes have won. It does neither.
+    /// Claims to have stored all entries, and that all take requests have won. It does neither.
     Boast,
     /// Ignores messages of some kinds, so its state is stale.
     Deaf(u64),
@@ -23,9 +23,9 @@ pub enum Misbehavior {
     Flood,
     /// Claims that nothing matches.
     Empty,
-    /// Gives different votes to different replicas, some for Takes that do not exist.
+    /// Gives different votes to different replicas, some for take requests that do not exist.
     Equivocate,
-    /// Claims that contents have expired, and supports their expiry Takes.
+    /// Claims that contents have expired, and supports their expiry take requests.
     ExpireEarly,
     /// Falsifies the pages of its journal.
     FalseJournal,
@@ -49,7 +49,7 @@ pub enum Misbehavior {
     Miscertify,
     /// Sends false promises, and different ones to different replicas.
     Perjure,
-    /// Proposes any Take in its ballots, and different ones to different replicas.
+    /// Proposes any take request in its ballots, and different ones to different replicas.
     Propose,
     /// Repeats messages that others sent before.
     Replay,

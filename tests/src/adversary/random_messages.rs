@@ -155,7 +155,7 @@ impl<'a> RandomMessages<'a> {
                 hash: self.hash(&id)?,
                 id,
             },
-            7 => ClientBody::Dropped { id },
+            7 => ClientBody::RemovalHint { id },
             8 => ClientBody::StillEmpty {
                 check: AbsenceCheckId(self.number(20)),
                 nonce: self.number(50),

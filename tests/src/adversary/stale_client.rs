@@ -1,5 +1,5 @@
 //! A malicious client that knows the logs of the previous configuration. It writes back entries that are gone, repeats
-//! the Takes of others, and writes back replacements with decisions that are no longer valid.
+//! the take requests of others, and writes back replacements with decisions that are no longer valid.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, TakeMessage};
 use bts_core::replica::Record;
 use bts_core::time::{Span, Time};
 
@@ -65,7 +65,7 @@ fn requests_of(record: &Record, configuration: &Configuration) -> Vec<ClientBody
     }
     for take in takes_of(record) {
         requests.extend(forged_decision(&take, configuration).and_then(replacement_by));
-        requests.push(ClientBody::Take(TakeRequest {
+        requests.push(ClientBody::Take(TakeMessage {
             take,
             content: None,
         }));
@@ -73,7 +73,7 @@ fn requests_of(record: &Record, configuration: &Configuration) -> Vec<ClientBody
     requests
 }
 
-/// Returns a write-back of what a decision put, if its Take is a swap.
+/// Returns a write-back of what a decision put, if its take request is a swap.
 fn replacement_by(decision: Decision) -> Option<ClientBody> {
     let take: TakePayload = codec::decode_payload(&decision.take.payload).ok()?;
     take.replacement.is_some().then(|| ClientBody::WriteBack {
@@ -82,7 +82,7 @@ fn replacement_by(decision: Decision) -> Option<ClientBody> {
     })
 }
 
-/// Returns a decision that falsely claims that this Take won in an earlier configuration.
+/// Returns a decision that falsely claims that this take request won in an earlier configuration.
 fn forged_decision(take: &SignedBytes, configuration: &Configuration) -> Option<Decision> {
     let statement = Statement {
         ballot: Ballot(1),

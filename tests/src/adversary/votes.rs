@@ -1,5 +1,5 @@
-//! The false votes of a [liar](super::liar): votes for everything, for Takes that do not exist, different ones for each replica,
-//! and late ones.
+//! The false votes of a [liar](super::liar): votes for everything, for take requests that do not exist, different ones for each
+//! replica, and late ones.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, Statement, VoteBatch, VoteKind};
@@ -17,7 +17,7 @@ const UNKNOWN: usize = 40;
 
 type Votes = Vec<(VoteKind, Statement)>;
 
-/// Votes for every Take that a client sends.
+/// Votes for every take request that a client sends.
 pub(super) fn agree_with_client(
     context: &mut LiarContext,
     to: ClientRef,
@@ -33,7 +33,7 @@ pub(super) fn agree_with_client(
     sent
 }
 
-/// Votes for every proposal. Repeats each vote of a peer, and adds a commit vote for the same Take.
+/// Votes for every proposal. Repeats each vote of a peer, and adds a commit vote for the same take request.
 pub(super) fn agree_with_peer(context: &mut LiarContext, message: &PeerMessage) -> Vec<Outgoing> {
     let votes = match message {
         PeerMessage::Propose(proposal) => {
@@ -75,7 +75,7 @@ fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     context.to_peers(&message)
 }
 
-/// Changes the Takes in about half of the votes. Each call changes others, so each replica receives different votes.
+/// Changes the take requests in about half of the votes. Each call changes others, so each replica receives different votes.
 pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
     for (_, said) in &mut votes {
@@ -86,7 +86,7 @@ pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option
     (!votes.is_empty()).then(|| context.forge.votes(votes))
 }
 
-/// Returns a known Take of the entry, or one that does not exist.
+/// Returns a known take request of the entry, or one that does not exist.
 fn any_take(context: &mut LiarContext, id: &EntryId) -> TakeHash {
     let known = context.adversaries.some_take(&mut context.rng, Some(id));
     let known = known.filter(|_| context.rng.chance(700));

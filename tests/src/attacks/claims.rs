@@ -1,8 +1,8 @@
-//! An attack with Takes that their client never finishes.
+//! An attack with take requests that their client never finishes.
 
 use std::time::Duration;
 
-use bts_core::message::{ClientBody, ReadMode, ReplyBody, TakeRequest};
+use bts_core::message::{ClientBody, ReadMode, ReplyBody, TakeMessage};
 use tokio::time::{sleep, timeout};
 
 use super::attacker::{Attacker, read};
@@ -11,8 +11,8 @@ use super::correct_client;
 /// Time between two reads of tuples of correct clients.
 const INTERVAL: Duration = Duration::from_millis(2);
 
-/// Sends a Take for each tuple of the correct client to one replica. Then this client gets too few first votes to win at once,
-/// and the replicas must exchange commit votes.
+/// Sends a take request for each tuple of the correct client to one replica. Then this client gets too few first votes to win at
+/// once, and the replicas must exchange commit votes.
 pub(super) async fn claims(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;
@@ -31,7 +31,7 @@ pub(super) async fn claims(attacker: &Attacker) {
         });
         let found = timeout(Duration::from_secs(1), found).await;
         for candidate in found.into_iter().flatten().flat_map(|(_, found)| found) {
-            let take = TakeRequest {
+            let take = TakeMessage {
                 take: scripted.take(&candidate.id, candidate.hash, None),
                 content: None,
             };

@@ -32,7 +32,7 @@ pub(super) async fn flood(attacker: &Attacker) {
         let mut handshakes = Vec::new();
         // If `f+1` replicas accept no connections, no client reaches a quorum.
         let size = attacker.cluster().configuration().size();
-        for (_, member) in attacker.cluster().members().take(size.weak_quorum()) {
+        for (_, member) in attacker.cluster().replicas().take(size.weak_quorum()) {
             let replica = member.address.parse().expect("addresses here are numbers");
             for host in HOSTS {
                 let relay = Relay::bind(host, replica).await;

@@ -55,7 +55,7 @@ pub enum Attack {
     Queue,
     /// Starts handshakes from 4 addresses and never finishes them, while correct clients connect.
     HandshakeFlood,
-    /// Sends a Take for each tuple of correct clients to one replica only, and never finishes it.
+    /// Sends a take request for each tuple of correct clients to one replica only, and never finishes it.
     Claims,
     /// Begins 4096 absence checks for tuples that correct clients write.
     Absences,
@@ -67,7 +67,7 @@ pub enum Attack {
     Decoys,
     /// Lists 256 tuples of 60 kB that the attacker may not read, as often as it can.
     Listing,
-    /// Gives different Takes of its own entries to different replicas, so that each needs a recovery.
+    /// Gives different take requests of its own entries to different replicas, so that each needs a recovery.
     Recoveries,
     /// Writes back new entries of its own, each at one replica, which relays it to the others.
     Relays,

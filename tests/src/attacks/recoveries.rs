@@ -1,14 +1,14 @@
-//! An attack with Takes that need a recovery.
+//! An attack with take requests that need a recovery.
 
 use bts_core::content::Content;
-use bts_core::message::{ClientBody, TakeRequest};
+use bts_core::message::{ClientBody, TakeMessage};
 use bts_core::tuple::Tuple;
 
 use super::attacker::{Attacker, SPACE, space_name};
 use crate::process::Target;
 
-/// Makes each half of the replicas vote for another Take. A few short requests then cost the replicas dozens of messages and
-/// signatures.
+/// Makes each half of the replicas vote for another take request. A few short requests then cost the replicas dozens of messages
+/// and signatures.
 pub(super) async fn recoveries(attacker: &Attacker) {
     let all = attacker.replicas();
     let halves = all.split_at(all.len() / 2);
@@ -20,7 +20,7 @@ pub(super) async fn recoveries(attacker: &Attacker) {
         let entry = scripted.entry(id.clone(), Tuple(vec![number.into()]));
         let target = Target { id, entry };
         for half in [halves.0, halves.1] {
-            let take = TakeRequest {
+            let take = TakeMessage {
                 take: scripted.take_of(&target, None),
                 content: Some(Content::Signed(target.entry.clone())),
             };

@@ -1,5 +1,5 @@
 //! Checks every reachable state of one consensus instance: `cargo run --release -p bts-tests --bin model`. The default is n = 4,
-//! f = 1, two Takes and ballots 0 to 2.
+//! f = 1, two take requests and ballots 0 to 2.
 
 use std::fmt::Debug;
 use std::process::ExitCode;
@@ -23,7 +23,7 @@ struct Arguments {
     /// Number of faulty replicas.
     #[arg(long, default_value_t = 1)]
     faults: usize,
-    /// Number of Takes of the entry.
+    /// Number of take requests of the entry.
     #[arg(long, default_value_t = 2)]
     takes: u8,
     /// The highest ballot.
@@ -152,7 +152,8 @@ fn broken_swaps(arguments: &Arguments) -> bool {
     is_as_wanted
 }
 
-/// Checks one Take with late votes, and two Takes with a faulty replica that sends its votes to only one of the others.
+/// Checks one take request with late votes, and two take requests with a faulty replica that sends its votes to only one of the
+/// others.
 fn voting(states_max: usize) -> bool {
     let usual = VoteBounds {
         finish_every: 20,

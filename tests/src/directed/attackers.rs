@@ -8,7 +8,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeMessage};
 use bts_core::time::{Span, Time};
 
 use crate::adversary::forge::{ClientForge, take_hash_of};
@@ -72,7 +72,7 @@ impl MaliciousClient {
         }
     }
 
-    /// Signs a Take, or with a replacement a swap.
+    /// Signs a take request, or with a replacement a swap.
     pub fn take(&self, number: u64, item: &Item, replacement: Option<&str>) -> SignedBytes {
         let replacement = replacement.map(|words| NewTuple::from(tuple(words)));
         self.forge
@@ -84,9 +84,9 @@ impl MaliciousClient {
         self.ask(c, to, &ClientBody::Out { entry });
     }
 
-    /// Sends a Take together with the content of its entry.
+    /// Sends a take request together with the content of its entry.
     pub fn send_take(&mut self, c: &mut Cluster, item: &Item, take: &SignedBytes, to: &[u16]) {
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: take.clone(),
             content: Some(Content::Signed(item.signed.clone())),
         };
@@ -155,7 +155,7 @@ pub fn promise(
     })
 }
 
-/// Sends a promise of the faulty replica to these replicas, with the Takes that it names.
+/// Sends a promise of the faulty replica to these replicas, with the take requests that it names.
 pub fn send_promise(c: &mut Cluster, promise: SignedBytes, takes: &[&SignedBytes], to: &[u16]) {
     let takes = takes.iter().copied().cloned().collect();
     say(c, to, &PeerMessage::Promise { promise, takes });

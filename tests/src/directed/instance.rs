@@ -44,7 +44,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     a2_only_one_take_of_two_contents_wins
 ];
 
-/// A Take for which all replicas have voted, after which s0 and s1 have entered ballot 1.
+/// A take request for which all replicas have voted, after which s0 and s1 have entered ballot 1.
 struct Fast {
     item: Item,
     rival: SignedBytes,
@@ -265,12 +265,12 @@ fn commit_votes_on_unequal_votes() {
     });
 }
 
-/// A Take with the prepare votes of all replicas in ballot 1, and without commit votes.
+/// A take request with the prepare votes of all replicas in ballot 1, and without commit votes.
 struct Prepared {
     item: Item,
     take: SignedBytes,
     votes: QuorumCertificate,
-    /// The Take that is decided in ballot 3.
+    /// The take request that is decided in ballot 3.
     rival: SignedBytes,
     decision: QuorumCertificate,
 }
@@ -337,7 +337,7 @@ fn relabel(
     }
 }
 
-/// The faulty replica presents the votes for one Take as votes for another one.
+/// The faulty replica presents the votes for one take request as votes for another one.
 fn votes_for_another() {
     play(|s| {
         let fast = fast(s);
@@ -370,7 +370,7 @@ fn votes_of_another_ballot() {
     });
 }
 
-/// The faulty replica sends one decision with different Takes (A2).
+/// The faulty replica sends one decision with different take requests (A2).
 fn a2_decision_with_other_take() {
     play(|s| {
         let fast = fast(s);
@@ -381,8 +381,9 @@ fn a2_decision_with_other_take() {
     });
 }
 
-/// One client signs two Takes of one number that put different tuples (A3). It presents four first votes as a decision of each
-/// Take. The votes are all for one Take, or half for each. In the end there must be one replacement, at all replicas.
+/// One client signs two take requests of one number that put different tuples (A3). It presents four first votes as a decision of
+/// each take request. The votes are all for one take request, or half for each. In the end there must be one replacement, at all
+/// replicas.
 fn a3_takes_of_one_number() {
     for is_split in [false, true] {
         play(|s| {

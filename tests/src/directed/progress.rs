@@ -33,8 +33,8 @@ pub(super) const ALL: &[Schedule] = schedules![
     a5_disconnected_winner_learns_that_it_won
 ];
 
-/// s2 misses a swap, and receives votes for the Take of the replacement. Then the others forget the entry, and s2 skips both
-/// versions. It must not go on with the instance of the replacement, and its log must stay readable.
+/// s2 misses a swap, and receives votes for the take request of the replacement. Then the others forget the entry, and s2 skips
+/// both versions. It must not go on with the instance of the replacement, and its log must stay readable.
 fn skipped_version_is_forgotten() {
     let mut setup = Setup::calm(4, 1);
     setup.ballot_timeout = Span::from_millis(500);
@@ -183,8 +183,8 @@ fn a5_later_version_first() {
     c.check_history();
 }
 
-/// s0 alone learns that a Take was decided, and that its client knows of it. s1 and s2 have voted, but cannot decide without
-/// s0. So s0 must keep the decision (A6).
+/// s0 alone learns that a take request was decided, and that its client knows of it. s1 and s2 have voted, but cannot decide
+/// without s0. So s0 must keep the decision (A6).
 fn a6_forgotten_by_one() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = [(); 3].map(|()| c.client());

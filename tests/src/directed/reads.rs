@@ -131,8 +131,8 @@ fn swap_between_rounds() {
     recover(&mut c, [commits, apart]);
 }
 
-/// s0 votes for the Take of a client that crashes. s0 must not tell a reader that nothing matches: the entry is still there, and
-/// another client takes it later.
+/// s0 votes for the take request of a client that crashes. s0 must not tell a reader that nothing matches: the entry is still
+/// there, and another client takes it later.
 fn none_before_a_take() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, dead, reader, taker] = [(); 4].map(|()| c.client());
@@ -233,8 +233,8 @@ fn read_of_few() {
     recover(&mut c, [apart]);
 }
 
-/// All replicas have voted for a Take, whose client has left with the tuple, but no replica has received the votes of others.
-/// The colluder names the entry to a reader.
+/// All replicas have voted for a take request, whose client has left with the tuple, but no replica has received the votes of
+/// others. The colluder names the entry to a reader.
 fn read_after_fast_take() {
     let (mut c, _) = colluder::cluster();
     let [writer, taker, reader] = [(); 3].map(|()| c.client());
@@ -247,8 +247,8 @@ fn read_after_fast_take() {
     recover(&mut c, [apart]);
 }
 
-/// s0, s1 and the faulty replica decide a Take in ballot 1. s1 has given no first vote. The faulty replica names the entry to a
-/// reader that does not reach s0.
+/// s0, s1 and the faulty replica decide a take request in ballot 1. s1 has given no first vote. The faulty replica names the
+/// entry to a reader that does not reach s0.
 fn read_after_recovered_take() {
     play(|s| {
         let item = s.item();

@@ -1,4 +1,4 @@
-//! Takes that replicas must not vote for, because the client has no right to them or did not sign them (A3, A4, E6).
+//! Take requests that replicas must not vote for, because the client has no right to them or did not sign them (A3, A4, E6).
 
 use bts_core::client::Outcome;
 use bts_core::configuration::{Allow, SpacePolicy};
@@ -25,7 +25,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     e6_swap_without_the_right_to_write_ends
 ];
 
-/// Returns a Take in the name of a correct client, signed by a malicious one.
+/// Returns a take request in the name of a correct client, signed by a malicious one.
 fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
     let victim = s.c.client();
     let payload = TakePayload {
@@ -39,7 +39,8 @@ fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
     s.clients[0].forge.sign_take(&payload)
 }
 
-/// Lets the faulty replica and a malicious client show replicas a Take. After several ballots, the entry must still be there.
+/// Lets the faulty replica and a malicious client show replicas a take request. After several ballots, the entry must still be
+/// there.
 fn told(s: &mut Stage, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     s.ask_votes(0, take, &[0, 1, 2]);
@@ -55,7 +56,7 @@ fn demand_prize(s: &mut Stage) {
     assert!(found.is_some(), "no client took the entry, but it is gone");
 }
 
-/// A malicious client signs a Take that names a correct one (A3).
+/// A malicious client signs a take request that names a correct one (A3).
 fn a3_take_by_another() {
     play(|s| {
         let item = s.item();
@@ -65,7 +66,7 @@ fn a3_take_by_another() {
     });
 }
 
-/// A Take in the name of a correct client, with a wrong signature.
+/// A take request in the name of a correct client, with a wrong signature.
 fn a3_take_by_nobody() {
     play(|s| {
         let item = s.item();
@@ -77,8 +78,8 @@ fn a3_take_by_nobody() {
     });
 }
 
-/// A Take of the entry that a correct client will write next, with an invented content (A4). The proposer of ballot 1 is the faulty
-/// replica or to a correct one. The correct client can still write and take this entry.
+/// A take request of the entry that a correct client will write next, with an invented content (A4). The proposer of ballot 1 is
+/// the faulty replica or to a correct one. The correct client can still write and take this entry.
 fn a4_entry_not_held() {
     for ballot_of in [FAULTY, 0] {
         play(|s| {
@@ -107,8 +108,8 @@ fn a4_entry_not_held() {
     }
 }
 
-/// The faulty replica names a Take in its promise, and proposes it. The client of this Take has no right to take (A4). Correct
-/// replicas do not promise or vote for the Take. A client with the right can take the entry.
+/// The faulty replica names a take request in its promise, and proposes it. The client of this take request has no right to take
+/// (A4). Correct replicas do not promise or vote for the take request. A client with the right can take the entry.
 fn a4_policy() {
     // The two malicious clients come first.
     let entitled = 2;
@@ -139,7 +140,8 @@ fn propose_forbidden(s: &mut Stage, item: &Item, take: &SignedBytes) -> Option<(
     Some(())
 }
 
-/// Connects the correct replicas, and sends them a Take. The faulty replica promises that it has voted for the Take.
+/// Connects the correct replicas, and sends them a take request. The faulty replica promises that it has voted for the take
+/// request.
 fn claim(s: &mut Stage, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     let signer = s.signer_of(take);
@@ -162,8 +164,8 @@ fn e6_inp_without_the_right_to_take_ends() {
     c.check_history();
 }
 
-/// E6: a client that may take but not write calls `swapp`. All replicas refuse its Take because of the replacement. The operation
-/// ends with the reason, and the entry stays.
+/// E6: a client that may take but not write calls `swapp`. All replicas refuse its take request because of the replacement. The
+/// operation ends with the reason, and the entry stays.
 fn e6_swap_without_the_right_to_write_ends() {
     let mut c = Cluster::of(restricted(0, |rights| &mut rights.insert), &[FAULTY]);
     let (entitled, other) = (c.client(), c.client());

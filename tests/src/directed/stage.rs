@@ -12,7 +12,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement,
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId, TakeHash};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Proposal, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Proposal, TakeMessage};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
@@ -56,7 +56,7 @@ pub struct Stage {
     heard: Vec<(ReplicaId, PeerMessage)>,
     /// Requests of correct clients to the faulty replica.
     asked: Vec<(ClientRef, ClientRequest)>,
-    /// The Takes that replicas were asked to vote for.
+    /// The take requests that replicas were asked to vote for.
     takes: Vec<SignedBytes>,
     written: u64,
 }
@@ -120,7 +120,7 @@ impl Stage {
         self.c.run_ms(STEP_MS);
     }
 
-    /// Returns a Take by a malicious client.
+    /// Returns a take request by a malicious client.
     pub fn take(
         &self,
         who: usize,
@@ -131,7 +131,7 @@ impl Stage {
         self.clients[who].take(number, item, replacement)
     }
 
-    /// Returns the Takes of both malicious clients, in the order of their hashes.
+    /// Returns the take requests of both malicious clients, in the order of their hashes.
     pub fn rivals(&self, item: &Item) -> (SignedBytes, SignedBytes) {
         let (one, other) = (self.take(0, 0, item, None), self.take(1, 0, item, None));
         match self.hash(&one) < self.hash(&other) {
@@ -140,7 +140,7 @@ impl Stage {
         }
     }
 
-    /// Returns the malicious client that signed a Take.
+    /// Returns the malicious client that signed a take request.
     pub fn signer_of(&self, take: &SignedBytes) -> usize {
         usize::from(self.clients[1].forge.public() == take.signer)
     }
@@ -149,12 +149,12 @@ impl Stage {
         take_hash_of(&self.c.world.configuration, take)
     }
 
-    /// Returns the statement of the votes for a Take in a ballot.
+    /// Returns the statement of the votes for a take request in a ballot.
     pub fn says(&self, item: &Item, ballot: u32, take: &SignedBytes) -> Statement {
         statement(&item.id, ballot, self.hash(take))
     }
 
-    /// Lets time pass. Meanwhile the faulty replica gives replicas the Takes that they ask for.
+    /// Lets time pass. Meanwhile the faulty replica gives replicas the take requests that they ask for.
     pub fn pass(&mut self, span_ms: u64) {
         for _ in 0..span_ms / 10 {
             self.c.run_ms(10);
@@ -162,10 +162,11 @@ impl Stage {
         }
     }
 
-    /// Asks these replicas for their first votes. Returns all first votes for the Take, including that of the faulty replica.
+    /// Asks these replicas for their first votes. Returns all first votes for the take request, including that of the faulty
+    /// replica.
     pub fn ask_votes(&mut self, who: usize, take: &SignedBytes, of: &[u16]) -> Vec<SignedVote> {
         self.takes.push(take.clone());
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: take.clone(),
             content: None,
         };
@@ -175,7 +176,7 @@ impl Stage {
         self.votes(VoteKind::First, &said)
     }
 
-    /// Sends these replicas a promise of the faulty replica. So they learn of the Takes without voting for one.
+    /// Sends these replicas a promise of the faulty replica. So they learn of the take requests without voting for one.
     pub fn show(&mut self, item: &Item, ballot: u32, takes: &[&SignedBytes], to: &[u16]) {
         let promise = self.lie(item, ballot, None, takes);
         send_promise(&mut self.c, promise, takes, to);
@@ -224,7 +225,8 @@ impl Stage {
         promise(&self.c, item, ballot, (None, Some(prepared)), takes)
     }
 
-    /// Lets the faulty replica propose a Take to these replicas. Returns the prepare votes, including that of the faulty replica.
+    /// Lets the faulty replica propose a take request to these replicas. Returns the prepare votes, including that of the faulty
+    /// replica.
     pub fn propose(
         &mut self,
         said: &Statement,

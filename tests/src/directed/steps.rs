@@ -29,7 +29,7 @@ pub(super) fn half_voted(s: &mut Stage) -> HalfVoted {
     let (b, a) = s.rivals(&item);
     s.ask_votes(s.signer_of(&a), &a, &[0]);
     s.show(&item, 1, &[&b], &[2]);
-    // s1 learns of a Take later than the others, and so stays longer in ballot 0.
+    // s1 learns of a take request later than the others, and so stays longer in ballot 0.
     s.pass(BALLOT_TIMEOUT_MS / 2);
     let votes = s.ask_votes(s.signer_of(&a), &a, &[1]);
     let votes = s

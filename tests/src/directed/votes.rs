@@ -1,5 +1,5 @@
-//! Votes that reach only some replicas, and clients that compete. Whatever the faulty replica does, each Take must end, and only
-//! one client may win an entry.
+//! Votes that reach only some replicas, and clients that compete. Whatever the faulty replica does, each take request must end,
+//! and only one client may win an entry.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     discarded_too_early
 ];
 
-/// Returns the latest Take that a client sent to the faulty replica.
+/// Returns the latest take request that a client sent to the faulty replica.
 fn take_heard(c: &mut Cluster) -> SignedBytes {
     let heard = c.heard(FAULTY).into_iter().rev();
     let mut takes = heard.filter_map(|heard| match heard {
@@ -38,8 +38,8 @@ fn take_heard(c: &mut Cluster) -> SignedBytes {
     takes.next().expect("clients send a Take to all replicas")
 }
 
-/// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas only. Returns the Take and its
-/// outcome.
+/// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas only. Returns the take request
+/// and its outcome.
 fn take_with_vote_for(c: &mut Cluster, taker: usize, to: &[u16]) -> (SignedBytes, Outcome) {
     let taken = c.start(taker, take(template("prize *"), false));
     c.run_ms(5);
@@ -50,7 +50,7 @@ fn take_with_vote_for(c: &mut Cluster, taker: usize, to: &[u16]) -> (SignedBytes
     (take, c.finish(taken))
 }
 
-/// Two clients send their Takes of one entry at the same moment. Only one of them may win.
+/// Two clients send their take requests of one entry at the same moment. Only one of them may win.
 fn clients_compete() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, one, other] = [(); 3].map(|()| c.client());
@@ -66,8 +66,8 @@ fn clients_compete() {
     c.check_history();
 }
 
-/// s0 and s1 vote for the Take of one client, and s2 for that of another. The faulty replica tells the first client that it has
-/// won, and has the replicas decide for the other client in ballot 1.
+/// s0 and s1 vote for the take request of one client, and s2 for that of another. The faulty replica tells the first client that
+/// it has won, and has the replicas decide for the other client in ballot 1.
 fn won_by_few() {
     play(|s| {
         let item = s.item();
@@ -116,8 +116,8 @@ fn vote_for_one_replica_only() {
     c.check_history();
 }
 
-/// s0 has applied a Take thanks to the vote of the faulty replica. s1 and s2 have not received the votes of s0, so they begin a
-/// recovery. s0 must give them the decision, as the two alone cannot finish.
+/// s0 has applied a take request thanks to the vote of the faulty replica. s1 and s2 have not received the votes of s0, so they
+/// begin a recovery. s0 must give them the decision, as the two alone cannot finish.
 fn applied_by_one() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = [(); 3].map(|()| c.client());
@@ -129,8 +129,8 @@ fn applied_by_one() {
     c.check_history();
 }
 
-/// s0 and s1 have applied a Take, and s2 has not. The faulty replica tells s0 that it applied the Take as well. So s0 forgets the
-/// Take. With the faulty replica silent, s2 must learn from s1 how the entry ended, or reads never end.
+/// s0 and s1 have applied a take request, and s2 has not. The faulty replica tells s0 that it applied the take request as well.
+/// So s0 forgets the take request. With the faulty replica silent, s2 must learn from s1 how the entry ended, or reads never end.
 fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = [(); 3].map(|()| c.client());

@@ -62,8 +62,8 @@ fn a9_entry_lost_by_replicas_can_still_be_taken() {
     c.check_history();
 }
 
-/// B1: the faulty replica promises very high ballots, or always a slightly higher one than the others. A Take is still decided
-/// soon, because one replica cannot make others enter a ballot.
+/// B1: the faulty replica promises very high ballots, or always a slightly higher one than the others. A take request is still
+/// decided soon, because one replica cannot make others enter a ballot.
 fn b1_ballot_of_one() {
     for (ahead, is_contested) in [(u32::MAX, false), (u32::MAX, true), (60, true), (2, true)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
@@ -88,8 +88,8 @@ fn b1_ballot_of_one() {
     }
 }
 
-/// B2: a faulty client sends a Take to s0 only, and crashes. s3 claims that it has voted for this Take too. Others can still read
-/// and take the entry.
+/// B2: a faulty client sends a take request to s0 only, and crashes. s3 claims that it has voted for this take request too.
+/// Others can still read and take the entry.
 fn b2_take_of_a_crashed_client_does_not_block_others() {
     let mut c = beside(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
     let (reader, taker) = (c.client(), c.client());
@@ -182,8 +182,8 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     c.check_history();
 }
 
-/// D1: a replica is cut off for minutes or for an hour, and knows a Take that is not decided. When it is back, the Take is decided
-/// soon, because the replica has not entered high ballots alone.
+/// D1: a replica is cut off for minutes or for an hour, and knows a take request that is not decided. When it is back, the take
+/// request is decided soon, because the replica has not entered high ballots alone.
 fn d1_climbing_alone() {
     for (alone, away_ms, pause_ms) in [(0, 200_000, 1_000), (2, 3_600_000, 0)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
@@ -233,7 +233,7 @@ fn e3_joined_by_propose() {
 }
 
 /// E4: one `in` waits for a long time, while its session continues to take tuples. A blocked `in` has no number, so all earlier
-/// Takes can be settled.
+/// take requests can be settled.
 fn e4_blocked_in_does_not_delay_settling() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();

@@ -30,7 +30,7 @@ pub enum Behavior {
     Stale,
     /// Behaves as two replicas, each towards one half of the cluster.
     TwoFaced,
-    /// Votes for all competing Takes, and sends false promises.
+    /// Votes for all competing take requests, and sends false promises.
     TwoVotes,
     /// Sends certificates of real votes that do not prove what it claims.
     WrongCertificates,

@@ -68,7 +68,7 @@ pub(super) async fn serve(settings: Settings, noise: Noise) -> Result<(), RunErr
     });
     let endpoint = source.endpoint().map_err(RunError::Process)?;
     let mut tasks = tokio::task::JoinSet::new();
-    for (replica, member) in source.settings.cluster.members() {
+    for (replica, member) in source.settings.cluster.replicas() {
         if Some(replica) != source.settings.id()
             && let Ok(address) = member.address.parse()
         {

@@ -59,7 +59,7 @@ pub fn cluster_file(bytes: &[u8]) {
         again.configuration().policy().hash(),
         cluster.configuration().policy().hash()
     );
-    assert!(again.members().eq(cluster.members()));
+    assert!(again.replicas().eq(cluster.replicas()));
 }
 
 thread_local! {

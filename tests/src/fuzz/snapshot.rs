@@ -13,7 +13,7 @@ use bts_core::message::ClientBody;
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
 
@@ -25,7 +25,7 @@ use crate::sim::cluster::{Cluster, take, template, tuple};
 use crate::sim::setup::Setup;
 
 const REPLICAS: u16 = 4;
-/// The faulty replica. It is the first one, because the first `n-f` snapshots determine which Take has won.
+/// The faulty replica. It is the first one, because the first `n-f` snapshots determine which take request has won.
 const FAULTY: ReplicaId = ReplicaId(0);
 /// Maximum number of invented records in a snapshot.
 const RECORDS_MAX: usize = 64;
@@ -161,7 +161,7 @@ impl Fixture {
         self.start_replica(&merged);
     }
 
-    /// Returns whether this version follows from a swap that was not decided. Then another Take may win instead.
+    /// Returns whether this version follows from a swap that was not decided. Then another take request may win instead.
     fn is_open_before(&self, id: &EntryId) -> bool {
         let mut before = self.truth.recovered.range(id.at(0)..id.clone());
         before.next().is_some()
@@ -217,9 +217,9 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
 
 /// Returns a record of forgotten entries. The counters are close to those in use, or to the maximum.
 fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
-    let session = WriterSession {
+    let session = CreatorSession {
         space: id.space().clone(),
-        writer: *id.origin(),
+        creator: *id.origin(),
         session: id.session(),
     };
     let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
@@ -283,7 +283,7 @@ impl RecordedRun {
         cluster.run_ms(3_000);
         let replacement = tuple("done 3");
         cluster.swapp(two, template("task 3"), replacement);
-        // Three replicas vote for one Take at once, and only one replica receives the other.
+        // Three replicas vote for one take request at once, and only one replica receives the other.
         cluster.cut(replica(0), Node::Client(one));
         for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
             let takes = cluster.world.observer.takes().count();

@@ -182,7 +182,7 @@ impl Claim<'_> {
         }
     }
 
-    /// Verifies a promise. It is never valid if its Takes are unknown.
+    /// Verifies a promise. It is never valid if its take requests are unknown.
     fn promise(&self, bytes: &[u8]) {
         let promise = self.read(bytes, |keys, rng, signed| {
             keys.sign(rng, Kind::Promise, signed);

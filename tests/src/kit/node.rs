@@ -85,7 +85,7 @@ fn kind_of_request(body: &ClientBody) -> &'static str {
         ClientBody::WriteBack { .. } => "write-back",
         ClientBody::Take(_) => "take",
         ClientBody::Fetch { .. } => "fetch",
-        ClientBody::Dropped { .. } => "dropped",
+        ClientBody::RemovalHint { .. } => "dropped",
         ClientBody::Cancel { .. } => "cancel",
         ClientBody::List { .. } => "list",
         ClientBody::EndSession(_) => "end session",

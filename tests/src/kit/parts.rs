@@ -14,7 +14,7 @@ use super::node::Message;
 pub enum Part<'a> {
     /// A signed entry.
     Entry(&'a mut SignedBytes),
-    /// A signed Take.
+    /// A signed take request.
     Take(&'a mut SignedBytes),
     /// A signed promise.
     Promise(&'a mut SignedBytes),
@@ -22,7 +22,7 @@ pub enum Part<'a> {
     End(&'a mut SignedBytes),
     /// Votes under one signature.
     Votes(&'a mut VoteBatch),
-    /// A decision. Its Take is visited as a part of its own.
+    /// A decision. Its take request is visited as a part of its own.
     Decision(&'a mut Decision),
 }
 
@@ -71,7 +71,7 @@ impl HasParts for ClientRequest {
             ClientBody::Read(_)
             | ClientBody::StillEmpty { .. }
             | ClientBody::Fetch { .. }
-            | ClientBody::Dropped { .. }
+            | ClientBody::RemovalHint { .. }
             | ClientBody::Cancel { .. }
             | ClientBody::Inspect
             | ClientBody::Get { .. }

@@ -88,7 +88,7 @@ pub(super) fn session_of(client: &ClientForge) -> ClientRef {
     }
 }
 
-/// Returns a request of a client that has settled none of its Takes.
+/// Returns a request of a client that has settled none of its take requests.
 pub(super) fn request(number: u64, body: ClientBody) -> ClientRequest {
     ClientRequest {
         request: RequestId(number),

@@ -14,7 +14,7 @@ use bts_core::reconfiguration::{
     MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
 use bts_core::replica::Record;
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_test_signing::forge::take_hash_of;
 use bts_test_signing::{CLUSTER, Keys, key, public, statement};
 
@@ -32,7 +32,7 @@ pub struct MergeBounds {
     pub faults: usize,
 }
 
-/// A Take of the entry.
+/// A take request of the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Take {
     Remove,
@@ -60,11 +60,11 @@ enum Log {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Acknowledged,
-    /// First votes have decided the Take.
+    /// First votes have decided the take request.
     Fast(Take),
-    /// Commit votes of ballot 2 have decided the Take, after another one was prepared in ballot 1.
+    /// Commit votes of ballot 2 have decided the take request, after another one was prepared in ballot 1.
     Slow(Take),
-    /// `n-f` replicas have stored this last Take, so replicas may forget it.
+    /// `n-f` replicas have stored this last take request, so replicas may forget it.
     Collectable(Take),
     /// Only faulty replicas hold the entry of the excluded writer.
     Forbidden,
@@ -198,7 +198,7 @@ impl Material {
         possible.retain(|correct| fate.allows(size, correct));
         for (correct, faulty) in pairs(&possible, &multisets(&lies, f)) {
             let logs = [correct.as_slice(), faulty].concat();
-            // The order matters, because only the first `n-f` snapshots determine the Take.
+            // The order matters, because only the first `n-f` snapshots determine the take request.
             for (shift, subset) in pairs(&Vec::from_iter(0..n), &subsets) {
                 let chosen = (0..n).filter(|at| subset >> at & 1 == 1);
                 let of = |at: usize| {
@@ -316,9 +316,9 @@ impl Material {
                 take: self.take(take).clone(),
             })],
             Log::Forgot => {
-                let session = WriterSession {
+                let session = CreatorSession {
                     space: shared(),
-                    writer: *self.id.origin(),
+                    creator: *self.id.origin(),
                     session: self.id.session(),
                 };
                 vec![Record::Forgot(session, vec![(1, 1)])]

@@ -162,7 +162,7 @@ impl Deployment {
             },
             None => member.clone(),
         };
-        let members: Vec<ReplicaInfo> = self.cluster.members().map(moved).collect();
+        let members: Vec<ReplicaInfo> = self.cluster.replicas().map(moved).collect();
         let configuration = self.cluster.configuration();
         let faults = configuration.size().faults();
         Cluster::new(self.cluster.id(), faults, &members, configuration.policy())
@@ -171,7 +171,7 @@ impl Deployment {
 
     fn member(&self, replica: ReplicaId) -> &ReplicaInfo {
         self.cluster
-            .member(replica)
+            .replica(replica)
             .expect("a replica of this cluster")
     }
 }

@@ -3,7 +3,7 @@
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{EntryId, ReplicaId};
-use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody, TakeRequest};
+use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody, TakeMessage};
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 
@@ -18,10 +18,10 @@ pub struct Target {
     pub entry: SignedBytes,
 }
 
-/// The answers of replicas to a Take.
+/// The answers of replicas to a take request.
 #[derive(Debug, Default)]
 pub struct Votes {
-    /// Replicas that voted for the Take.
+    /// Replicas that voted for the take request.
     pub voted: Vec<ReplicaId>,
     /// The answers of the other replicas.
     pub others: Vec<(ReplicaId, ReplyBody)>,
@@ -59,13 +59,13 @@ impl ScriptedClient {
         self.answers(request, quorum, found).await;
     }
 
-    /// Signs a Take of the target.
+    /// Signs a take request of the target.
     pub fn take_of(&mut self, target: &Target, replacement: Option<Tuple>) -> SignedBytes {
         let content = content_hash(self.configuration(), &target.entry);
         self.take(&target.id, content, replacement.map(NewTuple::from))
     }
 
-    /// Sends a Take to these replicas, and waits for the first answer of each. A replica that cannot vote answers when it
+    /// Sends a take request to these replicas, and waits for the first answer of each. A replica that cannot vote answers when it
     /// knows the outcome.
     pub async fn ask_for_votes(
         &mut self,
@@ -73,7 +73,7 @@ impl ScriptedClient {
         target: &Target,
         take: &SignedBytes,
     ) -> Votes {
-        let take = TakeRequest {
+        let take = TakeMessage {
             take: take.clone(),
             content: Some(Content::Signed(target.entry.clone())),
         };

@@ -76,7 +76,7 @@ impl ScriptedClient {
     pub async fn connect(&mut self, replica: ReplicaId) -> Result<(), String> {
         let member = self
             .cluster
-            .member(replica)
+            .replica(replica)
             .ok_or("no such replica")?
             .clone();
         let limits = LinkLimits {
@@ -245,7 +245,7 @@ impl ScriptedClient {
         self.forge.entry(id, tuple)
     }
 
-    /// Signs a Take with a new number.
+    /// Signs a take request with a new number.
     pub fn take(
         &mut self,
         id: &EntryId,

@@ -12,7 +12,7 @@ use bts_core::replica::Record;
 #[derive(Debug)]
 pub(super) struct Contents {
     pub(super) stored: BTreeMap<ContentHash, Stored>,
-    /// For each removed version: the content that the Take names, and when the first replica applied the decision.
+    /// For each removed version: the content that the take request names, and when the first replica applied the decision.
     pub(super) removed: BTreeMap<EntryId, (ContentHash, u64)>,
     /// The removed versions that have no replacement.
     ended: BTreeSet<EntryId>,
@@ -111,7 +111,7 @@ impl Contents {
         });
     }
 
-    /// Decodes a Take. Fails if the Take is an expiry, and the TTL is not over even by the fastest clock.
+    /// Decodes a take request. Fails if the take request is an expiry, and the TTL is not over even by the fastest clock.
     fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakePayload, String> {
         let take: TakePayload = codec::decode_payload(&signed.payload).expect("a logged Take");
         let is_over = |(began_us, ttl_ms): (u64, u64)| {

@@ -194,7 +194,7 @@ impl Coverage {
         }
     }
 
-    /// Counts the case of by which the proposer of a ballot chose a Take.
+    /// Counts the case of by which the proposer of a ballot chose a take request.
     fn note_choice(&mut self, size: ClusterSize, proposal: &Proposal) {
         let promises = proposal.promises.iter();
         let promises =
@@ -246,7 +246,7 @@ impl Coverage {
         }
     }
 
-    /// Counts a decided Take of a content with these attributes.
+    /// Counts a decided take request of a content with these attributes.
     pub(super) fn note_winner(
         &mut self,
         take: &TakePayload,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bts_core::counters;
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
 use bts_core::supervisor::Action;
 use bts_core::time::{Span, Time};
@@ -103,7 +103,7 @@ impl World {
             supervisor.save_peers(Time::from_micros(now_us), SAVE_PEERS_INTERVAL);
             node.disk.commit(supervisor, Disk::note);
         }
-        let may_send = node.wal_state().may_send();
+        let may_send = node.wal_verdict().may_send();
         let doomed = node.doomed.take_if(|_| writes);
         if node.disk.append(out.records, out.obsolete) {
             self.start_sync(id);
@@ -207,7 +207,7 @@ impl World {
         let Some(asker) = self.clients.first().map(|node| node.identity) else {
             return;
         };
-        let takes_part = |node: &ReplicaNode| node.wal_state() == WalState::Accepted;
+        let takes_part = |node: &ReplicaNode| node.wal_verdict() == WalVerdict::Accepted;
         let nodes = self.replicas.values_mut();
         for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
             let inspect = ClientRequest {

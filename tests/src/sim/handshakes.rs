@@ -2,7 +2,7 @@
 //! A8).
 
 use bts_core::ids::ReplicaId;
-use bts_core::peer_wals::{Presented, WalLoss, WalState};
+use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 
 use super::network::Link;
 use super::schedule::Event;
@@ -25,7 +25,7 @@ impl World {
                 goes_on
             }
             (Node::Client(_), Node::Replica(to)) => {
-                let is_served = self.replicas[&to].wal_state() == WalState::Accepted;
+                let is_served = self.replicas[&to].wal_verdict() == WalVerdict::Accepted;
                 if !is_served {
                     self.unserved.insert(link);
                 }
@@ -53,7 +53,7 @@ impl World {
     /// Lets a replica check the write-ahead log of a peer, and store its state. Skips the check if either of them is faulty.
     fn check_wal(&mut self, id: ReplicaId, peer: ReplicaId) -> Result<(), WalLoss> {
         let other = &self.replicas[&peer];
-        let presented = other.supervisor.as_ref().map(|_| Presented {
+        let presented = other.supervisor.as_ref().map(|_| ReportedWal {
             incarnation: other.disk.incarnation(),
             position: other.disk.position(),
             run: other.run,

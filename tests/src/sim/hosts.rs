@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{Incarnation, PublicKey, ReplicaId};
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::{
     Action, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Reply, Transition,
     encode_records,
@@ -124,7 +124,7 @@ impl World {
             return;
         }
         let condition = Condition {
-            has_lost_records: node.wal_state() == WalState::Rejected,
+            has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_room: false,
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);

@@ -4,7 +4,7 @@
 //! * A correct replica never gives contradicting votes.
 //! * A correct replica sends votes and promises only when their records are durable.
 //! * No correct node is accused of a fault.
-//! * No Take is decided that the policy forbids.
+//! * No take request is decided that the policy forbids.
 //! * A correct replica shows clients only tuples that they may read.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -25,7 +25,7 @@ use crate::check::history::{Moment, Operation, TupleVersion};
 use crate::kit::node::{Flight, Node};
 use crate::kit::parts::{self, Mark, Part};
 
-/// A Take that somebody sent.
+/// A take request that somebody sent.
 #[derive(Clone, Debug)]
 pub struct SeenTake {
     pub payload: TakePayload,
@@ -108,7 +108,7 @@ impl Observer {
         self.clients.contains_key(key)
     }
 
-    /// Returns the decided Take of each entry.
+    /// Returns the decided take request of each entry.
     pub fn decided(&self) -> impl Iterator<Item = (&EntryId, &SeenTake)> {
         let seen = |(id, hash)| Some((id, self.takes.get(hash)?));
         self.decided.iter().filter_map(seen)
@@ -118,7 +118,7 @@ impl Observer {
         self.takes.iter()
     }
 
-    /// Returns the decided Take of an entry.
+    /// Returns the decided take request of an entry.
     pub fn decided_on(&self, id: &EntryId) -> Option<TakeHash> {
         self.decided.get(id).copied()
     }
@@ -187,7 +187,7 @@ impl Observer {
                 self.on_decision(Node::Replica(id), decision);
             }
             match record {
-                // No message needs to contain an expiry Take, because each replica computes it.
+                // No message needs to contain an expiry take request, because each replica computes it.
                 Record::FirstVote(take) => self.on_take(moment, take),
                 Record::Forgot(..) => self.coverage.mark("entry forgotten"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
@@ -362,7 +362,7 @@ impl Observer {
         }
     }
 
-    /// Returns the attributes of the entry that a Take names, if they are known.
+    /// Returns the attributes of the entry that a take request names, if they are known.
     fn attributes_of(&self, take: &TakePayload) -> Option<&Attributes> {
         match take.id.previous() {
             None => self.contents.get(&take.content)?.1.as_ref(),

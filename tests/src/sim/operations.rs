@@ -205,8 +205,8 @@ impl World {
         }
     }
 
-    /// Returns what an operation without an answer may have done: written the entry, or won one of the Takes, that its client
-    /// sent.
+    /// Returns what an operation without an answer may have done: written the entry, or won one of the take requests, that its
+    /// client sent.
     fn possible(&self, invocation: &Invocation) -> Vec<Effect> {
         let client = self.clients[invocation.client].identity;
         let written = self.observer.sent_entries().iter().filter(|entry| {
@@ -297,7 +297,7 @@ impl World {
         ghosts.collect()
     }
 
-    /// Returns the entry that a Take names, if its tuple is known.
+    /// Returns the entry that a take request names, if its tuple is known.
     fn content_of(&self, take: &TakePayload) -> Option<TupleVersion> {
         let tuple = match take.id.previous() {
             None => self.observer.tuple_of(&take.content).cloned(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::{Incarnation, Lsn, ReplicaId};
-use bts_core::peer_wals::{Known, WalState};
+use bts_core::peer_wals::{KnownWal, WalVerdict};
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
@@ -176,13 +176,13 @@ impl World {
             let who: BTreeSet<_> = more.chain(self.who_know_another(*id)).collect();
             let count = who.iter().filter(|who| reached.contains(who)).count();
             let is_bound = count >= self.configuration.size().weak_quorum();
-            !is_bound || node.wal_state() == WalState::Rejected
+            !is_bound || node.wal_verdict() == WalVerdict::Rejected
         })
     }
 
     /// Returns the empty disk of a replica that knows all others, and that all others remember.
     pub(super) fn settled_disk(&self, id: ReplicaId) -> Disk {
-        let known = |peer| Known {
+        let known = |peer| KnownWal {
             incarnation: incarnation(peer),
             position: Lsn(0),
         };

@@ -96,7 +96,7 @@ impl Run {
 
     /// Returns a running client with this key. Starts one if there is none.
     fn executor(&mut self, key: PublicKey) -> Option<usize> {
-        // The Takes of an excluded client count as settled, although nobody ends its sessions.
+        // The take requests of an excluded client count as settled, although nobody ends its sessions.
         if !self.world.configuration.policy().admits(&key) {
             return None;
         }

@@ -36,7 +36,7 @@ fn body(body: &ClientBody) -> String {
         ClientBody::WriteBack { id, .. } => format!("write-back {id}"),
         ClientBody::Take(request) => format!("take {}", take_of(&request.take)),
         ClientBody::Fetch { id, hash } => format!("fetch {id} {hash}"),
-        ClientBody::Dropped { id } => format!("dropped {id}"),
+        ClientBody::RemovalHint { id } => format!("dropped {id}"),
         ClientBody::Cancel { waiter } => format!("cancel {waiter}"),
         ClientBody::List { template, .. } => format!("list {}", short_template(template)),
         ClientBody::EndSession(end) => end_of(end),

@@ -10,7 +10,7 @@ use bts_core::replica::{Input, Outputs};
 
 /// Messages that one input may cause.
 const MESSAGES_MAX: u64 = 256;
-/// Allocations that it may cause. A Take that removes some hundreds of contents of one entry needs the most.
+/// Allocations that it may cause. A take request that removes some hundreds of contents of one entry needs the most.
 const ALLOCATIONS_MAX: u64 = 40_000;
 
 /// Watches one replica.

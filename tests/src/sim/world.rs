@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientRef, ReplicaId, Session};
 use bts_core::message::ReplyBody;
-use bts_core::peer_wals::WalState;
+use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::Replica;
 use bts_core::supervisor::Supervisor;
 use bts_core::{client, replica};
@@ -60,9 +60,9 @@ pub struct ReplicaNode {
 
 impl ReplicaNode {
     /// Returns whether the peers accept the write-ahead log. They always accept that of a faulty replica.
-    pub(super) fn wal_state(&self) -> WalState {
+    pub(super) fn wal_verdict(&self) -> WalVerdict {
         let supervisor = self.supervisor.as_ref();
-        supervisor.map_or(WalState::Accepted, Supervisor::wal_state)
+        supervisor.map_or(WalVerdict::Accepted, Supervisor::wal_verdict)
     }
 }
 

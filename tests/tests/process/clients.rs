@@ -14,7 +14,7 @@ use bts_tests::process::{
 
 use crate::NODE;
 
-/// Numbers of replicas that have voted for the Take when its client crashes.
+/// Numbers of replicas that have voted for the take request when its client crashes.
 const VOTES: [usize; 5] = [0, 1, 2, 3, 4];
 
 /// How often a client tries to reach this number. Others may take the tuple first.
@@ -97,7 +97,7 @@ enum CrashPoint {
     Lost,
 }
 
-/// Sends a Take to this many replicas, and waits for their replies.
+/// Sends a take request to this many replicas, and waits for their replies.
 async fn engage(
     votes: usize,
     scripted: &mut ScriptedClient,

@@ -1,4 +1,4 @@
-//! Malicious clients: they sign several Takes or contents, send forged or old messages, do not finish their takes, or flood
+//! Malicious clients: they sign several take requests or contents, send forged or old messages, do not finish their takes, or flood
 //! replicas with requests.
 
 use std::thread;
@@ -8,7 +8,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement,
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeRequest};
+use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeMessage};
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
@@ -50,13 +50,13 @@ fn take_request(
     target: &Target,
     replacement: Option<Tuple>,
 ) -> ClientBody {
-    ClientBody::Take(TakeRequest {
+    ClientBody::Take(TakeMessage {
         take: scripted.take_of(target, replacement),
         content: Some(Content::Signed(target.entry.clone())),
     })
 }
 
-/// Returns whether a Take has won, when all replicas know it. Asserts that they agree.
+/// Returns whether a take request has won, when all replicas know it. Asserts that they agree.
 async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
     let request = scripted.send(replicas, take);
     let outcome = |body| match body {

@@ -50,8 +50,8 @@ fn words_core_is_deterministic() {
     );
 }
 
-/// a reply may contain a Take only if the client may read it. Visibility cannot enforce this, because tests of faulty
-/// replicas must create a `Disclosed` too.
+/// a reply may contain a take request only if the client may read it. Visibility cannot enforce this, because tests of
+/// faulty replicas must create a `Disclosed` too.
 #[test]
 fn words_only_one_file_of_the_replica_discloses() {
     let mut findings = Vec::new();

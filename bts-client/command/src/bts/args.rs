@@ -70,7 +70,7 @@ pub(crate) struct Args {
     /// which excludes that wait
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
-    /// Seal and open tuples with the key that the client FOUNDER has created (see `bts seal`)
+    /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)
     #[arg(long, global = true, value_name = "FOUNDER")]
     pub(crate) sealed: Option<String>,
     /// See tuples as replicas store them: sealed, and with references instead of large values
@@ -141,7 +141,7 @@ pub(crate) enum Command {
         #[arg(value_parser = clap::value_parser!(u32).range(1..))]
         parties: u32,
     },
-    /// Share a key that hides the tuples of a space from the replicas
+    /// Share a sealing key that hides the tuples of a space from the replicas
     #[command(subcommand, after_help = seal::EXAMPLE)]
     Seal(SealCommand),
     /// Save the conflicting signed statements of replicas that have lied, or check saved ones

@@ -25,7 +25,7 @@ const PROTECTIONS: [(&str, Protection); 3] = [
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SealCommand {
-    /// Create a key for the space. This client becomes its founder, and a member
+    /// Create a sealing key for the space. This client becomes its founder, and a member
     Create {
         /// The protection of the first fields: `open` (replicas see the value), `matchable` (a keyed hash) or `secret` (only
         /// type and length). All further fields are secret
@@ -35,7 +35,7 @@ pub(crate) enum SealCommand {
         #[arg(value_name = "CLIENT")]
         members: Vec<String>,
     },
-    /// Replace the key, and add or remove members. Removed members cannot read the tuples that are written afterwards
+    /// Replace the sealing key, and add or remove members. Removed members cannot read the tuples that are written afterwards
     Replace {
         /// A new member. It can also read the existing tuples
         #[arg(long, value_name = "CLIENT")]
@@ -62,7 +62,7 @@ pub(crate) async fn run(
         let missing = || {
             Failure::new(
                 Exit::Usage,
-                "name the client that has created the key with --sealed FOUNDER",
+                "name the client that has created the sealing key with --sealed FOUNDER",
             )
         };
         Ok::<_, Failure>(

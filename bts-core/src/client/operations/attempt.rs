@@ -1,5 +1,5 @@
-//! One attempt to take one entry (R-4.3b). The client sends its Take to all replicas and counts their replies. It stops
-//! only when the replicas have decided, never because time passed: its Take may still win.
+//! One attempt to take one entry (R-4.3b). The client sends its take request to all replicas and counts their replies. It stops
+//! only when the replicas have decided, never because time passed: its take request may still win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,11 +11,12 @@ use crate::client::timer::{Backoff, Wake};
 use crate::content::{Content, HeldContent, TakePayload};
 use crate::ids::{EntryId, ReplicaId, ReplicaSet, RequestId, TakeHash};
 use crate::limits::SESSION_LINGERS_MS;
-use crate::message::{ClientBody, Refused, ReplyBody, TakeRequest};
+use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// Time after which the client repeats its Take, to show the replicas that it still waits. The time doubles with each repetition.
+/// Time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with each
+/// repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
 /// Minimum repetition interval after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
@@ -34,7 +35,7 @@ pub(in crate::client) struct Attempt {
     won: ReplicaSet,
     lost: ReplicaSet,
     refusals: Refusals,
-    /// Replicas that have refused the Take for now.
+    /// Replicas that have refused the take request for now.
     postponed_by: ReplicaSet,
     retry: Backoff,
     is_repeated: bool,
@@ -50,12 +51,12 @@ pub(super) enum AttemptOutcome {
         at_once: bool,
     },
     Lost,
-    /// `f+1` replicas refuse the Take, or the session has ended. In the second case, the Take may have won.
+    /// `f+1` replicas refuse the take request, or the session has ended. In the second case, the take request may have won.
     Refused(Refused),
 }
 
 impl Attempt {
-    /// Sends the Take to all replicas, and the content to those that are not known to hold it.
+    /// Sends the take request to all replicas, and the content to those that are not known to hold it.
     pub(super) fn begin(
         step: &mut Step<'_>,
         mut content: Option<UnverifiedContent>,
@@ -147,8 +148,8 @@ impl Attempt {
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
                 let is_fact = self.lost.len() >= size.weak_quorum();
-                // Replicas also say "removed" if this Take won and they have forgotten the decision. They forget it only if this
-                // client was unreachable for so long that another client has ended its session.
+                // Replicas also say "removed" if this take request won and they have forgotten the decision. They forget it only
+                // if this client was unreachable for so long that another client has ended its session.
                 is_fact.then_some(match was_away {
                     true => AttemptOutcome::Refused(Refused::SessionEnded),
                     false => AttemptOutcome::Lost,
@@ -179,7 +180,7 @@ impl Attempt {
         step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().quorum()
     }
 
-    /// Repeats the Take if it is due.
+    /// Repeats the take request if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         if self.retry.fires(step.now, step.timeout()) {
             if !self.is_repeated && self.voted.len() >= step.size().quorum() {
@@ -193,9 +194,10 @@ impl Attempt {
         wake.at(self.retry.due_at());
     }
 
-    /// Decides when to repeat the Take after `q` replicas have voted for it. The replicas answer a repetition when they know
-    /// which Take has won. If `F` replicas can vote in time, the client first waits for them. If some votes are late, it repeats
-    /// the Take at once. If some replicas are disconnected, the others report the result without a repetition.
+    /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
+    /// know which take request has won. If `F` replicas can vote in time, the client first waits for them. If some votes are
+    /// late, it repeats the take request at once. If some replicas are disconnected, the others report the result without a
+    /// repetition.
     fn expect_others(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);
@@ -246,7 +248,7 @@ impl Attempt {
 }
 
 fn request_of(take: &Verified<TakePayload>, content: Option<Content>) -> ClientBody {
-    ClientBody::Take(TakeRequest {
+    ClientBody::Take(TakeMessage {
         take: take.signed().clone(),
         content,
     })

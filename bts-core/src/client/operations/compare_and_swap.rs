@@ -1,4 +1,4 @@
-//! Replaces or removes one known version of an entry, with a single Take. All writes of keys use this operation.
+//! Replaces or removes one known version of an entry, with a single take request. All writes of keys use this operation.
 
 use super::attempt::AttemptOutcome;
 use super::pending_take::PendingTake;

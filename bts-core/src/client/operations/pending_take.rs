@@ -1,4 +1,4 @@
-//! The stages of one Take at its client: the Take is signed, sent, and then settled.
+//! The stages of one take request at its client: the take request is signed, sent, and then settled.
 
 use super::attempt::{Attempt, AttemptOutcome};
 use crate::client::contents::UnverifiedContent;
@@ -9,12 +9,12 @@ use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::ReplicaId;
 use crate::message::ReplyBody;
 
-/// A Take that [`Step::begin_take`] has created.
+/// A take request that [`Step::begin_take`] has created.
 #[derive(Debug)]
 pub(in crate::client) enum PendingTake {
-    /// The Take waits to be signed.
+    /// The take request waits to be signed.
     Signing(Box<TakePayload>),
-    /// The Take was sent to the replicas, so it may win.
+    /// The take request was sent to the replicas, so it may win.
     Sent(Box<Attempt>),
 }
 
@@ -23,7 +23,7 @@ impl PendingTake {
         Self::Signing(Box::new(payload))
     }
 
-    /// Sends the signed Take to all replicas, and the content to those that are not among the `holders`.
+    /// Sends the signed take request to all replicas, and the content to those that are not among the `holders`.
     pub(super) fn send(
         &mut self,
         step: &mut Step<'_>,
@@ -41,14 +41,14 @@ impl PendingTake {
         }
     }
 
-    /// Sends the same Take to the replicas of the next configuration. It may have won in the old one.
+    /// Sends the same take request to the replicas of the next configuration. It may have won in the old one.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         if let Self::Sent(attempt) = self {
             attempt.restart(step);
         }
     }
 
-    /// Returns the attempt, once the Take was sent.
+    /// Returns the attempt, once the take request was sent.
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match self {
             Self::Signing(_) => None,
@@ -56,14 +56,14 @@ impl PendingTake {
         }
     }
 
-    /// Repeats the Take if it is due.
+    /// Repeats the take request if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         if let Self::Sent(attempt) = self {
             attempt.advance(step, wake);
         }
     }
 
-    /// Counts a reply. Once the outcome is certain, settles the Take and returns the outcome.
+    /// Counts a reply. Once the outcome is certain, settles the take request and returns the outcome.
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,
@@ -82,7 +82,7 @@ impl PendingTake {
         Some(outcome)
     }
 
-    /// Withdraws the Take if it was not sent yet. Returns whether it was sent, and so must finish in the background.
+    /// Withdraws the take request if it was not sent yet. Returns whether it was sent, and so must finish in the background.
     pub(super) fn cancel(&self, step: &mut Step<'_>) -> bool {
         if let Self::Signing(payload) = self {
             step.end_take(payload);

@@ -296,7 +296,7 @@ impl Reading {
         }
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
         let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
-        // The entry is probably still on its way from the writer to the other replicas.
+        // The entry is probably still on its way from the creator to the other replicas.
         let resolve_at = step.now + wait.max(step.timeout());
         let added = self
             .candidates

@@ -186,7 +186,7 @@ impl Take {
 }
 
 impl Operation for Take {
-    /// Sends the signed Take, unless the entry has been removed meanwhile.
+    /// Sends the signed take request, unless the entry has been removed meanwhile.
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
         let Stage::Taking(take, choice) = &mut self.stage else {
             return;

@@ -257,10 +257,10 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the entries of a writer whose quota has no room for an entry that the peer sent.
-    pub(super) fn skip_writer_of(&mut self, peer: ReplicaId, id: &EntryId) {
+    /// Skips the entries of a creator whose quota has no room for an entry that the peer sent.
+    pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &EntryId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
-            pass.skip_writer_of(id);
+            pass.skip_creator_of(id);
         }
     }
 

@@ -45,7 +45,7 @@ pub(super) struct Pass {
     /// Missing contents that this pass has fetched (`got`), and those that it could not fetch (`lacked`).
     got: u64,
     lacked: u64,
-    /// Writers whose quotas are full at this replica. Their other entries are not fetched in this pass.
+    /// Creators whose quotas are full at this replica. Their other entries are not fetched in this pass.
     without_room: BTreeSet<PublicKey>,
     /// Consecutive ranges of which the peer listed missing contents, but sent none.
     fruitless: u32,
@@ -165,18 +165,18 @@ impl Pass {
 
     /// Returns whether the quota to which this entry is charged has had room in this pass.
     pub(super) fn has_room(&self, id: &EntryId) -> bool {
-        charged_to(id).is_none_or(|writer| !self.without_room.contains(writer))
+        charged_to(id).is_none_or(|creator| !self.without_room.contains(creator))
     }
 
-    /// Skips the entries of a writer whose quota is full, for the rest of this pass. The replica would refuse them, and they would
+    /// Skips the entries of a creator whose quota is full, for the rest of this pass. The replica would refuse them, and they would
     /// delay other entries.
-    pub(super) fn skip_writer_of(&mut self, id: &EntryId) {
-        let Some(writer) = charged_to(id) else {
+    pub(super) fn skip_creator_of(&mut self, id: &EntryId) {
+        let Some(creator) = charged_to(id) else {
             return;
         };
-        self.without_room.insert(*writer);
+        self.without_room.insert(*creator);
         if let Stage::Contents(fetching) = &mut self.stage {
-            let is_of_others = |item: &Item| charged_to(&item.0) != Some(writer);
+            let is_of_others = |item: &Item| charged_to(&item.0) != Some(creator);
             fetching.asked.retain(is_of_others);
             fetching.waiting.retain(is_of_others);
         }
@@ -331,8 +331,8 @@ impl MaybeRemoved {
     }
 }
 
-/// Returns the client whose quota may have no room for an entry: its writer, or `None` for a replacement, which is never refused
+/// Returns the client whose quota may have no room for an entry: its creator, or `None` for a replacement, which is never refused
 /// here.
 fn charged_to(id: &EntryId) -> Option<&PublicKey> {
-    id.writer().filter(|_| id.version() == 0)
+    id.creator().filter(|_| id.version() == 0)
 }

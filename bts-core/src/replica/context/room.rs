@@ -58,8 +58,9 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if there is no room for the replacement of a Take. This also applies if kept decisions contain too many
-    /// earlier replacements of its client. Takes without a replacement are never refused, because they free space.
+    /// Returns a refusal if there is no room for the replacement of a take request. This also applies if kept decisions contain
+    /// too many earlier replacements of its client. Take requests without a replacement are never refused, because they free
+    /// space.
     pub(in crate::replica) fn refuse_growth(&self, take: &TakePayload) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
@@ -82,8 +83,8 @@ impl Context {
         self.refuse_over_quota(own, stored).filter(|_| !frees_own)
     }
 
-    /// Returns whether a Take stores more than it removes while only the reserve is left. If a recovery is free to choose,
-    /// replicas do not vote for such a Take. So a faulty proposer cannot use up the reserve.
+    /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,
+    /// replicas do not vote for such a take request. So a faulty proposer cannot use up the reserve.
     pub(in crate::replica) fn exceeds_reserve(&self, take: &TakePayload) -> bool {
         matches!(self.room, Room::Reserve(_)) && self.stores_more_than_it_removes(take)
     }

@@ -81,7 +81,7 @@ impl Indexes {
 
     /// Visits the contents that match and that the viewer may see, in hash order from `start`, until the visitor has enough or
     /// `limit` uncontested ones were visited. Contested entries do not count, because they must not hide the others from a
-    /// blocked operation. The limits on undecided Takes keep them few.
+    /// blocked operation. The limits on undecided take requests keep them few.
     pub(in crate::replica) fn visit_matches(
         &mut self,
         state: &DurableState,

@@ -55,7 +55,7 @@ impl Instances {
         self.add_promise(ctx, signed, takes);
     }
 
-    /// Returns the Takes that a promise names: that of the first vote, and the best other one (D3).
+    /// Returns the take requests that a promise names: that of the first vote, and the best other one (D3).
     fn takes_to_name(&self, ctx: &Context, id: &EntryId) -> Vec<Verified<TakePayload>> {
         let first = ctx
             .state()
@@ -94,7 +94,7 @@ impl Instances {
         let lacking = verified.iter().filter(|take| !ctx.kernel.is_votable(take));
         let lacking: Vec<_> = lacking.map(|take| take.content).collect();
         if is_valid || lacking.is_empty() {
-            // The proposer and the replicas that check its proposal need the same Takes.
+            // The proposer and the replicas that check its proposal need the same take requests.
             ctx.fetch_contents(&id, lacking, by);
         } else {
             let again = Deferred::Peer(from, PeerMessage::Promise { promise, takes });
@@ -103,7 +103,7 @@ impl Instances {
         self.advance(ctx, &id);
     }
 
-    /// Notes a promise and its Takes. Returns whether the promise is valid.
+    /// Notes a promise and its take requests. Returns whether the promise is valid.
     pub(super) fn add_promise(
         &mut self,
         ctx: &mut Context,
@@ -164,8 +164,8 @@ impl Instances {
         true
     }
 
-    /// Proposes a Take if this replica is the proposer of its current ballot, and has `P` promises for it. Proposes
-    /// once per ballot.
+    /// Proposes a take request if this replica is the proposer of its current ballot, and has `P` promises for it.
+    /// Proposes once per ballot.
     pub(super) fn propose(&mut self, ctx: &mut Context, id: &EntryId) {
         let ballot = ctx.state().promised(id);
         let Some(pending) = self.pending.get(id) else {
@@ -175,7 +175,8 @@ impl Instances {
         if !is_proposer || pending.own.is_some() {
             return;
         }
-        // A promise is useless without the Take of its prepared certificate. A correct replica sends that Take along.
+        // A promise is useless without the take request of its prepared certificate. A correct replica sends that take request
+        // along.
         let is_usable = |promise: &&TakePromise| {
             let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot
@@ -220,7 +221,7 @@ impl Instances {
         }
     }
 
-    /// Returns the Takes on which the choice rests, and the chosen one.
+    /// Returns the take requests on which the choice rests, and the chosen one.
     fn takes_behind(
         &self,
         ctx: &Context,
@@ -248,7 +249,7 @@ impl Context {
         }
     }
 
-    /// Returns the valid Takes of this entry among those that came with a message.
+    /// Returns the valid take requests of this entry among those that came with a message.
     pub(super) fn takes_of(
         &mut self,
         by: Principal,

@@ -32,7 +32,7 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 is at least this multiple of the time in which Takes are usually decided.
+/// The timeout of ballot 0 is at least this multiple of the time in which take requests are usually decided.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -40,12 +40,12 @@ pub(super) struct Instances {
     pending: IdMap<Pending>,
     /// Number of open instances of each opener.
     opened: Usage<Opener>,
-    /// For each peer, the bytes of the Takes that came with its promises.
+    /// For each peer, the bytes of the take requests that came with its promises.
     promised: Usage<ReplicaId>,
-    /// Takes that have won according to the votes received. The replica applies them before it handles the next input.
+    /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
-    /// How long Takes need until they are decided, without a recovery.
+    /// How long take requests need until they are decided, without a recovery.
     deciding: Estimate,
     /// Which peers give their first votes in time.
     stragglers: StragglerDetector,
@@ -68,13 +68,13 @@ impl Instances {
         self.set_timers(ctx, id);
     }
 
-    /// Returns a Take that the votes have decided.
+    /// Returns a take request that the votes have decided.
     pub(super) fn next_decided(&mut self) -> Option<Arc<DecidedTake>> {
         self.decided.pop_front()
     }
 
-    /// Notes a Take that a recovery may choose, and starts the ballot timeout. Returns false if the opener has too many
-    /// open instances.
+    /// Notes a take request that a recovery may choose, and starts the ballot timeout. Returns false if the opener has
+    /// too many open instances.
     pub(super) fn add_take(
         &mut self,
         ctx: &mut Context,
@@ -90,7 +90,7 @@ impl Instances {
             return false;
         };
         if pending.takes.is_empty() {
-            // Faulty replicas can vote before anybody sends a Take.
+            // Faulty replicas can vote before anybody sends a take request.
             pending.opened_at = ctx.now;
         }
         if ctx.state().promised(&id) == Ballot::ZERO {
@@ -122,7 +122,7 @@ impl Instances {
         Some(self.pending.get_or_insert_with(id, new))
     }
 
-    /// Notes that a client wants to know whether its Take wins.
+    /// Notes that a client wants to know whether its take request wins.
     pub(super) fn add_client(
         &mut self,
         id: &EntryId,
@@ -135,8 +135,8 @@ impl Instances {
         }
     }
 
-    /// Closes an instance, and tells its clients whether their Takes won. If first votes decided, the winner has counted them
-    /// itself. It then gets a reply only if it has repeated its request.
+    /// Closes an instance, and tells its clients whether their take requests won. If first votes decided, the winner has counted
+    /// them itself. It then gets a reply only if it has repeated its request.
     pub(super) fn close(&mut self, ctx: &mut Context, id: &EntryId) {
         let Some(pending) = self.pending.remove(id) else {
             return;
@@ -245,7 +245,7 @@ impl Instances {
         set.max(needed).doubled(ballot.0.min(TIMEOUT_DOUBLINGS_MAX))
     }
 
-    /// Notes how long it took to decide a Take, if there was no recovery.
+    /// Notes how long it took to decide a take request, if there was no recovery.
     pub(super) fn note_decision_time(&mut self, ctx: &Context, decided: &DecidedTake) {
         let is_fast = decided.certificate().statement().ballot == Ballot::ZERO;
         if let Some(pending) = self.pending.get(decided.id()).filter(|_| is_fast) {
@@ -255,7 +255,7 @@ impl Instances {
         }
     }
 
-    /// Returns a Take of this instance in full, if it is known.
+    /// Returns a take request of this instance in full, if it is known.
     pub(super) fn known_take(
         &self,
         state: &DurableState,

@@ -23,26 +23,26 @@ const MISSING_AFTER: Span = Span::from_millis(20);
 /// The public key and the peer that an open instance counts against. Each pair has a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
-    /// The client key of the Take in a promise, or the public key of the sender of a vote.
+    /// The client key of the take request in a promise, or the public key of the sender of a vote.
     pub(super) charged_to: PublicKey,
     pub(super) sender: ReplicaId,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Pending {
-    /// When the first Take became known.
+    /// When the first take request became known.
     pub(super) opened_at: Time,
     pub(super) opener: Option<Opener>,
-    /// Valid Takes that the policy allows.
+    /// Valid take requests that the policy allows.
     pub(super) takes: BTreeMap<TakeHash, Verified<TakePayload>>,
-    /// The latest valid promise of each replica, with the Takes that came with it.
+    /// The latest valid promise of each replica, with the take requests that came with it.
     pub(super) promises: BTreeMap<ReplicaId, Promised>,
-    /// For each replica, the bytes of the Takes that came with its promises.
+    /// For each replica, the bytes of the take requests that came with its promises.
     pub(super) promised: BTreeMap<ReplicaId, usize>,
     pub(super) votes: Votes,
     /// The proposal of this replica, if it is the proposer of its current ballot.
     pub(super) own: Option<Proposal>,
-    /// Clients to be told whether their Takes won.
+    /// Clients to be told whether their take requests won.
     clients: BTreeMap<ClientRef, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
     is_awaited: bool,
@@ -56,7 +56,7 @@ pub(super) struct Pending {
     pub(super) repeat_at: Option<Time>,
 }
 
-/// A client that wants to know whether its Take wins.
+/// A client that wants to know whether its take request wins.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WaitingClient {
     pub(super) request: RequestId,
@@ -101,8 +101,8 @@ impl Pending {
         is_stuck.then_some((next, counters::BALLOT_AFTER_SPLIT))
     }
 
-    /// Returns whether the missing first votes are late. If ballot 0 times out and a Take has `q` votes, the replica gives a
-    /// commit vote, because that costs less than a recovery.
+    /// Returns whether the missing first votes are late. If ballot 0 times out and a take request has `q` votes, the replica
+    /// gives a commit vote, because that costs less than a recovery.
     pub(super) fn has_late_votes(&self, own: &Acceptor, size: ClusterSize, now: Time) -> bool {
         let is_over = |at: Option<Time>| at.is_some_and(|at| at <= now);
         let may_commit = || own.promised() == Ballot::ZERO && self.votes.has_prepared(size);
@@ -111,8 +111,8 @@ impl Pending {
     }
 
     /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
-    /// a client or a read waits for the instance, and either one Take has `q` votes or several Takes compete. The missing votes
-    /// then get as much time as the others took, but at least `MISSING_AFTER`.
+    /// a client or a read waits for the instance, and either one take request has `q` votes or several take requests compete. The
+    /// missing votes then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_rivals) = self.votes.leading();
         let is_waiting = most >= size.quorum() || has_rivals;
@@ -123,7 +123,8 @@ impl Pending {
         }
     }
 
-    /// If too many Takes are known, drops the one that a recovery would choose last. Keeps the Take of this replica's first vote.
+    /// If too many take requests are known, drops the one that a recovery would choose last. Keeps the take request of this
+    /// replica's first vote.
     pub(super) fn drop_worst_take(&mut self, ctx: &Context, first: Option<TakeHash>) {
         if self.takes.len() > TAKES_PER_INSTANCE_MAX {
             let others = self
@@ -137,7 +138,7 @@ impl Pending {
         }
     }
 
-    /// Returns a Take in full, if it is known.
+    /// Returns a take request in full, if it is known.
     pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         let promised = || self.promises.values().flat_map(|promised| &promised.takes);
         self.takes
@@ -145,7 +146,7 @@ impl Pending {
             .or_else(|| promised().find(|take| take.hash() == *hash))
     }
 
-    /// Notes a client that wants to know whether its Take wins.
+    /// Notes a client that wants to know whether its take request wins.
     pub(super) fn add_client(&mut self, client: ClientRef, request: RequestId, hash: TakeHash) {
         let has_asked_again = self.clients.contains_key(&client);
         if self.clients.len() < CLIENTS_MAX || has_asked_again {
@@ -158,7 +159,7 @@ impl Pending {
         }
     }
 
-    /// Returns the clients that want to know whether their Takes won.
+    /// Returns the clients that want to know whether their take requests won.
     pub(super) fn clients(&self) -> impl Iterator<Item = (&ClientRef, &WaitingClient)> {
         self.clients.iter()
     }
@@ -168,7 +169,7 @@ impl Pending {
         self.is_awaited = true;
     }
 
-    /// Returns whether first votes are worth sending at once: somebody waits, or Takes compete.
+    /// Returns whether first votes are worth sending at once: somebody waits, or take requests compete.
     pub(super) fn is_awaited(&self) -> bool {
         self.is_awaited || self.takes.len() > 1
     }
@@ -201,9 +202,9 @@ impl Pending {
     }
 }
 
-/// Ranks the Takes among which a recovery is free to choose; the lowest rank is best. A Take whose client is connected comes
-/// first, because somebody waits for the entry. Next comes a Take that stores no more than it removes, because replicas with full
-/// disks refuse the others. If this replica's disk is full, Takes that store more come last.
+/// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A take request whose client is
+/// connected comes first, because somebody waits for the entry. Next comes a take request that stores no more than it removes,
+/// because replicas with full disks refuse the others. If this replica's disk is full, take requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
     let is_connected = ctx.clients.contains(&take.taker());
     (
@@ -213,7 +214,7 @@ pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
     )
 }
 
-/// Ranks Takes so that no two are equal.
+/// Ranks take requests so that no two are equal.
 pub(super) fn rank_with_ties(ctx: &Context, take: &Verified<TakePayload>) -> impl Ord + use<> {
     (rank(ctx, take), order(&take.id, &take.client, take.hash()))
 }

@@ -80,7 +80,7 @@ impl Instances {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
             }
             (Err(Unjustified::Forged(invalid)), _) => return ctx.report_invalid(by, invalid),
-            // The policy can judge a Take only if its entry is held.
+            // The policy can judge a take request only if its entry is held.
             _ if !lacks.is_empty() => {}
             (Err(Unjustified::OtherValues), _) => return ctx.count(counters::FREE_CHOICE_DIFFERS),
             (Ok(_) | Err(Unjustified::NothingAllowed), _) => {

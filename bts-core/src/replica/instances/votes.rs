@@ -22,7 +22,7 @@ use crate::verified::Verified;
 /// Batching delay of first votes, which lets several share one signature. It rarely delays an operation, because the client counts
 /// the `Voted` replies itself.
 const SEND_AFTER: Span = Span::from_millis(5);
-/// If votes name an unknown Take, the replica waits this long for the client to send it. Then it asks its peers.
+/// If votes name an unknown take request, the replica waits this long for the client to send it. Then it asks its peers.
 const EXPECT_TAKE_WITHIN: Span = Span::from_millis(50);
 
 /// Durable votes that were not sent yet.
@@ -128,7 +128,7 @@ impl Instances {
         }
     }
 
-    /// Notes the Take that the votes decide. Returns false if there is none, or if the Take is not known yet.
+    /// Notes the take request that the votes decide. Returns false if there is none, or if the take request is not known yet.
     pub(super) fn decide(&mut self, ctx: &mut Context, id: &EntryId) -> bool {
         let pending = self.pending.get(id);
         let Some(votes) = pending.and_then(|pending| pending.votes.decision(ctx.size)) else {
@@ -215,7 +215,7 @@ impl Instances {
         ctx.connected.contains(peer) && !self.stragglers.is_straggler(peer, ctx.now)
     }
 
-    /// Returns the Take that these votes name. If it is not known, the replica asks its peers for it.
+    /// Returns the take request that these votes name. If it is not known, the replica asks its peers for it.
     fn take_of(
         &self,
         ctx: &mut Context,
@@ -231,14 +231,15 @@ impl Instances {
         known
     }
 
-    /// Handles a Take that the replica fetched because votes name it.
+    /// Handles a take request that the replica fetched because votes name it.
     pub(in crate::replica) fn on_take_fetched(
         &mut self,
         ctx: &mut Context,
         take: Verified<TakePayload>,
     ) {
         let id = take.id.clone();
-        // The votes prove that a correct replica has allowed this Take. Without the entry, the replica runs no timer.
+        // The votes prove that a correct replica has allowed this take request. Without the entry, the replica runs no timer
+        //
         if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {

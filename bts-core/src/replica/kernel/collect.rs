@@ -7,7 +7,7 @@ use super::record::Mutation;
 use super::state::Observer;
 use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
 use crate::limits::RANGES_PER_RECORD_MAX;
-use crate::replica::ranges::{RemovedRanges, WriterSession};
+use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 /// The reason why a decision is still kept.
 pub(crate) enum WaitsFor {
@@ -87,7 +87,7 @@ impl Kernel {
             if is_swap {
                 self.state.drop_decision(&id);
             } else {
-                let (session, seq) = WriterSession::of(&id);
+                let (session, seq) = CreatorSession::of(&id);
                 ended.insert_range(&session, seq.0, seq.0);
             }
         }

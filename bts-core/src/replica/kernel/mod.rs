@@ -80,7 +80,7 @@ impl Kernel {
     }
 
     /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed. `copied_for` is
-    /// the client key that is charged instead of the writer, if any.
+    /// the client key that is charged instead of the creator, if any.
     pub(crate) fn insert(
         &mut self,
         content: HeldContent,
@@ -90,7 +90,7 @@ impl Kernel {
         self.log_observed(&Mutation::Entry(content, copied_for), observer);
     }
 
-    /// Stores that the Takes of a session with numbers less than `below` are settled.
+    /// Stores that the take requests of a session with numbers less than `below` are settled.
     pub(crate) fn settle(&mut self, session: ClientRef, below: TakeNumber) {
         self.log(&Mutation::Settled(session, below));
     }

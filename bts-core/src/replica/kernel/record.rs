@@ -12,27 +12,27 @@ use crate::content::{
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
 use crate::invalid::InvalidMessage;
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
 /// One step of a replica's durable state, as it is written. New variants come last, as in messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A content of an entry. If the quota of its writer was full, the content is charged to another client key.
+    /// A content of an entry. If the quota of its creator was full, the content is charged to another client key.
     Entry(SignedBytes, Option<PublicKey>),
-    /// The first vote of an instance, for this Take.
+    /// The first vote of an instance, for this take request.
     FirstVote(SignedBytes),
-    /// A ballot was entered: the promise, and the Takes it names.
+    /// A ballot was entered: the promise, and the take requests it names.
     Entered(SignedBytes, Vec<SignedBytes>),
-    /// The prepare vote of a ballot, for the Take with this hash.
+    /// The prepare vote of a ballot, for the take request with this hash.
     PrepareVote(EntryId, Ballot, TakeHash),
-    /// A commit vote: the prepared certificate behind it, and the Take.
+    /// A commit vote: the prepared certificate behind it, and the take request.
     CommitVote(QuorumCertificate, SignedBytes),
     /// An entry was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
     /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
-    Forgot(WriterSession, Vec<(u64, u64)>),
-    /// All Takes of the session below this number are settled.
+    Forgot(CreatorSession, Vec<(u64, u64)>),
+    /// All take requests of the session below this number are settled.
     Settled(ClientRef, TakeNumber),
     /// A session ended.
     Ended(SignedBytes),
@@ -66,7 +66,7 @@ pub(super) enum Mutation {
     PrepareVote(Statement),
     CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
-    Forgot(WriterSession, Vec<(u64, u64)>),
+    Forgot(CreatorSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
     Ended(Verified<EndPayload>),
     Expired(EntryId, ContentHash),

@@ -11,7 +11,7 @@ use crate::content::DecidedTake;
 use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
 use crate::message::{Reply, ReplyBody};
 use crate::quorum::reached_by;
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 
 /// For each peer, the version below which it claims to have forgotten the decisions.
 pub(crate) type ForgottenClaims = BTreeMap<ReplicaId, u64>;
@@ -106,11 +106,11 @@ impl Kernel {
             "{current} may be needed"
         );
         self.agreed_expiries.remove(&current);
-        let (session, seq) = WriterSession::of(&current);
+        let (session, seq) = CreatorSession::of(&current);
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
     }
 
-    /// Tells a client whether its Take has won a version that is removed.
+    /// Tells a client whether its take request has won a version that is removed.
     pub(crate) fn reply_outcome(
         &mut self,
         to: ClientRef,

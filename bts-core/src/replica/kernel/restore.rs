@@ -13,7 +13,7 @@ use crate::configuration::Configuration;
 use crate::ids::{EntryId, Lsn};
 use crate::invalid::InvalidMessage;
 use crate::replica::options::Options;
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 use crate::verified::Verifier;
 
 /// The reason why a write-ahead log cannot be replayed. The log belongs to another configuration, or it is damaged.
@@ -44,7 +44,7 @@ pub enum BadRecord {
 pub struct WalReader {
     verifier: Verifier,
     /// The session that wrote the last entry.
-    session: Option<Arc<WriterSession>>,
+    session: Option<Arc<CreatorSession>>,
 }
 
 /// A record that was read, or what is wrong with it.

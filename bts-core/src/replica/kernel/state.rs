@@ -42,11 +42,11 @@ pub(crate) use replay::VerifiedRecord;
 #[derive(Debug, Default)]
 pub(crate) struct AcceptorState {
     pub(crate) acceptor: Acceptor,
-    /// The Take of the first vote.
+    /// The take request of the first vote.
     pub(crate) first: Option<Verified<TakePayload>>,
-    /// The Take that came with the prepared certificate.
+    /// The take request that came with the prepared certificate.
     pub(crate) prepared: Option<Verified<TakePayload>>,
-    /// The latest promise, and the Takes that were sent with it.
+    /// The latest promise, and the take requests that were sent with it.
     pub(crate) promise: Option<(SignedPromise, Vec<Verified<TakePayload>>)>,
     /// The records of these votes and promises.
     logged: Vec<Lsn>,
@@ -77,7 +77,7 @@ pub(crate) struct DurableState {
     removed: Removed,
     /// The present contents that this replica has announced as expired, with the records that say so.
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
-    /// For each session, the number below which its Takes are settled, and the record that says so.
+    /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientRef, (TakeNumber, Lsn)>,
     ends: Ends,
     quotas: Quotas,
@@ -157,7 +157,7 @@ impl DurableState {
         self.acceptors.contains_key(id)
     }
 
-    /// Returns the contents of an entry, beginning with the first to arrive. Several contents prove that the writer is faulty.
+    /// Returns the contents of an entry, beginning with the first to arrive. Several contents prove that the creator is faulty.
     pub(crate) fn contents(&self, id: &EntryId) -> impl Iterator<Item = HeldContent> {
         self.present.of(id).map(PresentContent::content)
     }
@@ -447,13 +447,13 @@ impl DurableState {
 }
 
 impl AcceptorState {
-    /// Returns the Takes in the votes and in the latest promise.
+    /// Returns the take requests in the votes and in the latest promise.
     pub(crate) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
         let promised = self.promise.iter().flat_map(|(_, takes)| takes);
         self.first.iter().chain(&self.prepared).chain(promised)
     }
 
-    /// Returns a Take for which the replica gave its first vote or its latest commit vote.
+    /// Returns a take request for which the replica gave its first vote or its latest commit vote.
     pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         self.first
             .iter()

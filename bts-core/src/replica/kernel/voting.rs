@@ -25,8 +25,8 @@ use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::verified::Verified;
 
-/// A Take whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A verified
-/// Take is not enough for a vote, because anybody can make an expiry Take.
+/// A take request whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A
+/// verified take request is not enough for a vote, because anybody can make an expiry take request.
 pub(crate) struct VotableTake(Verified<TakePayload>);
 
 /// A [`VotableTake`] that the policy allows (A4).
@@ -38,7 +38,7 @@ pub(crate) enum FirstVoteOutcome {
     New,
     /// The replica had given this vote before.
     Repeated,
-    /// The replica has promised a ballot, or voted for another Take.
+    /// The replica has promised a ballot, or voted for another take request.
     Refused,
 }
 
@@ -56,7 +56,8 @@ impl Kernel {
         FirstVoteOutcome::New
     }
 
-    /// Tells a client that its Take has this replica's first vote. The client counts such replies, although they are unsigned.
+    /// Tells a client that its take request has this replica's first vote. The client counts such replies, although they are
+    /// unsigned.
     pub(crate) fn reply_voted(&mut self, to: ClientRef, request: RequestId, take: &AllowedTake) {
         let first = self.state.acceptor(&take.id).first();
         assert_eq!(
@@ -69,9 +70,9 @@ impl Kernel {
             .send(Outgoing::Client(to, Reply { request, body }));
     }
 
-    /// Enters a higher ballot, and returns the promise with the Takes that it names (R-5.1b). The promise reports the first vote
-    /// and the prepared certificate. Pass an expiry request only after `q` replicas have announced it: a restart treats
-    /// every logged one as agreed.
+    /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
+    /// first vote and the prepared certificate. Pass an expiry request only after `q` replicas have announced it: a restart
+    /// treats every logged one as agreed.
     pub(crate) fn promise(
         &mut self,
         id: &EntryId,
@@ -148,22 +149,22 @@ impl Kernel {
         }
     }
 
-    /// Returns the proof that the replica may vote for this Take, if it may.
+    /// Returns the proof that the replica may vote for this take request, if it may.
     pub(crate) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    /// Returns the proof that the replica may give its first vote to this Take, if the content and the policy allow that.
+    /// Returns the proof that the replica may give its first vote to this take request, if the content and the policy allow that.
     pub(crate) fn allowed(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }
 
-    /// Returns whether the Take is a [`VotableTake`].
+    /// Returns whether the take request is a [`VotableTake`].
     pub(crate) fn is_votable(&self, take: &TakePayload) -> bool {
         self.state.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 
-    /// Returns whether the Take is an [`AllowedTake`].
+    /// Returns whether the take request is an [`AllowedTake`].
     pub(crate) fn allows(&self, take: &TakePayload) -> bool {
         let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);

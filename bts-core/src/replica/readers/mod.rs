@@ -304,13 +304,13 @@ impl Readers {
     }
 
     /// Ends the reservation of an entry that was taken. If the reservation had expired and another client took the entry, the
-    /// first client's key gets no more reservations until it takes a tuple of another writer.
+    /// first client's key gets no more reservations until it takes a tuple of another creator.
     pub(super) fn on_taken(&mut self, id: &EntryId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);
         self.unresponsive
             .extend(ran_out.map(|held| held.client.key));
-        if id.writer().is_some_and(|writer| *writer != taker) {
+        if id.creator().is_some_and(|creator| *creator != taker) {
             self.unresponsive.remove(&taker);
         }
         self.unreserve(id);

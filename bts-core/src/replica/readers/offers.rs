@@ -37,7 +37,7 @@ pub(super) struct Offers {
 }
 
 impl Readers {
-    /// Tells blocked operations of a content that became present. Ignores other contents of the entry, so that a writer that
+    /// Tells blocked operations of a content that became present. Ignores other contents of the entry, so that a creator that
     /// signs many contents for one id does not cause much work. If the entry is being offered, the next offers include this
     /// content.
     pub(in crate::replica) fn announce(&mut self, ctx: &mut Context, content: &HeldContent) {
@@ -167,7 +167,8 @@ impl Readers {
         set.max(needed.min(set.times(OFFER_STRETCH_MAX)))
     }
 
-    /// Measures the time from the first offer of an entry to its Take, if the Take comes from the client that got this offer.
+    /// Measures the time from the first offer of an entry to its take request, if the take request comes from the client that got
+    /// this offer.
     pub(in crate::replica) fn note_answer_to_offer(
         &mut self,
         ctx: &Context,
@@ -207,7 +208,7 @@ impl Readers {
         Some((turn, Arc::new((id.clone(), hash))))
     }
 
-    /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty writers sign more than one.
+    /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
     fn some_contents_of(&self, ctx: &Context, id: &EntryId) -> Vec<HeldContent> {
         let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use bts_core::ids::Incarnation;
-use bts_core::peer_wals::Known;
+use bts_core::peer_wals::KnownWal;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -20,7 +20,7 @@ fn store_opened_again_has_what_was_committed() {
     assert!(!store.is_accepted() && store.peers().is_empty());
     let incarnation = store.incarnation();
     assert_eq!(numbers(&mut store).expect("nothing"), [0; 0]);
-    let known = Known {
+    let known = KnownWal {
         incarnation: Incarnation(7),
         position: Lsn(8),
     };

@@ -2,7 +2,7 @@
 //! that, it reports that only its reserve is left.
 
 use bts_core::ids::Incarnation;
-use bts_core::peer_wals::Known;
+use bts_core::peer_wals::KnownWal;
 use bts_core::replica::Room;
 
 use super::sim::{Limits, Sim};
@@ -196,7 +196,7 @@ fn disk_may_fill_up_during_compaction() {
 
 /// Returns a commit without records, but with this many peers.
 fn of_peers(count: u16) -> Commit {
-    let known = Known {
+    let known = KnownWal {
         incarnation: Incarnation(1),
         position: Lsn(1),
     };

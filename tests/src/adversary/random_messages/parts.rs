@@ -10,7 +10,7 @@ use bts_core::ids::{AbsenceCheckId, Ballot, ContentHash, EntryId, ReplicaId, Spa
 use bts_core::key;
 use bts_core::message::{
     Candidate, Disclosed, EntryStatus, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode,
-    ReadRequest, Refused, ReplyBody, Since, TakeRequest,
+    ReadRequest, Refused, ReplyBody, Since, TakeMessage,
 };
 use bts_core::tuple::Tuple;
 
@@ -44,7 +44,7 @@ impl RandomMessages<'_> {
         }
     }
 
-    /// Returns a Take of this entry, a Take of another one, or a new one by a malicious client.
+    /// Returns a take request of this entry, a take request of another one, or a new one by a malicious client.
     pub(crate) fn take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
         let take = match self.rng.below(6) {
             0 => self.adversaries.some_take(self.rng, None),
@@ -327,11 +327,11 @@ impl RandomMessages<'_> {
         })
     }
 
-    pub(super) fn take_request(&mut self, id: &EntryId) -> Option<TakeRequest> {
+    pub(super) fn take_request(&mut self, id: &EntryId) -> Option<TakeMessage> {
         let take = self.take(id)?.1;
         let content = self.content(id).map(|(_, content)| content);
         let content = content.filter(|_| !self.wide_once_in(2));
-        Some(TakeRequest { take, content })
+        Some(TakeMessage { take, content })
     }
 
     pub(super) fn found(&mut self) -> ReplyBody {

@@ -52,7 +52,7 @@ impl RandomMessages<'_> {
             ClientBody::Sessions => self.sessions(),
             ClientBody::Get { id } => self.current(&id),
             ClientBody::Watch(watch) => self.journal(watch.cursor),
-            ClientBody::Dropped { .. } | ClientBody::Cancel { .. } => self.reply()?,
+            ClientBody::RemovalHint { .. } | ClientBody::Cancel { .. } => self.reply()?,
         })
     }
 
@@ -171,7 +171,7 @@ impl RandomMessages<'_> {
         Some((other.unwrap_or(hash), content))
     }
 
-    /// Returns a new entry that any malicious client has signed. Some are altered, and some are Takes instead.
+    /// Returns a new entry that any malicious client has signed. Some are altered, and some are take requests instead.
     pub(super) fn any_entry(&mut self, id: &EntryId) -> Option<SignedBytes> {
         let mut entry = self.client()?.entry(id.clone(), self.tuple());
         match self.rng.below(16) {
@@ -182,7 +182,7 @@ impl RandomMessages<'_> {
         Some(entry)
     }
 
-    /// Returns a new Take of a malicious client, or an expiry Take. Some are altered.
+    /// Returns a new take request of a malicious client, or an expiry take request. Some are altered.
     pub(super) fn any_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
         let client = self.client()?;
         let payload = TakePayload {
@@ -209,7 +209,7 @@ impl RandomMessages<'_> {
         Some((hash, take))
     }
 
-    /// Returns the replacement in a Take of this entry. For a key, the replacement is usually well-formed.
+    /// Returns the replacement in a take request of this entry. For a key, the replacement is usually well-formed.
     pub(crate) fn replacement(&mut self, id: &EntryId, author: PublicKey) -> Option<NewTuple> {
         if !id.is_key() || self.rng.once_in(8) {
             return self.rng.once_in(2).then(|| NewTuple {

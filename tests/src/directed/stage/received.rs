@@ -68,7 +68,7 @@ impl Stage {
         });
     }
 
-    /// Returns the latest Take that a correct client sent to the faulty replica.
+    /// Returns the latest take request that a correct client sent to the faulty replica.
     pub fn take_of(&mut self, client: usize) -> SignedBytes {
         let key = public(&self.c.world.setup.client_key(client));
         self.listen();
@@ -84,7 +84,7 @@ impl Stage {
         take.expect("the client sent a Take").clone()
     }
 
-    /// Collects what the faulty replica has received, and gives replicas the Takes that they ask for.
+    /// Collects what the faulty replica has received, and gives replicas the take requests that they ask for.
     pub(super) fn listen(&mut self) {
         for heard in self.c.heard(FAULTY) {
             let (from, message) = match heard {

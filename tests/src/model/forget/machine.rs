@@ -51,7 +51,7 @@ pub(super) struct LoggedRecords {
     pub(super) decided: [bool; 2],
     /// A record that x and its later versions were forgotten.
     pub(super) forgot: bool,
-    /// A first vote for the Take of x that lost.
+    /// A first vote for the take request of x that lost.
     pub(super) voted: bool,
     /// Such a vote after x was removed.
     pub(super) voted_late: bool,
@@ -127,7 +127,7 @@ fn hidden(with_replacement: bool, with_log: bool) -> Vec<&'static str> {
     if !with_replacement {
         hidden.push("received");
     }
-    // Only after a restart does it matter which numbers records have, and whether it is stored that a Take is settled.
+    // Only after a restart does it matter which numbers records have, and whether it is stored that a take request is settled.
     if !with_log {
         hidden.extend(["Lsn", "settled", "changed"]);
     }

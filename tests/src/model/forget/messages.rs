@@ -11,9 +11,9 @@ use bts_core::ids::{
     ClientRef, ContentHash, EntryId, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber,
 };
 use bts_core::message::{
-    ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest, TakeRequest,
+    ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest, TakeMessage,
 };
-use bts_core::replica::ranges::WriterSession;
+use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Options, Record};
 use bts_core::time::Span;
 
@@ -26,7 +26,7 @@ pub(super) const CORRECT: usize = 3;
 pub(super) const LIAR: u8 = CORRECT as u8;
 /// So long that no replica enters a ballot. Other models check ballots.
 const BALLOT_TIMEOUT: Span = Span::from_millis(1_000_000_000);
-/// The number of the winning Takes, and of x.
+/// The number of the winning take requests, and of x.
 const NUMBER: u64 = 1;
 
 /// An entry.
@@ -65,7 +65,7 @@ impl Batch {
 pub(super) enum Action {
     /// It receives the votes that decide.
     Decided(Entry),
-    /// The winner has settled its Take.
+    /// The winner has settled its take request.
     Settled(Entry),
     /// A peer announces decisions that it has applied.
     Told(u8, Batch),
@@ -81,7 +81,7 @@ pub(super) enum Action {
     WrittenBack,
     /// A reader says that the entry is gone.
     Dropped(Entry),
-    /// Another client sends a Take of x, together with the content.
+    /// Another client sends a take request of x, together with the content.
     TakenAgain,
     /// Time passes, and the replica forgets the decisions that it may forget.
     Time,
@@ -196,7 +196,7 @@ impl fmt::Display for Action {
     }
 }
 
-/// A Take that won.
+/// A take request that won.
 struct Won {
     id: EntryId,
     hash: TakeHash,
@@ -211,13 +211,13 @@ pub(super) struct Messages {
     cluster: Cluster,
     x: SignedBytes,
     won: [Won; 2],
-    /// A Take of x that lost.
+    /// A take request of x that lost.
     rival: SignedBytes,
     stranger: ClientRef,
 }
 
 impl Messages {
-    /// Signs all messages. The Take of x is a swap if `with_replacement`.
+    /// Signs all messages. The take request of x is a swap if `with_replacement`.
     pub(super) fn new(with_replacement: bool) -> Self {
         let cluster = Cluster::new(CORRECT + 1, 1);
         let id = cluster.id.clone();
@@ -260,7 +260,7 @@ impl Messages {
         self.entry(&said.id)
     }
 
-    /// Returns whether this is the Take that lost.
+    /// Returns whether this is the take request that lost.
     pub(super) fn is_rival(&self, take: &SignedBytes) -> bool {
         self.rival == *take
     }
@@ -268,9 +268,9 @@ impl Messages {
     /// Returns the record with which a replica forgets x and what was put in its place.
     pub(super) fn forgot(&self) -> Record {
         let writer = session_of(&self.cluster.writer);
-        let session = WriterSession {
+        let session = CreatorSession {
             space: self.cluster.space.clone(),
-            writer: writer.key,
+            creator: writer.key,
             session: writer.session,
         };
         Record::Forgot(session, vec![(NUMBER, NUMBER)])
@@ -289,7 +289,7 @@ impl Messages {
         self.ask(90 + entry as u64, ClientBody::Read(read))
     }
 
-    /// Returns what a replica needs to decide: the commit votes of all others, and the Take.
+    /// Returns what a replica needs to decide: the commit votes of all others, and the take request.
     fn votes(&self, to: u8, entry: Entry) -> Vec<Input> {
         let won = &self.won[entry as usize];
         let others = (0..=LIAR).zip(&won.votes).filter(|(by, _)| *by != to);
@@ -340,10 +340,10 @@ impl Messages {
             Action::WrittenBack => vec![self.written()],
             Action::Dropped(entry) => {
                 let id = self.id(entry).clone();
-                vec![self.ask(50, ClientBody::Dropped { id })]
+                vec![self.ask(50, ClientBody::RemovalHint { id })]
             }
             Action::TakenAgain => {
-                let take = TakeRequest {
+                let take = TakeMessage {
                     take: self.rival.clone(),
                     content: Some(Content::Signed(entry)),
                 };
@@ -367,7 +367,7 @@ fn peer(by: u8, message: PeerMessage) -> Input {
     Input::Peer(ReplicaId(u16::from(by)), message)
 }
 
-/// Returns a Take that commit votes of two correct replicas and the faulty one have decided.
+/// Returns a take request that commit votes of two correct replicas and the faulty one have decided.
 fn won(
     cluster: &Cluster,
     seed: u8,

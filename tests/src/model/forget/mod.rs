@@ -1,7 +1,7 @@
 //! Model check of garbage collection (R-6.7; A5, A6, C1, E2, E5). At first, one or two of three correct replicas know a decision.
-//! The others may learn it in any way, at any time. The winner settles its Take, and replicas forget the decision. A late replica
-//! may ask for it. Meanwhile a faulty replica lies, and malicious clients write the entry back and take it again. The search runs
-//! real replicas in every order of these events.
+//! The others may learn it in any way, at any time. The winner settles its take request, and replicas forget the decision. A late
+//! replica may ask for it. Meanwhile a faulty replica lies, and malicious clients write the entry back and take it again. The
+//! search runs real replicas in every order of these events.
 //!
 //! The network holds every reply that a correct replica could have given. It delivers any of them to any replica, repeatedly or
 //! never. To find these replies, the model asks each replica in each of its states.
@@ -18,7 +18,7 @@ use clap::ValueEnum;
 
 use super::search::{Verdict, search};
 
-/// The replacement of the winning Take.
+/// The replacement of the winning take request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replacement {
     Nothing,
@@ -39,7 +39,7 @@ pub struct ForgetBounds {
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
     /// Whether two replicas have applied the decision at the beginning, instead of one. They also know that the other one has,
-    /// and that the winner has settled its Take. If the replacement may be taken, both have applied that decision too.
+    /// and that the winner has settled its take request. If the replacement may be taken, both have applied that decision too.
     pub ahead: bool,
     /// Whether the faulty replica claims at the beginning that it has applied everything, instead of at any time.
     pub liar_at_once: bool,

@@ -143,7 +143,7 @@ impl Model for World {
 
     fn steps(&mut self, state: &State) -> Vec<Step> {
         let facts = self.facts(state);
-        // The replicas that vote for the Take of the replacement hold the replacement.
+        // The replicas that vote for the take request of the replacement hold the replacement.
         let is_held = facts[..2].iter().all(|facts| facts.live[Entry::Y as usize]);
         let is_takable =
             self.bounds.in_place == Replacement::Taken && !state.environment.taken && is_held;
@@ -303,7 +303,7 @@ impl World {
             Action::Decided(Entry::Y) | Action::Settled(Entry::Y) => state.environment.taken,
             Action::Settled(Entry::X) => state.environment.knows,
             Action::Dropped(_) => self.bounds.dropped,
-            // Other models check Takes that compete before the decision.
+            // Other models check take requests that compete before the decision.
             Action::TakenAgain => own.removed(Entry::X),
             // Only correct replicas send decisions, because the faulty one cannot forge them.
             Action::DecisionFrom(..) => false,

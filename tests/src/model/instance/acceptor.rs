@@ -22,7 +22,7 @@ struct Row {
 }
 
 /// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. Certificates are left out, because
-/// all prepared certificates of one Take and ballot have the same one.
+/// all prepared certificates of one take request and ballot have the same one.
 type AcceptorKey = (u8, ReportedVotes, Option<(u8, Pick)>);
 
 /// All acceptors found so far.

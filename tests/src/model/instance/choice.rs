@@ -1,5 +1,5 @@
-//! The Takes that a faulty proposer can propose. For each ballot, these are all Takes that some set of valid promises allows. Each
-//! set is checked once.
+//! The take requests that a faulty proposer can propose. For each ballot, these are all take requests that some set of valid
+//! promises allows. Each set is checked once.
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use crate::model::search::BuildFx;
 /// The number of a promise, or 0 for none.
 pub(super) type Code = u8;
 
-/// The Takes that the proposers of ballots can propose.
+/// The take requests that the proposers of ballots can propose.
 pub(super) struct Choices {
     bounds: Bounds,
     material: Rc<Material>,
@@ -59,9 +59,9 @@ impl Choices {
         }
     }
 
-    /// Returns the Takes that can be proposed in a ballot after correct replicas gave these promises (0 stands for none). The
-    /// proposer uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared certificate.
-    /// `certificates` contains for each ballot the prepared Take plus one, or 0.
+    /// Returns the take requests that can be proposed in a ballot after correct replicas gave these promises (0 stands for none).
+    /// The proposer uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared
+    /// certificate. `certificates` contains for each ballot the prepared take request plus one, or 0.
     pub(super) fn permitted(
         &mut self,
         ballot: u8,

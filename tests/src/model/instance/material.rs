@@ -19,9 +19,9 @@ use crate::model::cluster::{Cluster, session_of, tuple};
 /// The content of a promise.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ReportedVotes {
-    /// The Take of its first vote.
+    /// The take request of its first vote.
     pub(super) first: Option<Pick>,
-    /// Ballot and Take of its prepared certificate.
+    /// Ballot and take request of its prepared certificate.
     pub(super) prepared: Option<(u8, Pick)>,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Thresholds {
     pub(super) slow: usize,
 }
 
-/// One entry, its contents, its Takes, and all keys.
+/// One entry, its contents, its take requests, and all keys.
 pub(super) struct Material {
     pub(super) cluster: Cluster,
     pub(super) contents: Vec<(ContentHash, SignedBytes)>,
@@ -84,7 +84,7 @@ impl Material {
             .collect()
     }
 
-    /// Returns the client of a Take.
+    /// Returns the client of a take request.
     pub(super) fn taker(&self, pick: Pick) -> ClientRef {
         session_of(&self.cluster.client(110 + pick))
     }
@@ -141,7 +141,7 @@ impl Material {
         }
     }
 
-    /// Returns the prepared certificate of a Take in a ballot.
+    /// Returns the prepared certificate of a take request in a ballot.
     pub(super) fn prepared(&self, ballot: u8, pick: Pick) -> ValidQuorumCertificate {
         let make = || {
             let kind = match ballot {
@@ -161,7 +161,7 @@ impl Material {
         prepared.clone()
     }
 
-    /// Returns the promise of a replica for a ballot. All promises together name every Take.
+    /// Returns the promise of a replica for a ballot. All promises together name every take request.
     pub(super) fn promise(&self, replica: u16, ballot: u8, told: ReportedVotes) -> TakePromise {
         let key = (replica, ballot, told);
         if let Some(promise) = self.promises.borrow().get(&key) {

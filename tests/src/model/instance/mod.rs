@@ -1,9 +1,9 @@
-//! Model check of one consensus instance: ballots, prepared certificates, the choice of a Take, and when a reader may return the
-//! entry. It uses the acceptors, promises, certificates and client of bts-core.
+//! Model check of one consensus instance: ballots, prepared certificates, the choice of a take request, and when a reader may
+//! return the entry. It uses the acceptors, promises, certificates and client of bts-core.
 //!
 //! The network delivers any signed message to any replica at any time. So clients and proposers need no state: any certificate or
 //! proposal that can be made of existing signatures may reach any acceptor. All proposers are faulty, and so are `f` acceptors,
-//! which sign anything. A Take counts as decided when enough votes exist, even if no replica has received all of them.
+//! which sign anything. A take request counts as decided when enough votes exist, even if no replica has received all of them.
 //!
 //! The code of bts-core runs once for each distinct question, and the model stores the result. States leave out what can no
 //! longer matter (see `world.rs`).
@@ -19,10 +19,10 @@ mod world;
 
 use super::search::{Verdict, search};
 
-/// The number of a Take.
+/// The number of a take request.
 type Pick = u8;
 
-/// A set of Takes, by bit.
+/// A set of take requests, by bit.
 type Picks = u8;
 
 /// Maximum number of ballots in a model, including ballot 0.
@@ -37,11 +37,11 @@ pub struct Bounds {
     pub replicas: usize,
     /// Number of faulty replicas, `f`.
     pub faults: usize,
-    /// Number of Takes of the entry.
+    /// Number of take requests of the entry.
     pub takes: u8,
     /// The highest ballot.
     pub ballots: u8,
-    /// Number of contents that were signed for the one id. Take `i` names content `i % contents` (A2).
+    /// Number of contents that were signed for the one id. Take request `i` names content `i % contents` (A2).
     pub contents: u8,
     /// Whether correct replicas restart, at any time and any number of times.
     pub restarts: bool,

@@ -1,5 +1,5 @@
-//! Readers that begin after a Take was decided. A client of bts-core receives replies, and the model checks whether it returns
-//! the entry.
+//! Readers that begin after a take request was decided. A client of bts-core receives replies, and the model checks whether it
+//! returns the entry.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -2,7 +2,8 @@
 //! remembers.
 //!
 //! Each question goes to a new replica. When it connects to a peer, the replica repeats its promise and its votes. A read shows
-//! whether the entry is contested. A Take, a proposal or the votes for a prepared certificate show what the replica may still do.
+//! whether the entry is contested. A take request, a proposal or the votes for a prepared certificate show what the replica may
+//! still do.
 
 use std::rc::Rc;
 
@@ -11,7 +12,7 @@ use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::ids::{Ballot, Lsn, ReplicaId};
 use bts_core::message::{
-    ClientBody, FetchReply, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, TakeRequest,
+    ClientBody, FetchReply, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, TakeMessage,
 };
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Span;
@@ -69,7 +70,7 @@ impl Restarts {
         }
         for ballot in 0..=self.ballots {
             let at = usize::from(ballot);
-            // All prepared certificates of one ballot are for the same Take.
+            // All prepared certificates of one ballot are for the same take request.
             let held = said.committed.filter(|(of, _)| *of == ballot);
             let prepared = held.map_or(0, |(_, pick)| pick);
             answers.may_commit[at] = replica.accepts_prepared_certificate(&said, ballot, prepared);
@@ -147,7 +148,7 @@ impl Restarted<'_> {
     }
 
     fn votes_first(&self, pick: Pick) -> bool {
-        let request = TakeRequest {
+        let request = TakeMessage {
             take: self.material.take(pick),
             content: None,
         };
@@ -156,7 +157,7 @@ impl Restarted<'_> {
     }
 
     /// Returns whether the replica votes for this proposal, or repeats its vote for it. The promises contain no votes and no
-    /// prepared certificates, so any Take may be proposed.
+    /// prepared certificates, so any take request may be proposed.
     fn votes_for_proposal(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
@@ -200,7 +201,7 @@ impl Restarted<'_> {
         let connected = others.iter().map(|peer| Input::PeerConnected(*peer, 0));
         let votes = voters.iter().map(|from| vote(from, kind));
         // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
-        // votes. It may not know the Take, and then asks its peers for it.
+        // votes. It may not know the take request, and then asks its peers for it.
         let commit = vote(&voters[0], VoteKind::Commit);
         let fetched = PeerMessage::FetchReply(FetchReply::Take(self.material.take(pick)));
         let fetched = Input::Peer(voters[0], fetched);
@@ -209,7 +210,7 @@ impl Restarted<'_> {
         said.committed == wanted && (before.committed != wanted || before.promised == ballot)
     }
 
-    /// Returns the replies to a request of the client of a Take.
+    /// Returns the replies to a request of the client of a take request.
     fn ask(&self, pick: Pick, body: ClientBody) -> Vec<ReplyBody> {
         let client = self.material.taker(pick);
         let request = Input::Client(client, request(1, body));

@@ -24,7 +24,7 @@ pub(super) struct SentVotes {
 pub(super) struct ReplicaState {
     /// The number of its acceptor.
     pub(super) acceptor: u16,
-    /// Whether it has named the entry to a reader that began after a Take was decided.
+    /// Whether it has named the entry to a reader that began after a take request was decided.
     pub(super) has_named: bool,
     pub(super) said: SentVotes,
 }
@@ -32,11 +32,11 @@ pub(super) struct ReplicaState {
 /// The certificates that enough votes make.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FormedCertificates {
-    /// The decided Take plus one, or 0.
+    /// The decided take request plus one, or 0.
     pub(super) decided: u8,
-    /// For each ballot the prepared Take plus one, or 0.
+    /// For each ballot the prepared take request plus one, or 0.
     pub(super) certificates: [u8; BALLOTS_MAX],
-    /// Ballots in which no further Take can be prepared, by bit.
+    /// Ballots in which no further take request can be prepared, by bit.
     pub(super) closed: u8,
 }
 

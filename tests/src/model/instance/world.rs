@@ -2,7 +2,7 @@
 //!
 //! A state leaves out what can no longer matter:
 //!
-//! - promises for a ballot in which no further Take can be prepared, and what replicas may still do there;
+//! - promises for a ballot in which no further take request can be prepared, and what replicas may still do there;
 //! - votes that cannot become a certificate any more, or are part of one already.
 //!
 //! To find out what this is, the model counts the replicas that may still vote. It assumes only that an acceptor never does later
@@ -104,7 +104,7 @@ impl Model for World {
         Ok((after != *state).then_some(after))
     }
 
-    /// Counts the situations that this state shows. Fails if a Take is decided, but another one could be proposed after all
+    /// Counts the situations that this state shows. Fails if a take request is decided, but another one could be proposed after all
     /// replicas entered the ballot above the highest one.
     fn check(&mut self, state: &State) -> Result<(), Violation> {
         let Some(decided) = state.made.decided.checked_sub(1) else {
@@ -198,7 +198,7 @@ impl World {
         }
     }
 
-    /// Returns the Takes that the proposer of a ballot can propose.
+    /// Returns the take requests that the proposer of a ballot can propose.
     fn permitted(&mut self, state: &State, ballot: u8) -> Picks {
         let told = |local: &ReplicaState| local.said.told[usize::from(ballot)];
         let promised = state.locals().iter().map(told).collect();
@@ -248,7 +248,7 @@ impl World {
         }
     }
 
-    /// Updates which Takes are prepared and decided. Fails if there are two in one ballot, or two decided ones.
+    /// Updates which take requests are prepared and decided. Fails if there are two in one ballot, or two decided ones.
     fn make(&self, state: &mut State) -> Result<(), Violation> {
         let made = state.made;
         let liars = self.bounds.faults;
@@ -390,7 +390,7 @@ fn mask(one: u8) -> Picks {
     one.checked_sub(1).map_or(0, |pick| 1 << pick)
 }
 
-/// Returns the only Take of a set plus one, 0 if the set is empty, or `None` if there are several.
+/// Returns the only take request of a set plus one, 0 if the set is empty, or `None` if there are several.
 fn single(set: Picks) -> Option<u8> {
     match set.count_ones() {
         0 => Some(0),

@@ -10,7 +10,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, SpaceName};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody,
-    Since, TakeRequest,
+    Since, TakeMessage,
 };
 use bts_core::replica::{self, Outgoing, Record, Replica};
 use bts_core::time::{Span, Time};
@@ -39,7 +39,7 @@ pub(super) struct Messages {
     x: (EntryId, ContentHash, SignedBytes),
     y: (EntryId, ContentHash),
     take: SignedBytes,
-    /// Another Take of x by the same client, which puts nothing in place.
+    /// Another take request of x by the same client, which puts nothing in place.
     rival: SignedBytes,
     swapper: ClientRef,
     pub(super) reader: ClientRef,
@@ -58,7 +58,7 @@ pub(super) enum InitialProgress {
     HasVoted,
     /// It has also given a commit vote.
     HasCommitted,
-    /// It has given its first vote to another Take, and then a commit vote to the swap.
+    /// It has given its first vote to another take request, and then a commit vote to the swap.
     HasCommittedAfterOther,
 }
 
@@ -118,10 +118,10 @@ impl Messages {
         replica
     }
 
-    /// Returns the request for a first vote: for the swap, or for a Take without a replacement.
+    /// Returns the request for a first vote: for the swap, or for a take request without a replacement.
     pub(super) fn take(&self, is_swap: bool) -> ToReplica {
         let take = if is_swap { &self.take } else { &self.rival };
-        let take = TakeRequest {
+        let take = TakeMessage {
             take: take.clone(),
             content: None,
         };

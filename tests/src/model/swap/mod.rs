@@ -33,7 +33,7 @@ pub enum Decided {
     /// By commit votes of two correct replicas and the faulty one before the reads. The third correct one never got x.
     WithoutX,
     /// By commit votes of two correct replicas and the faulty one before the reads. One of the two had given its first vote to
-    /// another Take. The third correct one has only given its first vote.
+    /// another take request. The third correct one has only given its first vote.
     AfterOtherVote,
 }
 
@@ -49,8 +49,8 @@ pub struct SwapBounds {
     pub free: u8,
     /// Whether the faulty replica names what the client looks for, instead of claiming that nothing matches. It replies at once.
     pub liar_finds: bool,
-    /// Whether replicas vote for a Take without a replacement, so that they defer reads of x but not of y. The search must then
-    /// find a violation.
+    /// Whether replicas vote for a take request without a replacement, so that they defer reads of x but not of y. The search
+    /// must then find a violation.
     pub hides_replacement: bool,
     /// How often the client is woken by its timer.
     pub awakenings: u8,

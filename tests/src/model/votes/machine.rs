@@ -1,5 +1,5 @@
-//! The replicas of the model, and all signed messages that they receive: an entry, Takes of it by different clients, and the
-//! votes of the faulty replica. If the entry is a key, one client signs all Takes.
+//! The replicas of the model, and all signed messages that they receive: an entry, take requests of it by different clients, and
+//! the votes of the faulty replica. If the entry is a key, one client signs all take requests.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId};
-use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody, TakeRequest};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody, TakeMessage};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::{codec, key};
@@ -31,7 +31,7 @@ const WAIT: Span = Span::from_millis(300);
 /// An input of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Event {
-    /// A client sends its Take.
+    /// A client sends its take request.
     Take(usize),
     /// A message of this replica arrives. It may have arrived before.
     Message(ReplicaId, Rc<PeerMessage>),
@@ -45,13 +45,13 @@ pub(super) enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ReplicaOutput {
     Sent(Rc<PeerMessage>),
-    /// It tells the client of this Take that it has voted for it, that the Take has won, or that it has lost.
+    /// It tells the client of this take request that it has voted for it, that the take request has won, or that it has lost.
     Voted(usize),
     Won(usize),
     Lost(usize),
-    /// It decides this Take.
+    /// It decides this take request.
     Decided(usize),
-    /// It gives a commit vote for this Take in ballot 0.
+    /// It gives a commit vote for this take request in ballot 0.
     Committed(usize),
     /// It answers a read of the key.
     Current(Answer),
@@ -62,7 +62,7 @@ pub(super) enum ReplicaOutput {
 pub(super) enum Answer {
     Waits,
     Unwritten,
-    /// The replica reports the value of this Take.
+    /// The replica reports the value of this take request.
     Value(usize),
 }
 
@@ -71,9 +71,9 @@ pub(super) struct SignedMessages {
     pub(super) cluster: Cluster,
     /// The entry, unless it is a key.
     entry: Option<SignedBytes>,
-    /// The Takes and their clients.
+    /// The take requests and their clients.
     pub(super) takes: Vec<(SignedBytes, ClientRef)>,
-    /// The votes of the faulty replica for each Take.
+    /// The votes of the faulty replica for each take request.
     pub(super) lies: Vec<[Event; 2]>,
 }
 
@@ -110,7 +110,7 @@ impl SignedMessages {
         }
     }
 
-    /// Returns the number of the Take with this hash.
+    /// Returns the number of the take request with this hash.
     pub(super) fn number_of(&self, hash: Digest) -> usize {
         let found = self
             .takes
@@ -294,7 +294,7 @@ impl Machine for Voter {
         let mut done = match event {
             Event::Take(number) => {
                 let (take, client) = self.signed.takes[*number].clone();
-                let take = TakeRequest {
+                let take = TakeMessage {
                     take,
                     content: None,
                 };
@@ -327,7 +327,7 @@ mod tests {
     fn hidden_fields_exist() {
         let signed = Rc::new(SignedMessages::new(1, false));
         let mut voter = Voter::new(Rc::clone(&signed), 0, true);
-        // Enough votes for a Take that the replica does not know, so that it fetches the Take.
+        // Enough votes for a take request that the replica does not know, so that it fetches the take request.
         let mut events = signed.lies.concat();
         for number in [1, 2] {
             let mut other = Voter::new(Rc::clone(&signed), number, true);

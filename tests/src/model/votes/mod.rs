@@ -1,6 +1,6 @@
 //! Model check of how replicas decide without a client, from the votes that they receive (R-4.3b, R-5.4). The replicas are those
-//! of bts-core. Several Takes compete for one entry, and a faulty replica sends each of the others different votes, or none.
-//! Votes arrive in any order, repeatedly or never.
+//! of bts-core. Several take requests compete for one entry, and a faulty replica sends each of the others different votes, or
+//! none. Votes arrive in any order, repeatedly or never.
 //!
 //! In each state, no two replicas may have decided differently, and no client may have been told anything else. From each state,
 //! correct replicas must be able to finish without clients and the faulty replica. All must reach the same decision, which fits
@@ -37,12 +37,12 @@ const CONTRADICTION: Violation =
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct VoteBounds {
-    /// Number of Takes of the entry.
+    /// Number of take requests of the entry.
     pub takes: usize,
-    /// Whether the entry is version 0 of a key. Then one client signs all Takes, each with another value.
+    /// Whether the entry is version 0 of a key. Then one client signs all take requests, each with another value.
     pub key: bool,
-    /// Whether the last correct replica gets only the second Take from the client and the faulty replica, and the others only the
-    /// first Take.
+    /// Whether the last correct replica gets only the second take request from the client and the faulty replica, and the others
+    /// only the first take request.
     pub split: bool,
     /// At how many replicas a read of the key may wait while the instance continues.
     pub waiting_reads: usize,
@@ -80,7 +80,7 @@ impl Default for VoteBounds {
     }
 }
 
-/// The outcomes of the Takes, by bit.
+/// The outcomes of the take requests, by bit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Outcome {
     /// Those that some replica has decided.
@@ -88,9 +88,9 @@ struct Outcome {
     /// Those whose clients were told that they won, or lost.
     won: u8,
     lost: u8,
-    /// Of each replica, the Takes whose clients were told that it has voted for them.
+    /// Of each replica, the take requests whose clients were told that it has voted for them.
     voted: [u8; CORRECT],
-    /// Of each replica, the Takes that have its commit vote in ballot 0.
+    /// Of each replica, the take requests that have its commit vote in ballot 0.
     committed: [u8; CORRECT],
 }
 
@@ -111,7 +111,7 @@ impl Outcome {
         self.winners().count_ones() <= 1 && self.winners() & self.lost == 0
     }
 
-    /// Returns the Takes that are decided if the faulty replica adds its votes.
+    /// Returns the take requests that are decided if the faulty replica adds its votes.
     fn winners(&self) -> u8 {
         let returned = self.voted.iter().fold(u8::MAX, |all, voted| all & voted);
         let [a, b, c] = self.committed;

@@ -33,8 +33,8 @@ impl BrokenKeyRule {
     pub const ALL: [Self; 3] = [Self::NoWait, Self::SmallQuorum, Self::Unproven];
 }
 
-/// Reads the key from every subset of the correct replicas, with every reply of the faulty one. `winners` has a bit for the Take
-/// that the votes have decided. Returns the number of reads that ended.
+/// Reads the key from every subset of the correct replicas, with every reply of the faulty one. `winners` has a bit for the take
+/// request that the votes have decided. Returns the number of reads that ended.
 pub(super) fn check(
     signed: &SignedMessages,
     answers: [Answer; CORRECT],
@@ -74,7 +74,7 @@ pub(super) fn check(
     Ok(ended)
 }
 
-/// Returns a reply with the value of a Take. Its decision has `q` votes, or only that of the faulty replica.
+/// Returns a reply with the value of a take request. Its decision has `q` votes, or only that of the faulty replica.
 fn current(signed: &SignedMessages, take: usize, is_proven: bool) -> ReplyBody {
     let (cluster, take) = (&signed.cluster, signed.takes[take].0.clone());
     let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");

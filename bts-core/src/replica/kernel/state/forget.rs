@@ -8,7 +8,7 @@ use super::{DurableState, Kept, Observer};
 use crate::ids::{ClientRef, EntryId, Lsn, Seq, TakeNumber};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
-use crate::replica::ranges::{RemovedRanges, WriterSession};
+use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 impl DurableState {
     pub(crate) fn kept(&self, id: &EntryId) -> Option<&Kept> {
@@ -24,7 +24,7 @@ impl DurableState {
         self.removed.next_kept(id)
     }
 
-    /// Returns the decision that ended the entry: a Take without a replacement.
+    /// Returns the decision that ended the entry: a take request without a replacement.
     pub(crate) fn end_of(&self, id: &EntryId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
@@ -35,7 +35,7 @@ impl DurableState {
         self.removed.numbered(from)
     }
 
-    /// Returns the entries that Takes of this session with these numbers have won, if their decisions are kept.
+    /// Returns the entries that take requests of this session with these numbers have won, if their decisions are kept.
     pub(crate) fn won_between(
         &self,
         winner: &ClientRef,
@@ -44,7 +44,7 @@ impl DurableState {
         self.removed.won_between(winner, numbers)
     }
 
-    /// Returns the number below which the Takes of a session are settled, as logged.
+    /// Returns the number below which the take requests of a session are settled, as logged.
     pub(crate) fn settled(&self, winner: &ClientRef) -> TakeNumber {
         self.settled
             .get(winner)
@@ -81,7 +81,7 @@ impl DurableState {
     /// Returns the forgotten ranges of a session if their records should be compacted.
     pub(in crate::replica::kernel) fn scattered(
         &self,
-        session: &WriterSession,
+        session: &CreatorSession,
     ) -> Option<Vec<(u64, u64)>> {
         self.removed.scattered(session)
     }
@@ -113,7 +113,7 @@ impl DurableState {
     pub(super) fn forget_entries(
         &mut self,
         lsn: Lsn,
-        session: &WriterSession,
+        session: &CreatorSession,
         ranges: &[(u64, u64)],
         observer: &mut dyn Observer,
     ) {
@@ -126,7 +126,7 @@ impl DurableState {
                 self.purge(lsn, session, first, last, observer);
             }
         }
-        let quota = Quota::Own(session.writer);
+        let quota = Quota::Own(session.creator);
         let after = self.removed.ranges_of(session) as u64;
         self.quotas.charge(quota, after * FORGOTTEN_RANGE_BYTES);
         self.quotas.release(quota, before * FORGOTTEN_RANGE_BYTES);
@@ -145,7 +145,7 @@ impl DurableState {
     fn purge(
         &mut self,
         lsn: Lsn,
-        session: &WriterSession,
+        session: &CreatorSession,
         first: u64,
         last: u64,
         observer: &mut dyn Observer,

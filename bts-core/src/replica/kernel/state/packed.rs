@@ -9,7 +9,7 @@ use crate::crypto::batch::PathStep;
 use crate::crypto::sign::{BatchSignature, SignedBytes};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, EntryId, IdParts, Seq};
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
 
@@ -17,7 +17,7 @@ use crate::verified::Verified;
 #[derive(Debug)]
 pub(super) struct PackedEntry {
     /// The session that wrote it, shared with other entries of the session.
-    session: Arc<WriterSession>,
+    session: Arc<CreatorSession>,
     seq: Seq,
     leaf: Digest,
     /// A byte of [`Layout`], the signature, the path, and the payload.
@@ -82,14 +82,14 @@ impl PackedEntry {
     /// Packs an entry. `session` is that of its id, and `encoded_id` the id as this program encodes it.
     pub(super) fn pack(
         entry: &Verified<EntryPayload>,
-        session: Arc<WriterSession>,
+        session: Arc<CreatorSession>,
         encoded_id: &[u8],
     ) -> Self {
         let seq = session.seq_of(&entry.id).expect("its session");
         assert_eq!(
-            session.writer,
+            session.creator,
             entry.signer(),
-            "an entry is signed by its writer"
+            "an entry is signed by its creator"
         );
         let SignedBytes {
             payload, signature, ..
@@ -172,14 +172,14 @@ impl PackedEntry {
         };
         let signed = SignedBytes {
             payload,
-            signer: self.session.writer,
+            signer: self.session.creator,
             signature,
         };
         Some((signed, parts.body()?))
     }
 
     /// Replaces the session by an equal one that other entries share.
-    pub(super) fn share_session(&mut self, same: Arc<WriterSession>) {
+    pub(super) fn share_session(&mut self, same: Arc<CreatorSession>) {
         debug_assert_eq!(self.session, same, "it is its session");
         self.session = same;
     }
@@ -188,7 +188,7 @@ impl PackedEntry {
         self.bytes.len()
     }
 
-    pub(super) fn session(&self) -> &Arc<WriterSession> {
+    pub(super) fn session(&self) -> &Arc<CreatorSession> {
         &self.session
     }
 
@@ -225,10 +225,10 @@ mod tests {
         Signer::new(SigningKey::from_bytes(&[3; 32]), context)
     }
 
-    fn entry(writer: PublicKey, attributes: Option<Attributes>) -> EntryPayload {
+    fn entry(creator: PublicKey, attributes: Option<Attributes>) -> EntryPayload {
         let space = SpaceName::new("jobs").expect("a good name");
         EntryPayload {
-            id: EntryId::written(space, writer, Session(1 << 50), Seq(300)),
+            id: EntryId::written(space, creator, Session(1 << 50), Seq(300)),
             tuple: [7_u64.into(), "seven".into()].into_iter().collect(),
             attributes,
         }
@@ -246,7 +246,7 @@ mod tests {
             signer,
             signature,
         };
-        let (session, seq) = WriterSession::of(&value.id);
+        let (session, seq) = CreatorSession::of(&value.id);
         let leaf = Digest([9; 32]);
         let before = Verified::assume_verified(value.clone(), signed.clone(), leaf);
         let packed = PackedEntry::pack(&before, Arc::new(session), &codec::encode(&value.id));

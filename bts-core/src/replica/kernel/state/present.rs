@@ -11,13 +11,13 @@ use crate::hash::id_hash;
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, Session};
 use crate::replica::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 
 #[derive(Debug, Default)]
 pub(super) struct Present {
     /// The first content of each entry, by session and counter.
-    sessions: BTreeMap<Arc<WriterSession>, Written>,
-    /// Further contents of entries, which prove that their writers are faulty.
+    sessions: BTreeMap<Arc<CreatorSession>, Written>,
+    /// Further contents of entries, which prove that their creators are faulty.
     others: BTreeSet<ById>,
     /// The number of contents of each entry that has more than one.
     many: IdMap<usize>,
@@ -178,14 +178,14 @@ impl Present {
 
     /// Returns the session that wrote an entry. All contents of the session share this value, and all sessions in a space share
     /// the name of the space.
-    fn session_of(&self, id: &EntryId) -> Arc<WriterSession> {
-        let (mut session, _) = WriterSession::of(id);
+    fn session_of(&self, id: &EntryId) -> Arc<CreatorSession> {
+        let (mut session, _) = CreatorSession::of(id);
         if let Some((known, _)) = self.sessions.get_key_value(&session) {
             return Arc::clone(known);
         }
-        let least = WriterSession {
+        let least = CreatorSession {
             space: session.space.clone(),
-            writer: PublicKey([0; 32]),
+            creator: PublicKey([0; 32]),
             session: Session(0),
         };
         if let Some((other, _)) = self.sessions.range(least..).next()
@@ -228,12 +228,12 @@ impl Present {
     }
 
     fn shared(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> {
-        let (session, seq) = WriterSession::of(id);
+        let (session, seq) = CreatorSession::of(id);
         self.all_of(id.parts(), (&session, seq))
     }
 
     pub(super) fn version_of(&self, id: &EntryId) -> Option<u64> {
-        let (session, seq) = WriterSession::of(id);
+        let (session, seq) = CreatorSession::of(id);
         let first = self.sessions.get(&session)?.get(seq)?;
         Some(first.version())
     }
@@ -242,7 +242,7 @@ impl Present {
     fn all_of(
         &self,
         id: IdParts<'_>,
-        (session, seq): (&WriterSession, Seq),
+        (session, seq): (&CreatorSession, Seq),
     ) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> + use<'_> {
         let first = self
             .sessions
@@ -257,7 +257,7 @@ impl Present {
     }
 
     pub(super) fn find(&self, id: &EntryId, hash: &ContentHash) -> Option<&PresentContent> {
-        let (session, seq) = WriterSession::of(id);
+        let (session, seq) = CreatorSession::of(id);
         self.get(id.parts(), (&session, seq), *hash)
     }
 
@@ -265,7 +265,7 @@ impl Present {
     fn get(
         &self,
         id: IdParts<'_>,
-        (session, seq): (&WriterSession, Seq),
+        (session, seq): (&CreatorSession, Seq),
         hash: ContentHash,
     ) -> Option<&PresentContent> {
         let first = self
@@ -293,7 +293,7 @@ impl Present {
             Bound::Excluded(at)
         });
         let others = self.others.range::<dyn IdKey, _>((from, Bound::Unbounded));
-        let place = after.map(WriterSession::of);
+        let place = after.map(CreatorSession::of);
         let rest = place.as_ref().and_then(|(session, seq)| {
             let (seq, version) = (*seq, after?.version());
             let rest = self.sessions.get(session)?.range(seq..=Seq(u64::MAX));
@@ -305,8 +305,8 @@ impl Present {
         let sessions = match &place {
             Some((session, _)) => self
                 .sessions
-                .range::<WriterSession, _>((Bound::Excluded(session), Bound::Unbounded)),
-            None => self.sessions.range::<WriterSession, _>(..),
+                .range::<CreatorSession, _>((Bound::Excluded(session), Bound::Unbounded)),
+            None => self.sessions.range::<CreatorSession, _>(..),
         };
         let later = sessions.flat_map(|(_, written)| written.all());
         let first = rest.into_iter().flatten().chain(later);
@@ -332,7 +332,7 @@ impl Present {
     /// Returns the present entries of a session with these counters.
     pub(super) fn within(
         &self,
-        session: &WriterSession,
+        session: &CreatorSession,
         seqs: RangeInclusive<Seq>,
     ) -> impl Iterator<Item = EntryId> {
         let written = self.sessions.get(session).into_iter();

@@ -11,7 +11,7 @@ use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, SpaceName};
 use crate::replica::quota::charge_of;
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
 
@@ -33,7 +33,7 @@ pub(crate) struct PresentContent {
 pub(super) enum Packed {
     Entry(PackedEntry),
     /// The replacement of this swap, with the session that wrote the entry.
-    Replacement(Arc<WriterSession>, Arc<DecidedTake>),
+    Replacement(Arc<CreatorSession>, Arc<DecidedTake>),
 }
 
 /// An entry that was packed before it is inserted. During a replay, other threads can do that.
@@ -47,7 +47,7 @@ pub(super) struct PackedWritten {
 
 impl PackedWritten {
     /// Packs an entry of this session.
-    pub(super) fn pack(entry: &Verified<EntryPayload>, session: Arc<WriterSession>) -> Self {
+    pub(super) fn pack(entry: &Verified<EntryPayload>, session: Arc<CreatorSession>) -> Self {
         let encoded = codec::encode(&entry.id);
         Self {
             id_hash_head: id_hash(&encoded).head(),
@@ -87,7 +87,7 @@ impl PresentContent {
     /// Returns the client that wrote the content, by `out` or by a swap. Its bytes are charged to this client.
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
-            Packed::Entry(entry) => entry.session().writer,
+            Packed::Entry(entry) => entry.session().creator,
             Packed::Replacement(_, swap) => swap.take().client,
         }
     }
@@ -97,7 +97,7 @@ impl PresentContent {
     }
 
     /// Returns the session that wrote the entry, and the entry's counter.
-    pub(super) fn place_in_session(&self) -> (&Arc<WriterSession>, Seq) {
+    pub(super) fn place_in_session(&self) -> (&Arc<CreatorSession>, Seq) {
         match &self.packed {
             Packed::Entry(entry) => (entry.session(), entry.seq()),
             Packed::Replacement(session, swap) => (session, swap.id().seq()),

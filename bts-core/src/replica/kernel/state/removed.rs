@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::content::DecidedTake;
 use crate::ids::{ClientRef, EntryId, Lsn, ReplicaSet, TakeNumber};
 use crate::replica::id_map::IdMap;
-use crate::replica::ranges::{RemovedRanges, WriterSession};
+use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 /// A decision that is kept, and what peers have said about it.
 #[derive(Debug)]
@@ -38,12 +38,12 @@ pub(super) struct Removed {
     /// The keys of `kept` in the order of ids. With them, a wide range of counters costs no more than a narrow one.
     in_order: BTreeSet<EntryId>,
     by_number: BTreeMap<Lsn, EntryId>,
-    /// Winners of kept decisions, with the numbers of their Takes and of the records.
+    /// Winners of kept decisions, with the numbers of their take requests and of the records.
     won: BTreeSet<(ClientRef, TakeNumber, Lsn)>,
     /// Removed entries whose last decision is forgotten.
     forgotten: RemovedRanges,
     /// The records of these ranges.
-    range_records: BTreeMap<WriterSession, RangeRecords>,
+    range_records: BTreeMap<CreatorSession, RangeRecords>,
 }
 
 impl Removed {
@@ -135,7 +135,7 @@ impl Removed {
     /// Adds a range of forgotten entries. Returns the parts of it that are new.
     pub(super) fn forget_range(
         &mut self,
-        session: &WriterSession,
+        session: &CreatorSession,
         first: u64,
         last: u64,
     ) -> Vec<(u64, u64)> {
@@ -147,7 +147,7 @@ impl Removed {
     /// Returns the entries of a session with these counters that have kept decisions.
     pub(super) fn kept_in(
         &self,
-        session: &WriterSession,
+        session: &CreatorSession,
         seqs: RangeInclusive<u64>,
     ) -> Vec<EntryId> {
         let ids = session.id(*seqs.start())..=session.id(*seqs.end());
@@ -155,7 +155,7 @@ impl Removed {
     }
 
     /// Notes a record that contains new ranges.
-    pub(super) fn note_range_record(&mut self, session: &WriterSession, lsn: Lsn) {
+    pub(super) fn note_range_record(&mut self, session: &CreatorSession, lsn: Lsn) {
         let records = self.range_records.entry(session.clone()).or_default();
         let (repeating, _) = std::mem::take(&mut records.repeating);
         records.needed.extend(repeating.into_iter().chain([lsn]));
@@ -164,7 +164,7 @@ impl Removed {
     /// Notes a record that contains only known ranges, `ranges` in number. Returns the records that it makes obsolete.
     pub(super) fn note_repeating_record(
         &mut self,
-        session: &WriterSession,
+        session: &CreatorSession,
         lsn: Lsn,
         ranges: usize,
     ) -> Vec<Lsn> {
@@ -180,11 +180,11 @@ impl Removed {
     }
 
     /// Returns the number of ranges that the forgotten entries of a session form.
-    pub(super) fn ranges_of(&self, session: &WriterSession) -> usize {
+    pub(super) fn ranges_of(&self, session: &CreatorSession) -> usize {
         self.forgotten.count(session)
     }
 
-    pub(super) fn scattered(&self, session: &WriterSession) -> Option<Vec<(u64, u64)>> {
+    pub(super) fn scattered(&self, session: &CreatorSession) -> Option<Vec<(u64, u64)>> {
         let records = self.range_records.get(session);
         let records = records.map_or(0, |records| records.needed.len());
         let pays = records >= RANGE_RECORDS_MAX.max(self.ranges_of(session));
@@ -203,9 +203,9 @@ mod tests {
     /// Old records must become obsolete even if the ranges of a session do not fit into one record.
     #[test]
     fn removed_ranges_repeated_in_parts_replace_all_records() {
-        let session = WriterSession {
+        let session = CreatorSession {
             space: SpaceName::new("jobs").expect("a good name"),
-            writer: PublicKey([1; 32]),
+            creator: PublicKey([1; 32]),
             session: Session(1),
         };
         let mut removed = Removed::default();

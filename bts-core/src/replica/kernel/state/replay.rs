@@ -12,7 +12,7 @@ use crate::content::{DecidedTake, EndPayload};
 use crate::ids::{EntryId, Lsn, PublicKey};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::record::{Mutation, Record};
-use crate::replica::ranges::WriterSession;
+use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
 /// A record that a [`Verifier`] has accepted.
@@ -32,18 +32,18 @@ impl VerifiedRecord {
         Self::sharing(verifier, record, &mut None)
     }
 
-    /// Like [`Self::new`], for consecutive records. Their entries often have the same writer session, which `last` caches.
+    /// Like [`Self::new`], for consecutive records. Their entries often have the same creator session, which `last` caches.
     pub(crate) fn sharing(
         verifier: &Verifier,
         record: Record,
-        last: &mut Option<Arc<WriterSession>>,
+        last: &mut Option<Arc<CreatorSession>>,
     ) -> Result<Self, InvalidMessage> {
         let Record::Entry(signed, copied_for) = record else {
             return Ok(Self(Step::Other(Mutation::from_record(verifier, record)?)));
         };
         let entry = verifier.entry(signed)?;
         last.take_if(|session| session.seq_of(&entry.id).is_none());
-        let session = last.get_or_insert_with(|| Arc::new(WriterSession::of(&entry.id).0));
+        let session = last.get_or_insert_with(|| Arc::new(CreatorSession::of(&entry.id).0));
         let packed = PackedWritten::pack(&entry, Arc::clone(session));
         Ok(Self(Step::Entry(packed, copied_for)))
     }

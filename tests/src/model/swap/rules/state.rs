@@ -4,13 +4,13 @@ use std::fmt;
 
 use super::CORRECT_MAX;
 
-/// The Take for which a replica has given its first vote.
+/// The take request for which a replica has given its first vote.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Vote {
     #[default]
     None,
     Swap,
-    /// Another Take of x, which loses.
+    /// Another take request of x, which loses.
     Other,
 }
 
