@@ -122,7 +122,8 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the failed operation may still take effect.
+    /// Returns whether the failed operation may still take effect. An operation on many tuples may have handled some of them
+    /// even if this returns [`Effect::None`].
     pub fn effect(&self) -> Effect {
         match self {
             Self::NoQuorum { effect, .. }
@@ -145,6 +146,18 @@ impl Error {
             | Self::Closed
             | Self::Forked(_) => Effect::None,
         }
+    }
+
+    /// Returns the error for an operation whose earlier steps may have written something.
+    pub(crate) fn after_write(mut self) -> Self {
+        match &mut self {
+            Self::NoQuorum { effect, .. }
+            | Self::Timeout { effect, .. }
+            | Self::ClosedDuringOperation(effect) => *effect = Effect::Possible,
+            Self::Closed => self = Self::ClosedDuringOperation(Effect::Possible),
+            _ => {}
+        }
+        self
     }
 }
 

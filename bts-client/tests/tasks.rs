@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use bts_client::Effect;
 use bts_client::tasks::{Order, Priority, Progress, Push, TaskError, TaskState, Tasks};
 use cluster::Cluster;
 
@@ -22,6 +23,27 @@ async fn queue(cluster: &Cluster, name: &str) -> Tasks<u64, u64> {
 
 async fn double(number: u64) -> u64 {
     2 * number
+}
+
+/// `push` reads once more after it has written. If that read fails, a caller that tries again would duplicate the task.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_push_that_fails_after_its_write_reports_a_possible_effect() {
+    let cluster = Cluster::start();
+    let client = cluster.client("alice").await;
+    let space = client.space("farm").expect("a good name");
+    let queue = space.tasks::<u64, u64>("numbers");
+    let close_once_written = std::iter::from_fn(|| {
+        let closing = async {
+            while queue.list().await.expect("a quorum").is_empty() {}
+            client.close().await;
+        };
+        tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(closing));
+        None
+    });
+    let pushed = queue
+        .push_all([1].into_iter().chain(close_once_written))
+        .await;
+    assert!(matches!(pushed, Err(TaskError::Space(it)) if it.effect() == Effect::Possible));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -44,6 +44,8 @@ struct Attempts<'a, M: Mode> {
 impl<M: Mode> Space<M> {
     /// Takes a matching tuple, and passes it to `consume`. If that fails, puts the tuple back, with its access lists and TTL.
     /// Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
+    ///
+    /// Putting the tuple back needs the right to insert. Without it, this returns [`Error::Refused`], and the tuple is lost.
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
         query: Q,

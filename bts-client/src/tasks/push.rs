@@ -59,7 +59,7 @@ impl Push {
 impl<T: Serialize, R> Tasks<T, R> {
     /// Adds a task. Returns its id. Once this returns, the task is executed as soon as there is a worker.
     ///
-    /// After an error that says "it may still take effect", the task may be in the queue.
+    /// After an error whose [`effect`](Error::effect) is `Possible`, the task may be in the queue.
     pub async fn push(&self, task: T) -> Result<String, TaskError> {
         self.push_with(task, Push::default()).await
     }
@@ -91,6 +91,17 @@ impl<T: Serialize, R> Tasks<T, R> {
         if self.queue_with_timeout().is_closed().await? {
             return Err(self.queue.closed_error());
         }
+        match self.write_all(tasks, options).await {
+            Err(TaskError::Space(error)) => Err(error.after_write().into()),
+            written => written,
+        }
+    }
+
+    async fn write_all(
+        &self,
+        tasks: impl IntoIterator<Item = T>,
+        options: Push,
+    ) -> Result<Vec<String>, TaskError> {
         let (mut ids, mut blocked, mut writing) = (Vec::new(), Vec::new(), JoinSet::new());
         for task in tasks {
             let tuple = self.new_tuple(&task, options.clone())?;
