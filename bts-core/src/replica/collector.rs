@@ -2,6 +2,7 @@
 //! decisions that are kept for long.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::context::Context;
 use super::id_map::{HashedId, IdMap};
@@ -43,11 +44,17 @@ impl Collector {
         }
         // Decisions about earlier take requests were checked when they were applied.
         let before = std::mem::replace(known, below);
-        let won: Vec<_> = ctx
-            .state()
-            .won_between(&client, before..below)
-            .cloned()
-            .collect();
+        self.check_won(ctx, &client, before..below);
+    }
+
+    /// Checks the decisions that a client won by take requests with these numbers.
+    pub(super) fn check_won(
+        &mut self,
+        ctx: &mut Context,
+        client: &ClientRef,
+        numbers: Range<TakeNumber>,
+    ) {
+        let won: Vec<_> = ctx.state().won_between(client, numbers).cloned().collect();
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
@@ -140,7 +147,7 @@ impl Collector {
             if is_news && self.has_won_below(ctx, session, settled) {
                 ctx.kernel.settle(*session, settled);
             }
-            if !ctx.clients.contains(session) {
+            if !ctx.sessions.connected().contains(session) {
                 self.forget_session(ctx, session);
             }
         }

@@ -4,8 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::Replica;
-use super::context::Deferred;
+use super::context::{Context, Deferred};
 use super::index::Shape;
 use super::round_robin;
 use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
@@ -20,7 +19,7 @@ const PAUSE: Span = Span::from_millis(1);
 const COOLDOWN_FACTOR: u64 = 15;
 /// Maximum number of waiting reads that are answered at once. Answers are large, and the driver has to send them before there are
 /// more.
-const ANSWERS_AT_ONCE: usize = 16;
+pub(super) const ANSWERS_AT_ONCE: usize = 16;
 
 /// The space and the shape of an index that a read needs.
 type Wanted = (SpaceName, Shape);
@@ -47,6 +46,52 @@ pub(super) struct DeferredForIndex {
 }
 
 impl DeferredForIndex {
+    /// Defers a request if the index for its template is not complete, or refuses it if its client key has too many waiting reads.
+    /// Returns whether it did either.
+    pub(super) fn defer(
+        &mut self,
+        ctx: &mut Context,
+        read: WaitingRead,
+        (space, template): (&SpaceName, &Template),
+        again: impl FnOnce() -> Deferred,
+    ) -> bool {
+        let (from, request) = read;
+        let chunk = ctx.options.limits.index_chunk;
+        if ctx.indexes.ensure_index(space, template, from.key, chunk) {
+            return false;
+        }
+        if !self.has_room(&from, request) {
+            let why = format!(
+                "at most {READS_KEPT_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
+            );
+            ctx.refuse(from, request, Refused::Limit(why));
+            return true;
+        }
+        let wanted = (space.clone(), Shape::of(template));
+        if !self.is_busy() {
+            self.due = ctx.now;
+        }
+        self.keep(read, wanted, again());
+        self.begin_next(ctx.now);
+        true
+    }
+
+    /// Builds the next chunk of the current index, if there is one. Returns false if the pause has not ended, or no read waits.
+    pub(super) fn build_if_due(&mut self, ctx: &mut Context) -> bool {
+        if self.due().is_none_or(|(due, _)| due > ctx.now) {
+            return false;
+        }
+        self.due = ctx.now + PAUSE;
+        let chunk = ctx.options.limits.index_chunk;
+        if let (Some((space, shape)), Some(client)) = (&self.current, self.last_client)
+            && ctx.indexes.build_index(space, shape, client, chunk)
+        {
+            let replaces = ctx.indexes.replaces_index(space, shape);
+            self.on_complete(ctx.now, replaces);
+        }
+        true
+    }
+
     /// Returns whether the next index has to wait. No index may be replaced before the reads that waited for it are answered.
     fn is_busy(&self) -> bool {
         self.current.is_some() || !self.ready.is_empty()
@@ -111,7 +156,7 @@ impl DeferredForIndex {
     }
 
     /// Returns a read that can be answered now.
-    fn next_ready(&mut self) -> Option<Deferred> {
+    pub(super) fn next_ready(&mut self) -> Option<Deferred> {
         loop {
             let read = self.ready.pop_front()?;
             if let Some(message) = self.drop_one(&read) {
@@ -121,7 +166,7 @@ impl DeferredForIndex {
     }
 
     /// Begins the index that the next client key needs, unless the replica is busy with another index.
-    fn begin_next(&mut self, now: Time) {
+    pub(super) fn begin_next(&mut self, now: Time) {
         if self.is_busy() {
             return;
         }
@@ -139,64 +184,4 @@ impl DeferredForIndex {
 
 fn of(key: PublicKey, session: Session) -> ClientRef {
     ClientRef { key, session }
-}
-
-impl Replica {
-    /// Defers a request if the index for its template is not complete, or refuses it if its client key has too many waiting reads.
-    /// Returns whether it did either.
-    pub(super) fn defer_for_index(
-        &mut self,
-        read: WaitingRead,
-        (space, template): (&SpaceName, &Template),
-        again: impl FnOnce() -> Deferred,
-    ) -> bool {
-        let (from, request) = read;
-        let chunk = self.ctx.options.limits.index_chunk;
-        let indexes = &mut self.ctx.indexes;
-        if indexes.ensure_index(space, template, from.key, chunk) {
-            return false;
-        }
-        if !self.deferred_for_index.has_room(&from, request) {
-            let why = format!(
-                "at most {READS_KEPT_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
-            );
-            self.ctx.refuse(from, request, Refused::Limit(why));
-            return true;
-        }
-        let wanted = (space.clone(), Shape::of(template));
-        if !self.deferred_for_index.is_busy() {
-            self.deferred_for_index.due = self.ctx.now;
-        }
-        self.deferred_for_index.keep(read, wanted, again());
-        self.deferred_for_index.begin_next(self.ctx.now);
-        true
-    }
-
-    /// Builds the next chunk of the current index, and answers some of the reads whose index is complete.
-    pub(super) fn on_index_due(&mut self) {
-        if self
-            .deferred_for_index
-            .due()
-            .is_none_or(|(due, _)| due > self.ctx.now)
-        {
-            return;
-        }
-        self.deferred_for_index.due = self.ctx.now + PAUSE;
-        let chunk = self.ctx.options.limits.index_chunk;
-        if let (Some((space, shape)), Some(client)) = (
-            &self.deferred_for_index.current,
-            self.deferred_for_index.last_client,
-        ) && self.ctx.indexes.build_index(space, shape, client, chunk)
-        {
-            let replaces = self.ctx.indexes.replaces_index(space, shape);
-            self.deferred_for_index.on_complete(self.ctx.now, replaces);
-        }
-        for _ in 0..ANSWERS_AT_ONCE {
-            let Some(message) = self.deferred_for_index.next_ready() else {
-                break;
-            };
-            self.on_deferred(message);
-        }
-        self.deferred_for_index.begin_next(self.ctx.now);
-    }
 }

@@ -1,12 +1,26 @@
-//! The contents that expire, and the replicas that consider each of them expired. A restart builds this
-//! state again.
+//! Expiry. Replicas first agree that a content has expired, as in Bracha's reliable broadcast. Then each of them
+//! votes for the same take request. If a replica voted by its own clock, the entry would be contested there until the other
+//! clocks catch up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::context::Context;
+use super::instances::Instances;
+use super::timers::Timer;
 use crate::content::HeldContent;
+use crate::counters;
 use crate::expiry::Expiry;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaSet};
-use crate::time::Time;
+use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
+use crate::message::PeerMessage;
+use crate::time::{Span, Time};
+
+/// Time after which a replica repeats that a content has expired, if the content is still present.
+const REPEAT_AFTER: Span = Span::from_millis(1_000);
+/// Maximum number of one author's contents that a replica announces at once. The author's undecided take requests reduce the
+/// number, so that expiries slow down when the cluster is busy.
+const BATCH_MAX: usize = 128;
+/// Minimum time between two batches of one author.
+const BATCH_PAUSE: Span = Span::from_millis(20);
 
 /// The timers and the announcements of all present contents that expire.
 #[derive(Debug, Default)]
@@ -20,96 +34,184 @@ pub(super) struct Expiries {
 }
 
 #[derive(Debug)]
-pub(super) struct ExpiryState {
+struct ExpiryState {
     hash: ContentHash,
     author: PublicKey,
-    /// When the replica next tells its peers that the content has expired. `None` until its parent is gone.
-    pub(super) due: Option<Time>,
-    pub(super) expiry: Expiry,
-    /// The replicas that have said so, possibly including this one.
-    pub(super) announced_by: ReplicaSet,
+    /// When the replica next tells its peers that the content has expired. `None` until the parent is gone.
+    due: Option<Time>,
+    expiry: Expiry,
+    /// The replicas that have announced the expiry, possibly including this one.
+    announced_by: ReplicaSet,
 }
 
 impl Expiries {
-    /// Adds a content. [`Self::reschedule`] starts its timer.
-    pub(super) fn insert(&mut self, content: &HeldContent, expiry: Expiry) {
-        let (id, hash) = (&content.id, content.hash);
-        if let Some(parent) = expiry.parent.as_deref() {
-            let children = self.children.entry(parent.clone()).or_default();
-            children.insert((id.clone(), hash));
+    /// Starts all timers again after a restart.
+    pub(super) fn restart(&mut self, ctx: &mut Context) {
+        for (id, hash) in ctx.state().expiring() {
+            if let Some(content) = ctx.state().content(&id, &hash) {
+                self.track(ctx, &content);
+            }
         }
+    }
+
+    /// Notes a content that has become present. If it has a TTL, starts its timer, but not before its parent is gone.
+    pub(super) fn track(&mut self, ctx: &mut Context, content: &HeldContent) {
+        let attributes = content.attributes.as_ref();
+        let Some(expiry) = attributes.and_then(|it| it.expiry.as_ref()) else {
+            return;
+        };
+        let (id, hash) = (&content.id, content.hash);
         let contents = self.of_entry.entry(id.clone()).or_default();
         contents.reserve_exact(1);
         contents.push(ExpiryState {
             hash,
             author: content.author(),
             due: None,
-            expiry,
+            expiry: expiry.clone(),
             announced_by: ReplicaSet::default(),
         });
+        if ctx.state().has_announced_expiry(id, &hash) {
+            self.schedule(ctx, id, hash, ctx.now);
+        }
+        match expiry.parent.as_deref() {
+            Some(parent) => {
+                let children = self.children.entry(parent.clone()).or_default();
+                children.insert((id.clone(), hash));
+                self.start_timers_of_orphans(ctx, parent);
+            }
+            None => self.start_timer(ctx, id, hash),
+        }
     }
 
-    /// Removes the contents of a version that is gone.
-    pub(super) fn remove(&mut self, id: &EntryId) {
+    /// Drops the contents of a version that is gone, and starts the timers of its children.
+    pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &EntryId) {
         for state in self.of_entry.remove(id).unwrap_or_default() {
             if let Some(due) = state.due {
-                remove_from(
-                    &mut self.queues,
-                    &state.author,
-                    &(due, id.clone(), state.hash),
-                );
+                let queued = (due, id.clone(), state.hash);
+                remove_from(&mut self.queues, &state.author, &queued);
             }
             if let Some(parent) = &state.expiry.parent {
                 remove_from(&mut self.children, parent, &(id.clone(), state.hash));
             }
         }
+        self.start_timers_of_orphans(ctx, id);
     }
 
-    /// Removes and returns the children of this entry's removed versions.
-    pub(super) fn take_orphans(
+    /// Announces the contents of an author that have expired by this replica's clock.
+    pub(super) fn on_timer(
         &mut self,
-        of: &EntryId,
-        is_removed: impl Fn(&EntryId) -> bool,
-    ) -> Vec<(EntryId, ContentHash)> {
-        let mut orphans = Vec::new();
-        // The versions of an entry are removed in ascending order.
-        while let Some((parent, _)) = self.children.range(of.at(0)..=of.at(u64::MAX)).next()
-            && is_removed(parent)
-        {
-            let parent = parent.clone();
-            orphans.extend(self.children.remove(&parent).into_iter().flatten());
+        ctx: &mut Context,
+        instances: &mut Instances,
+        author: PublicKey,
+    ) {
+        let batch = BATCH_MAX.saturating_sub(ctx.state().open_votes_of(&author));
+        for _ in 0..batch.max(1) {
+            match self.next_of(&author) {
+                Some((due, id, hash)) if due <= ctx.now => self.announce(ctx, instances, &id, hash),
+                _ => break,
+            }
         }
-        orphans
+        if let Some((due, ..)) = self.next_of(&author) {
+            let at = due.max(ctx.now + BATCH_PAUSE);
+            ctx.effects.arm(Timer::Expiry(author), at);
+        }
     }
 
-    pub(super) fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut ExpiryState> {
-        self.of_entry
-            .get_mut(id)?
-            .iter_mut()
-            .find(|it| it.hash == hash)
-    }
-
-    /// Returns the content of this author that is due first.
-    pub(super) fn next_of(&self, author: &PublicKey) -> Option<(Time, EntryId, ContentHash)> {
-        self.queues.get(author)?.first().cloned()
-    }
-
-    /// Sets when a content is due. Returns its author.
-    pub(super) fn reschedule(
+    /// Counts a replica's announcement that a content has expired. Echoes it after `f+1` announcements, and votes after `q`.
+    pub(super) fn on_expired(
         &mut self,
+        ctx: &mut Context,
+        instances: &mut Instances,
+        from: ReplicaId,
         id: &EntryId,
         hash: ContentHash,
-        due: Time,
-    ) -> Option<PublicKey> {
-        let expiry = self.get_mut(id, hash)?;
-        let (author, before) = (expiry.author, expiry.due.replace(due));
+    ) {
+        let (me, size) = (ctx.options.id, ctx.size);
+        let Some(state) = self.get_mut(id, hash) else {
+            return;
+        };
+        state.announced_by.insert(from);
+        let announced_by = state.announced_by;
+        if announced_by.len() >= size.weak_quorum() && !announced_by.contains(me) {
+            self.announce(ctx, instances, id, hash);
+        } else if ctx.kernel.agree_on_expiry(id, hash, announced_by) {
+            vote(ctx, instances, id, hash);
+        }
+    }
+
+    fn announce(
+        &mut self,
+        ctx: &mut Context,
+        instances: &mut Instances,
+        id: &EntryId,
+        hash: ContentHash,
+    ) {
+        ctx.kernel.announce_expiry(id, hash);
+        self.schedule(ctx, id, hash, ctx.now + REPEAT_AFTER);
+        ctx.send_peers(&ctx.peers(), &PeerMessage::Expired(id.clone(), hash));
+        self.on_expired(ctx, instances, ctx.options.id, id, hash);
+    }
+
+    /// Starts the timers of the contents whose parents are removed versions of this entry.
+    fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &EntryId) {
+        // The versions of an entry are removed in ascending order.
+        while let Some((parent, _)) = self.children.range(of.at(0)..=of.at(u64::MAX)).next()
+            && ctx.state().is_removed(parent)
+        {
+            let parent = parent.clone();
+            for (id, hash) in self.children.remove(&parent).unwrap_or_default() {
+                self.start_timer(ctx, &id, hash);
+            }
+        }
+    }
+
+    /// Starts the timer of a content, unless the timer is running.
+    fn start_timer(&mut self, ctx: &mut Context, id: &EntryId, hash: ContentHash) {
+        let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
+        if let Some(state) = self.get_mut(id, hash).filter(|it| it.due.is_none()) {
+            let due = ctx.now + state.expiry.remaining(wall_clock);
+            self.schedule(ctx, id, hash, due);
+        }
+    }
+
+    /// Sets when the replica next announces that a content has expired.
+    fn schedule(&mut self, ctx: &mut Context, id: &EntryId, hash: ContentHash, due: Time) {
+        let Some(state) = self.get_mut(id, hash) else {
+            return;
+        };
+        let (author, before) = (state.author, state.due.replace(due));
         let queue = self.queues.entry(author).or_default();
         if let Some(before) = before {
             queue.remove(&(before, id.clone(), hash));
         }
         queue.insert((due, id.clone(), hash));
-        Some(author)
+        ctx.effects.arm(Timer::Expiry(author), due);
     }
+
+    fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut ExpiryState> {
+        let contents = self.of_entry.get_mut(id)?;
+        contents.iter_mut().find(|it| it.hash == hash)
+    }
+
+    /// Returns the content of this author that is due first.
+    fn next_of(&self, author: &PublicKey) -> Option<(Time, EntryId, ContentHash)> {
+        self.queues.get(author)?.first().cloned()
+    }
+}
+
+/// Gives a first vote to the take request that removes an expired content.
+fn vote(ctx: &mut Context, instances: &mut Instances, id: &EntryId, hash: ContentHash) {
+    let content = ctx.state().content(id, &hash);
+    let Some(take) = content.and_then(|it| ctx.kernel.allowed(&ctx.verifier.expiry_take(&it)))
+    else {
+        return;
+    };
+    ctx.count(counters::EXPIRED);
+    instances.add_take(ctx, take.clone(), None);
+    ctx.kernel.first_vote(&take);
+    instances.advance(ctx, id);
+    // Promises and proposals may have named the take request before this replica allowed it.
+    ctx.deferred_for_entry.wake(id);
 }
 
 /// Removes a value from the set of a key, and the key if its set is then empty.

@@ -1,26 +1,21 @@
-//! The replica, a state machine. This file passes each input to its handler. Most handlers belong to a component, which owns its
-//! state. The handlers in `on_*.rs` concern several components. All handlers collect their effects in the `Context`.
-//! Only the `kernel` can vote, sign, and mutate the durable state.
+//! The replica, a state machine. This file passes each input to its handler.
+//!
+//! - The `kernel` holds the durable state. Only the kernel can vote, sign, and mutate this state.
+//! - The `context` holds the kernel, and whatever else all handlers share. Handlers collect their effects in it.
+//! - The *components* are the other fields of [`Replica`]. Each owns its state, and handles the messages that concern it.
+//! - The `handlers` handle all other messages.
 
 mod anti_entropy;
-mod apply;
 mod collector;
 mod context;
 mod deferred_for_index;
 mod disclose;
 mod expiries;
+mod handlers;
 mod id_map;
 mod index;
 mod instances;
 pub(crate) mod kernel;
-mod on_end_session;
-mod on_expired;
-mod on_fetch;
-mod on_out;
-mod on_read;
-mod on_removed;
-mod on_room;
-mod on_take;
 mod options;
 mod outcome;
 mod outputs;
@@ -46,8 +41,9 @@ pub use outputs::{Event, Outputs, Principal};
 use anti_entropy::AntiEntropy;
 use collector::Collector;
 use context::{Context, Deferred, Page};
-use deferred_for_index::DeferredForIndex;
+use deferred_for_index::{ANSWERS_AT_ONCE, DeferredForIndex};
 use expiries::Expiries;
+use handlers::{fetch, read, session};
 use instances::Instances;
 use kernel::Kernel;
 use readers::Readers;
@@ -83,8 +79,6 @@ pub enum Input {
 #[derive(Debug)]
 pub struct Replica {
     ctx: Context,
-    /// When the replica handled its first input.
-    began: Option<Time>,
     /// Take requests that are not decided yet.
     instances: Instances,
     /// Reads and blocked operations.
@@ -106,7 +100,6 @@ impl Replica {
 
     fn with_kernel(kernel: Kernel, options: Options) -> Self {
         Self {
-            began: None,
             instances: Instances::default(),
             readers: Readers::new(options.run),
             streams: Streams::default(),
@@ -121,7 +114,7 @@ impl Replica {
     /// Handles an input, and adds its effects to `out`.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.ctx.now = self.ctx.now.max(now);
-        self.began.get_or_insert(self.ctx.now);
+        self.ctx.sessions.begin(self.ctx.now);
         let logged = self.ctx.kernel.last_lsn();
         self.handle_input(input);
         if self.ctx.kernel.last_lsn() > logged {
@@ -134,7 +127,7 @@ impl Replica {
         match input {
             Input::ClientConnected(client) => {
                 self.deferred_for_index.forget(client);
-                self.ctx.clients.insert(client);
+                self.ctx.sessions.connect(client);
                 self.readers.connect(client, self.ctx.now);
             }
             Input::ClientGone(client) => self.on_client_gone(client),
@@ -181,12 +174,14 @@ impl Replica {
         match message {
             Deferred::Peer(from, message) => self.on_peer(from, message),
             Deferred::Client(from, request, body) => {
-                if !self.refuse_unlogged(from, request, &body) {
+                if !self.ctx.refuse_unlogged(from, request, &body) {
                     self.dispatch(from, request, body);
                 }
             }
             Deferred::List(from, request, page) => self.on_list(from, request, page),
-            Deferred::Get(from, request, version) => self.reply_current(from, request, &version),
+            Deferred::Get(from, request, version) => {
+                read::reply_current(&mut self.ctx, from, request, &version);
+            }
         }
     }
 
@@ -208,29 +203,30 @@ impl Replica {
     }
 
     fn on_client(&mut self, from: ClientRef, message: ClientRequest) {
-        if !self.refuse_unlogged(from, message.request, &message.body) {
-            self.collector
-                .on_settled(&mut self.ctx, from, message.settled_below);
+        let ctx = &mut self.ctx;
+        if !ctx.refuse_unlogged(from, message.request, &message.body) {
+            self.collector.on_settled(ctx, from, message.settled_below);
             self.dispatch(from, message.request, message.body);
         }
     }
 
     fn dispatch(&mut self, from: ClientRef, request: RequestId, body: ClientBody) {
+        let ctx = &mut self.ctx;
         match body {
             ClientBody::Out { entry } => self.on_out(from, request, entry),
             ClientBody::Read(read) => self.on_read(from, request, read),
             ClientBody::StillEmpty { check, nonce } => {
                 self.readers
-                    .on_still_empty(&mut self.ctx, from, request, check, nonce);
+                    .on_still_empty(ctx, from, request, check, nonce);
             }
             ClientBody::WriteBack { id, content } => {
                 self.on_write_back(from, request, &id, content);
             }
             ClientBody::Take(take) => self.on_take(from, request, take),
             ClientBody::Fetch { id, hash } => {
-                self.on_client_fetch(from, request, (id, hash));
+                fetch::on_client_fetch(ctx, from, request, (id, hash));
             }
-            ClientBody::RemovalHint { id } => self.on_dropped(from, &id),
+            ClientBody::RemovalHint { id } => fetch::on_removal_hint(ctx, from, &id),
             ClientBody::Cancel { waiter } => {
                 self.deferred_for_index.cancel(from, waiter);
                 self.readers.cancel((from, waiter));
@@ -244,7 +240,7 @@ impl Replica {
                 template,
                 after,
             } => {
-                let arrived = self.ctx.kernel.last_lsn();
+                let arrived = ctx.kernel.last_lsn();
                 let page = Page {
                     space,
                     template,
@@ -253,47 +249,50 @@ impl Replica {
                 };
                 self.on_list(from, request, page);
             }
-            ClientBody::EndSession(end) => self.on_end_session(from, request, end),
-            ClientBody::Sessions => self.on_sessions(from, request),
-            ClientBody::Get { id } => self.on_get(from, request, &id),
-            ClientBody::Watch(watch) => self.readers.on_watch(&mut self.ctx, from, request, watch),
+            ClientBody::EndSession(end) => {
+                session::on_end_session(ctx, &mut self.collector, from, request, end);
+            }
+            ClientBody::Sessions => session::on_sessions(ctx, from, request),
+            ClientBody::Get { id } => read::on_get(ctx, from, request, &id),
+            ClientBody::Watch(watch) => self.readers.on_watch(ctx, from, request, watch),
         }
     }
 
     fn on_peer(&mut self, from: ReplicaId, message: PeerMessage) {
-        if self.drops_unlogged(&message) {
+        if self.ctx.drops_unlogged(&message) {
             return;
         }
+        let ctx = &mut self.ctx;
         match message {
             PeerMessage::Promise { promise, takes } => {
-                self.instances
-                    .on_promise(&mut self.ctx, from, promise, takes);
+                self.instances.on_promise(ctx, from, promise, takes);
             }
-            PeerMessage::Propose(proposal) => {
-                self.instances.on_propose(&mut self.ctx, from, proposal);
-            }
-            PeerMessage::Votes(votes) => self.instances.on_votes(&mut self.ctx, from, votes),
+            PeerMessage::Propose(proposal) => self.instances.on_propose(ctx, from, proposal),
+            PeerMessage::Votes(votes) => self.instances.on_votes(ctx, from, votes),
             PeerMessage::Decide(decision) => self.on_peer_decide(from, decision),
             PeerMessage::Applied { after, items, .. } => {
-                let (ctx, collector) = (&mut self.ctx, &mut self.collector);
-                self.streams.on_applied(ctx, collector, from, after, items);
+                self.streams
+                    .on_applied(ctx, &mut self.collector, from, after, items);
             }
-            PeerMessage::Resume { next } => self.streams.on_resume(&mut self.ctx, from, next),
+            PeerMessage::Resume { next } => self.streams.on_resume(ctx, from, next),
             PeerMessage::RangeDigest(digest) => {
-                self.anti_entropy
-                    .on_range_digest(&mut self.ctx, from, digest);
+                self.anti_entropy.on_range_digest(ctx, from, digest);
             }
             PeerMessage::RangeContents(answer) => {
-                self.anti_entropy
-                    .on_range_contents(&mut self.ctx, from, answer);
+                self.anti_entropy.on_range_contents(ctx, from, answer);
             }
             PeerMessage::Relay { entry } => self.on_relay(from, entry),
-            PeerMessage::Fetch(key) => self.on_peer_fetch(from, key),
+            PeerMessage::Fetch(key) => fetch::on_peer_fetch(ctx, &self.instances, from, key),
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
             PeerMessage::NotHeld(key) => self.on_not_held(from, key),
             PeerMessage::Forgotten { id, until } => self.on_forgotten(from, &id, until),
-            PeerMessage::EndSession(end) => self.on_session_ended(from, end),
-            PeerMessage::Expired(id, hash) => self.on_expired(from, &id, hash),
+            PeerMessage::EndSession(end) => {
+                session::on_relayed_end(ctx, &mut self.collector, from, end);
+            }
+            PeerMessage::Expired(id, hash) => {
+                self.expiries
+                    .on_expired(ctx, &mut self.instances, from, &id, hash);
+            }
         }
     }
 
@@ -309,8 +308,8 @@ impl Replica {
     }
 
     fn on_client_gone(&mut self, client: ClientRef) {
-        self.ctx.clients.remove(&client);
-        self.leave(client);
+        self.ctx.sessions.leave(client, self.ctx.now);
+        self.readers.disconnect(client, self.ctx.now);
         self.ctx
             .deferred_for_entry
             .forget(Principal::Client(client));
@@ -318,9 +317,32 @@ impl Replica {
         self.collector.forget_session(&self.ctx, &client);
     }
 
+    fn on_room_changed(&mut self, room: Room) {
+        if self.ctx.set_room(room) {
+            // Peers may hold entries that were refused here.
+            for peer in self.ctx.connected.iter() {
+                self.anti_entropy.start_pass(&mut self.ctx, peer);
+            }
+        }
+    }
+
+    /// Builds the next chunk of an index, and answers some of the reads whose index is complete.
+    fn on_index_due(&mut self) {
+        if !self.deferred_for_index.build_if_due(&mut self.ctx) {
+            return;
+        }
+        for _ in 0..ANSWERS_AT_ONCE {
+            let Some(message) = self.deferred_for_index.next_ready() else {
+                break;
+            };
+            self.on_deferred(message);
+        }
+        self.deferred_for_index.begin_next(self.ctx.now);
+    }
+
     /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If a handler arms a timer for the current instant, the timer runs
     /// after the next input.
-    pub(super) fn on_timers(&mut self) {
+    fn on_timers(&mut self) {
         let mut due = Vec::new();
         while due.len() < TIMERS_AT_ONCE
             && let Some(timer) = self.ctx.effects.timers.pop_due(self.ctx.now)
@@ -328,26 +350,24 @@ impl Replica {
             due.push(timer);
         }
         for timer in due {
+            let ctx = &mut self.ctx;
             match timer {
-                Timer::AntiEntropy => self.anti_entropy.on_timer(&mut self.ctx),
-                Timer::MaybeRemoved(peer) => {
-                    self.anti_entropy
-                        .on_maybe_removed_timer(&mut self.ctx, peer);
+                Timer::AntiEntropy => self.anti_entropy.on_timer(ctx),
+                Timer::MaybeRemoved(peer) => self.anti_entropy.on_maybe_removed_timer(ctx, peer),
+                Timer::Fetch(key) => {
+                    ctx.on_fetch_timer(&key, fetch::has_fetched(ctx, &self.instances, &key));
                 }
-                Timer::Fetch(key) => self.ctx.on_fetch_timer(&key, self.has_fetched(&key)),
-                Timer::Expiry(author) => self.on_expiry_timer(author),
-                Timer::Forget => self.collector.on_timer(&mut self.ctx),
-                Timer::Instance(id) if self.ctx.state().is_removed(id.id()) => {
+                Timer::Expiry(author) => self.expiries.on_timer(ctx, &mut self.instances, author),
+                Timer::Forget => self.collector.on_timer(ctx),
+                Timer::Instance(id) if ctx.state().is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }
-                Timer::Instance(id) => self.instances.advance(&mut self.ctx, id.id()),
-                Timer::Offer(id) => self.readers.on_offer_timer(&mut self.ctx, id.id()),
-                Timer::Position => self.streams.on_position_timer(&mut self.ctx),
+                Timer::Instance(id) => self.instances.advance(ctx, id.id()),
+                Timer::Offer(id) => self.readers.on_offer_timer(ctx, id.id()),
+                Timer::Position => self.streams.on_position_timer(ctx),
                 Timer::Skipped => self.drop_skipped_instances(),
-                Timer::Pass(peer) => {
-                    self.anti_entropy.on_pass_timer(&mut self.ctx, peer);
-                }
-                Timer::Announce => self.streams.on_announce_timer(&mut self.ctx),
+                Timer::Pass(peer) => self.anti_entropy.on_pass_timer(ctx, peer),
+                Timer::Announce => self.streams.on_announce_timer(ctx),
                 Timer::Votes => {}
             }
         }

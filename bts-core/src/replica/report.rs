@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
-use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey};
+use crate::ids::{ClientRef, ContentHash, EntryId, Lsn, PublicKey};
 use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::StatusReport;
 
@@ -16,6 +16,12 @@ impl Replica {
             .present_after(None)
             .flat_map(|(_, contents)| contents);
         contents.map(|held| (held.id(), held.hash()))
+    }
+
+    /// Returns the entries whose decisions are kept, and their winners.
+    pub fn kept(&self) -> impl Iterator<Item = (EntryId, ClientRef)> {
+        let kept = self.ctx.state().numbered(Lsn(0));
+        kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
     }
 
     /// Returns a report without evidence, and without names of spaces and clients. Clients cannot increase its size or its cost.
@@ -38,7 +44,7 @@ impl Replica {
             kept_decisions: self.ctx.state().removed(),
             waiters: self.readers.blocked() as u64,
             blocked: Vec::new(),
-            sessions: self.ctx.clients.len() as u64,
+            sessions: self.ctx.sessions.connected().len() as u64,
             peers: self.ctx.connected.iter().collect(),
             refused: self.ctx.rejections.refused,
             forged: of_replicas(&self.ctx.rejections.forged),

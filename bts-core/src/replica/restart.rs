@@ -37,7 +37,7 @@ impl Replica {
             replica.collector.check_soon(&mut replica.ctx, id);
         }
         replica.ctx.count(counters::RESTART);
-        replica.restart_expiry_timers();
+        replica.expiries.restart(&mut replica.ctx);
         replica.instances.reopen(&mut replica.ctx);
         replica.run_until_idle();
         replica.ctx.drain_into(out);

@@ -1,6 +1,6 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
-//! - facts: the options, the time, the connections, and the room on the disk (`room.rs`);
+//! - facts: the options, the time, the connected peers, the live sessions (`sessions.rs`), and the room on the disk (`room.rs`);
 //! - the kernel, which holds the durable state and sends all messages, and the indexes of this state;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
 //! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
@@ -9,8 +9,8 @@ mod deferred;
 mod fetches;
 mod rejections;
 mod room;
+mod sessions;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::index::Indexes;
@@ -29,6 +29,7 @@ use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;
 pub use room::Room;
+use sessions::Sessions;
 
 /// The state that all handlers share.
 #[derive(Debug)]
@@ -38,8 +39,7 @@ pub(super) struct Context {
     pub(super) now: Time,
     /// Connected peers.
     pub(super) connected: ReplicaSet,
-    /// Connected clients.
-    pub(super) clients: BTreeSet<ClientRef>,
+    pub(super) sessions: Sessions,
     pub(super) room: Room,
 
     pub(super) kernel: Kernel,
@@ -71,7 +71,7 @@ impl Context {
             deferred_for_entry: DeferredForEntry::default(),
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
-            clients: BTreeSet::new(),
+            sessions: Sessions::new(options.limits.session_lingers),
             room: Room::default(),
             rejections: Rejections::default(),
             options: options.into(),

@@ -1,11 +1,14 @@
 //! Refusals for lack of room: on the disk, or in the quota of a client.
 //!
-//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. `on_room.rs` handles
-//! a disk on which nothing can be logged.
+//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can
+//! be logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat
+//! what was dropped, and the other replicas are a quorum without this one.
 
 use super::Context;
 use crate::content::TakePayload;
-use crate::message::Refused;
+use crate::counters;
+use crate::ids::{ClientRef, RequestId};
+use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::quota::{Quota, charge_of_replacement};
 
 /// The room on a replica's disk. The texts give operators the reason.
@@ -32,9 +35,51 @@ impl Room {
 }
 
 impl Context {
+    /// Notes the room on the disk. Returns whether there is enough again after a shortage.
+    pub(in crate::replica) fn set_room(&mut self, room: Room) -> bool {
+        self.count(match room {
+            Room::Enough => counters::ROOM_ENOUGH,
+            Room::Reserve(_) => counters::ROOM_RESERVE,
+            Room::Nothing(_) => counters::ROOM_NOTHING,
+        });
+        let before = std::mem::replace(&mut self.room, room);
+        before != Room::Enough && self.room == Room::Enough
+    }
+
     /// Returns whether records can be logged.
     pub(in crate::replica) fn can_log(&self) -> bool {
         !matches!(self.room, Room::Nothing(_))
+    }
+
+    /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
+    pub(in crate::replica) fn refuse_unlogged(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        body: &ClientBody,
+    ) -> bool {
+        let Room::Nothing(why) = &self.room else {
+            return false;
+        };
+        if !body.mutates() {
+            return false;
+        }
+        // A client expects no answer to `RemovalHint`.
+        if !matches!(body, ClientBody::RemovalHint { .. }) {
+            let refused = Refused::NoRoom(why.clone());
+            self.refuse(from, request, refused);
+        }
+        true
+    }
+
+    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica handles only requests.
+    pub(in crate::replica) fn drops_unlogged(&mut self, message: &PeerMessage) -> bool {
+        let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
+        let drops = !self.can_log() && !is_request;
+        if drops {
+            self.count(counters::DROPPED_WITHOUT_ROOM);
+        }
+        drops
     }
 
     /// Returns a refusal if this quota has no room for `bytes` more.

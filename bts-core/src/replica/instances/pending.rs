@@ -206,7 +206,7 @@ impl Pending {
 /// connected comes first, because somebody waits for the entry. Next comes a take request that stores no more than it removes,
 /// because replicas with full disks refuse the others. If this replica's disk is full, take requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
-    let is_connected = ctx.clients.contains(&take.taker());
+    let is_connected = ctx.sessions.connected().contains(&take.taker());
     (
         ctx.exceeds_reserve(take),
         !is_connected,

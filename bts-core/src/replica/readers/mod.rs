@@ -12,14 +12,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::id_map::IdMap;
 use super::usage::Usage;
 use crate::codec;
-use crate::ids::{AbsenceCheckId, ClientRef, EntryId, Lsn, PublicKey, Session, SpaceName};
+use crate::ids::{AbsenceCheckId, ClientRef, EntryId, Lsn, PublicKey, SpaceName};
 use crate::limits::{
-    ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, SESSIONS_PER_CLIENT_MAX,
-    WAITER_OVERHEAD_BYTES,
+    ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, WAITER_OVERHEAD_BYTES,
 };
 use crate::message::Blocked;
 use crate::template::Template;
-use crate::time::{Estimate, Span, Time};
+use crate::time::{Estimate, Time};
 
 use notifications::Notifications;
 use offers::Offers;
@@ -67,8 +66,6 @@ impl SessionState {
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     sessions: BTreeMap<ClientRef, SessionState>,
-    /// Recently disconnected sessions, by client key.
-    left: BTreeMap<PublicKey, BTreeMap<Session, Time>>,
     waiters: Waiters,
     notifications: Notifications,
     /// Bytes that blocked operations and absence checks use, by client key.
@@ -95,41 +92,9 @@ impl Readers {
     pub(super) fn connect(&mut self, client: ClientRef, now: Time) {
         self.disconnect(client, now);
         self.sessions.insert(client, SessionState::default());
-        if let Some(left) = self.left.get_mut(&client.key) {
-            left.remove(&client.session);
-        }
     }
 
-    /// Disconnects a session. It still counts as live for the time `lingers`.
-    pub(super) fn leave(&mut self, client: ClientRef, now: Time, lingers: Span) {
-        self.disconnect(client, now);
-        let left = self.left.entry(client.key).or_default();
-        left.retain(|_, at| now.since(*at) < lingers);
-        left.insert(client.session, now);
-        if left.len() > SESSIONS_PER_CLIENT_MAX {
-            let first = left.iter().min_by_key(|(_, at)| **at);
-            let first = first.map(|(session, _)| *session);
-            first.map(|first| left.remove(&first));
-        }
-    }
-
-    /// Returns the sessions of this client key that are connected, or were within the time `lingers`.
-    pub(super) fn live_sessions(
-        &self,
-        key: &PublicKey,
-        now: Time,
-        lingers: Span,
-    ) -> BTreeSet<Session> {
-        let of = |session| ClientRef { key: *key, session };
-        let all = of(Session(0))..=of(Session(u64::MAX));
-        let connected = self.sessions.range(all);
-        let connected = connected.map(|(client, _)| client.session);
-        let left = self.left.get(key).into_iter().flatten();
-        let left = left.filter(|(_, at)| now.since(**at) < lingers);
-        connected.chain(left.map(|(session, _)| *session)).collect()
-    }
-
-    fn disconnect(&mut self, client: ClientRef, now: Time) {
+    pub(super) fn disconnect(&mut self, client: ClientRef, now: Time) {
         let Some(state) = self.sessions.remove(&client) else {
             return;
         };

@@ -1,21 +1,26 @@
 //! New entries (R-4.1, R-4.2b): from the `out` of their creator, from a write-back, from a peer, or with a take request. Quotas
 //! limit them.
 
-use super::context::{Deferred, Need};
-use super::quota::Quota;
-use super::{Principal, Replica};
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, ReplicaId, RequestId};
 use crate::limits::CONTENTS_PER_ID_MAX;
 use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
+use crate::replica::context::{Context, Deferred, Need};
+use crate::replica::quota::Quota;
+use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
 
 impl Replica {
     /// Stores and acknowledges an entry. Entries that were already removed are acknowledged too. Otherwise a creator whose
     /// entry is taken early would wait forever.
-    pub(super) fn on_out(&mut self, from: ClientRef, request: RequestId, entry: SignedBytes) {
+    pub(in crate::replica) fn on_out(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        entry: SignedBytes,
+    ) {
         let entry = match self.ctx.verifier.entry(entry) {
             Ok(entry) => entry,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
@@ -24,7 +29,7 @@ impl Replica {
             let why = "a client can only write entries that it signed".to_owned();
             return self.ctx.refuse(from, request, Refused::Malformed(why));
         }
-        if self.is_forbidden(&entry) {
+        if is_forbidden(&self.ctx, &entry) {
             let mut why = format!("no right to insert into space {}", entry.id.space());
             if Attributes::expires(entry.attributes.as_ref()) {
                 why += ", or no right to take, which a TTL needs";
@@ -51,7 +56,7 @@ impl Replica {
 
     /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). Sends it on to the peers if `out` wrote it (E8).
     /// Applies the whole decision if a swap wrote it.
-    pub(super) fn on_write_back(
+    pub(in crate::replica) fn on_write_back(
         &mut self,
         from: ClientRef,
         request: RequestId,
@@ -63,7 +68,7 @@ impl Replica {
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
         if let ContentProof::Entry(entry) = &held.proof
-            && self.is_forbidden(entry)
+            && is_forbidden(&self.ctx, entry)
         {
             let why = format!(
                 "its creator has no right to insert into space {}",
@@ -109,9 +114,9 @@ impl Replica {
     }
 
     /// Stores an entry that a peer received by a write-back.
-    pub(super) fn on_relay(&mut self, from: ReplicaId, entry: SignedBytes) {
+    pub(in crate::replica) fn on_relay(&mut self, from: ReplicaId, entry: SignedBytes) {
         match self.ctx.verifier.entry(entry) {
-            Ok(entry) if !self.is_forbidden(&entry) => {
+            Ok(entry) if !is_forbidden(&self.ctx, &entry) => {
                 let content = HeldContent::from_entry(entry);
                 // If there is no room for the entry, anti-entropy finds it again later.
                 let _ = self.insert_copy(Principal::Replica(from), content);
@@ -146,7 +151,7 @@ impl Replica {
         held: HeldContent,
     ) -> Result<(), Refused> {
         match &held.proof {
-            ContentProof::Entry(entry) if self.is_forbidden(entry) => Ok(()),
+            ContentProof::Entry(entry) if is_forbidden(&self.ctx, entry) => Ok(()),
             _ => self.store_copy(by, held),
         }
     }
@@ -163,11 +168,7 @@ impl Replica {
     }
 
     /// Inserts an entry that did not come from its creator, unless both quotas are full.
-    pub(super) fn insert_copy(
-        &mut self,
-        by: Principal,
-        content: HeldContent,
-    ) -> Result<(), Refused> {
+    fn insert_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
         }
@@ -192,7 +193,7 @@ impl Replica {
     /// Inserts a content of a written entry, unless it is held or its entry was removed. A second content of one id proves that
     /// the creator is faulty, and is stored too. If the quota of the creator is full, `copied_for` is the client
     /// key to which the content is charged instead.
-    pub(super) fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
+    fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.state().lacks(id, &content.hash) {
             return;
@@ -212,13 +213,17 @@ impl Replica {
         self.instances.advance(&mut self.ctx, &content.id);
     }
 
-    /// Returns whether the policy forbids the replica to store an entry. An entry that an earlier policy allowed is not forbidden,
-    /// because the replica has held it from the start.
-    pub(super) fn is_forbidden(&self, entry: &Verified<EntryPayload>) -> bool {
-        !self.ctx.options.configuration.policy().allows_entry(entry)
-            && self
-                .ctx
-                .state()
-                .lacks(&entry.id, &ContentHash(entry.leaf()))
+    /// Notifies the replica's components that an `out` or a swap has stored a content.
+    pub(super) fn on_present(&mut self, content: &HeldContent) {
+        self.readers.announce(&mut self.ctx, content);
+        self.expiries.track(&mut self.ctx, content);
+        self.ctx.deferred_for_entry.wake(&content.id);
     }
+}
+
+/// Returns whether the policy forbids the replica to store an entry. An entry that an earlier policy allowed is not forbidden,
+/// because the replica has held it from the start.
+pub(super) fn is_forbidden(ctx: &Context, entry: &Verified<EntryPayload>) -> bool {
+    !ctx.options.configuration.policy().allows_entry(entry)
+        && ctx.state().lacks(&entry.id, &ContentHash(entry.leaf()))
 }

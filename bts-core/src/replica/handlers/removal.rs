@@ -1,16 +1,19 @@
-//! Passes decisions to the kernel, which removes their versions, and tells all components of the replica about removals.
+//! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
+//!
+//! A decision comes from the replica's own count of votes, or from a peer. A peer may also claim that it has forgotten the
+//! decision (R-6.3, R-4.5a). The replica needs `f+1` such claims, because one of them is then true.
 
 use std::sync::Arc;
 
-use super::context::{Deferred, Need};
-use super::kernel::{DecisionOrder, ForgottenByWeakQuorum};
-use super::timers::Timer;
-use super::{Principal, Replica};
-use crate::content::{DecidedTake, HeldContent};
+use crate::content::{DecidedTake, Decision};
 use crate::counters;
-use crate::ids::EntryId;
+use crate::ids::{EntryId, ReplicaId};
 use crate::key;
 use crate::message::{FetchTarget, PeerMessage};
+use crate::replica::context::{Deferred, Need};
+use crate::replica::kernel::{DecisionOrder, ForgottenByWeakQuorum};
+use crate::replica::timers::Timer;
+use crate::replica::{Principal, Replica};
 use crate::time::Span;
 
 /// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
@@ -20,7 +23,7 @@ const DROP_SKIPPED_AFTER: Span = Span::from_millis(100);
 
 /// The result of an attempt to apply a decision.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Applied {
+enum Applied {
     /// The decision is applied, or was before.
     Done,
     /// The decision about this earlier version of the entry must be applied first (R-4.5a).
@@ -28,8 +31,55 @@ pub(super) enum Applied {
 }
 
 impl Replica {
+    /// Handles a decision that a peer has applied and logged.
+    pub(in crate::replica) fn on_peer_decide(&mut self, from: ReplicaId, decision: Decision) {
+        self.anti_entropy.note_answer(from);
+        let by = Principal::Replica(from);
+        match self.ctx.verifier.decision(decision) {
+            Ok(decided) => {
+                self.decide_or_wait(by, &decided);
+                if from != self.ctx.options.id {
+                    self.collector
+                        .on_peer_applied(&mut self.ctx, decided.id(), from);
+                }
+            }
+            Err(invalid) => self.ctx.report_invalid(by, invalid),
+        }
+    }
+
+    /// Handles `Forgotten`: the peer no longer has the decisions about the versions from `id` to before `until`. It
+    /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
+    pub(in crate::replica) fn on_forgotten(&mut self, from: ReplicaId, id: &EntryId, until: u64) {
+        self.anti_entropy.note_answer(from);
+        if self.ctx.state().kept(id).is_some() {
+            self.ctx.kernel.note_forgotten_by(id, from);
+            return self.collector.on_peer_applied(&mut self.ctx, id, from);
+        }
+        if self.ctx.state().is_removed(id) {
+            return;
+        }
+        let key = FetchTarget::Decision(id.clone());
+        if self.ctx.state().is_known(id) {
+            self.ctx.fetch(key.clone(), Principal::Replica(from));
+        }
+        if let Some(claims) = self.ctx.fetches.claims_mut(&key) {
+            claims.insert(from, until);
+        }
+        let current = self.ctx.state().current(id);
+        match self.forgotten_from(id).filter(|it| it.has_ended()) {
+            Some(forgotten) if *id == current => self.drop_entry(id, &forgotten),
+            // Some peers may still keep the decision about the version that is present here, because its winner has not settled
+            // it.
+            Some(_) => self
+                .ctx
+                .fetch(FetchTarget::Decision(current), Principal::Replica(from)),
+            // A later decision may have waited for this.
+            None => self.ctx.deferred_for_entry.wake(id),
+        }
+    }
+
     /// Applies a decision, or defers it until those about earlier versions have arrived.
-    pub(super) fn decide_or_wait(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
+    pub(in crate::replica) fn decide_or_wait(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
         let Applied::Lacks(earlier) = self.apply_decision(decided) else {
             return;
         };
@@ -45,7 +95,7 @@ impl Replica {
     }
 
     /// Applies a decision if it is the next one of its entry (R-4.5a), and tells all components.
-    pub(super) fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
+    fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
         let id = decided.id();
         let current = self.ctx.state().current(id);
         let forgotten = self.forgotten_from(&current);
@@ -82,10 +132,9 @@ impl Replica {
     }
 
     /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
-    pub(super) fn end_instance(&mut self, id: &EntryId) {
+    pub(in crate::replica) fn end_instance(&mut self, id: &EntryId) {
         self.readers.end_offers(id);
-        self.expiries.remove(id);
-        self.start_timers_of_orphans(id);
+        self.expiries.on_removed(&mut self.ctx, id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchTarget::Decision(id.clone()));
         self.ctx.deferred_for_entry.wake(id);
@@ -101,21 +150,14 @@ impl Replica {
         }
     }
 
-    /// Notifies the replica's components that an `out` or a swap has stored a content.
-    pub(super) fn on_present(&mut self, content: &HeldContent) {
-        self.readers.announce(&mut self.ctx, content);
-        self.track_expiry(content);
-        self.ctx.deferred_for_entry.wake(&content.id);
-    }
-
     /// Returns the proof that `f+1` peers have forgotten the decision about this version, if they have said so.
-    pub(super) fn forgotten_from(&self, id: &EntryId) -> Option<ForgottenByWeakQuorum> {
+    fn forgotten_from(&self, id: &EntryId) -> Option<ForgottenByWeakQuorum> {
         let claims = self.ctx.fetches.claims(&FetchTarget::Decision(id.clone()));
         self.ctx.kernel.count_forgotten(id, claims?)
     }
 
     /// Removes an entry without its decision. `id` is its current version.
-    pub(super) fn drop_entry(&mut self, id: &EntryId, forgotten: &ForgottenByWeakQuorum) {
+    fn drop_entry(&mut self, id: &EntryId, forgotten: &ForgottenByWeakQuorum) {
         self.readers.announce_removal(&self.ctx, id);
         self.ctx.kernel.skip(forgotten, &mut self.ctx.indexes);
         self.ctx.count(counters::SKIPPED);
@@ -135,7 +177,7 @@ impl Replica {
     }
 
     /// Closes the instances of versions that can never become present any more.
-    pub(super) fn drop_skipped_instances(&mut self) {
+    pub(in crate::replica) fn drop_skipped_instances(&mut self) {
         self.ctx.kernel.drop_leftovers();
         let gone = self
             .instances

@@ -1,14 +1,17 @@
 //! Requests to take an entry (R-4.3a): the first vote of ballot 0.
 
-use super::context::{Deferred, Need};
-use super::kernel::{AllowedTake, FirstVoteOutcome};
-use super::{Principal, Replica};
+use super::out::is_forbidden;
+use super::session::refuses_session;
 use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
 use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
+use crate::replica::collector::Collector;
+use crate::replica::context::{Context, Deferred, Need};
+use crate::replica::kernel::{AllowedTake, FirstVoteOutcome};
+use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
 
 /// The reason why a take request gets no vote now.
@@ -32,7 +35,12 @@ impl From<Refused> for NoVote {
 impl Replica {
     /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another take request of
     /// this entry, and if policy and limits allow the take request (R-4.3a).
-    pub(super) fn on_take(&mut self, from: ClientRef, request: RequestId, message: TakeMessage) {
+    pub(in crate::replica) fn on_take(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        message: TakeMessage,
+    ) {
         let take = match self.ctx.verifier.take(message.take) {
             Ok(take) => take,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
@@ -45,7 +53,7 @@ impl Replica {
         }
         let take = match self.admit_take(from, take, message.content) {
             Ok(take) => take,
-            Err(why) => return self.answer_without_vote(from, request, why),
+            Err(why) => return answer_without_vote(&mut self.ctx, from, request, why),
         };
         let (instances, ctx) = (&mut self.instances, &mut self.ctx);
         instances.add_take(ctx, take.clone(), None);
@@ -108,7 +116,7 @@ impl Replica {
             let why = "a client can only send takes that it signed".to_owned();
             return Err(Refused::Malformed(why).into());
         }
-        match self.over_limit(&take) {
+        match over_limit(&self.ctx, &self.collector, &take) {
             Some(refused) => Err(refused.into()),
             None => Ok(allowed),
         }
@@ -127,7 +135,7 @@ impl Replica {
             .content(content, &take.id)
             .map_err(NoVote::Invalid)?;
         // A change of the policy has dropped the entry, so the take request cannot win any more.
-        if matches!(&content.proof, ContentProof::Entry(entry) if self.is_forbidden(entry)) {
+        if matches!(&content.proof, ContentProof::Entry(entry) if is_forbidden(&self.ctx, entry)) {
             let why = format!("the creator of {} has no right to insert it", take.id);
             return Err(Refused::Forbidden(why).into());
         }
@@ -135,64 +143,66 @@ impl Replica {
         self.store_attached_verified(Principal::Client(from), content)?;
         Ok(wire)
     }
+}
 
-    fn answer_without_vote(&mut self, from: ClientRef, request: RequestId, why: NoVote) {
-        let ctx = &mut self.ctx;
-        match why {
-            NoVote::Invalid(invalid) => ctx.refuse_invalid(from, request, invalid),
-            NoVote::Refused(refused) => ctx.refuse(from, request, refused),
-            NoVote::Removed(take) => ctx
-                .kernel
-                .reply_outcome(from, request, &take.id, take.hash()),
-            NoVote::NotHeld(take) => {
-                let (id, hash) = (take.id.clone(), take.content);
-                ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
-            }
-            NoVote::After(earlier, take, content) => {
-                let (take, content) = (take.signed().clone(), content.map(|it| *it));
-                let body = ClientBody::Take(TakeMessage { take, content });
-                let again = Deferred::Client(from, request, body);
-                ctx.wait(&earlier, Need::VotesThenDecision, again);
-            }
+fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, why: NoVote) {
+    match why {
+        NoVote::Invalid(invalid) => ctx.refuse_invalid(from, request, invalid),
+        NoVote::Refused(refused) => ctx.refuse(from, request, refused),
+        NoVote::Removed(take) => ctx
+            .kernel
+            .reply_outcome(from, request, &take.id, take.hash()),
+        NoVote::NotHeld(take) => {
+            let (id, hash) = (take.id.clone(), take.content);
+            ctx.reply(from, request, ReplyBody::NotHeld { id, hash });
+        }
+        NoVote::After(earlier, take, content) => {
+            let (take, content) = (take.signed().clone(), content.map(|it| *it));
+            let body = ClientBody::Take(TakeMessage { take, content });
+            let again = Deferred::Client(from, request, body);
+            ctx.wait(&earlier, Need::VotesThenDecision, again);
         }
     }
+}
 
-    /// Returns a refusal if the client has reached a limit, such as that of unsettled take requests. Limits apply only
-    /// here, because refusing a first vote is always safe (C6).
-    fn over_limit(&self, take: &Verified<TakePayload>) -> Option<Refused> {
-        if self.ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
-            return None;
-        }
-        if let Some(refusal) = self.refuses_session(take.taker()) {
-            return Some(refusal);
-        }
-        let limits = &self.ctx.options.limits;
-        let settled = self.collector.settled_by(&take.taker());
-        if take.number.0 >= settled.0.saturating_add(UNSETTLED_TAKES_MAX) {
-            let why = format!("at most {UNSETTLED_TAKES_MAX} unfinished takes for each session");
-            return Some(Refused::Limit(why));
-        }
-        let same_number = take.number..TakeNumber(take.number.0.saturating_add(1));
-        if self
-            .ctx
-            .state()
-            .won_between(&take.taker(), same_number)
-            .next()
-            .is_some()
-        {
-            let why = format!(
-                "take {} of this session has taken another entry",
-                take.number.0
-            );
-            return Some(Refused::Malformed(why));
-        }
-        if self.ctx.state().open_votes_of(&take.client) >= limits.open_votes_per_client {
-            let why = format!(
-                "at most {} undecided takes for each client key",
-                limits.open_votes_per_client
-            );
-            return Some(Refused::Limit(why));
-        }
-        self.ctx.refuse_growth(take)
+/// Returns a refusal if the client has reached a limit, such as that of unsettled take requests. Limits apply only
+/// here, because refusing a first vote is always safe (C6).
+fn over_limit(
+    ctx: &Context,
+    collector: &Collector,
+    take: &Verified<TakePayload>,
+) -> Option<Refused> {
+    if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
+        return None;
     }
+    if let Some(refusal) = refuses_session(ctx, take.taker()) {
+        return Some(refusal);
+    }
+    let limits = &ctx.options.limits;
+    let settled = collector.settled_by(&take.taker());
+    if take.number.0 >= settled.0.saturating_add(UNSETTLED_TAKES_MAX) {
+        let why = format!("at most {UNSETTLED_TAKES_MAX} unfinished takes for each session");
+        return Some(Refused::Limit(why));
+    }
+    let same_number = take.number..TakeNumber(take.number.0.saturating_add(1));
+    if ctx
+        .state()
+        .won_between(&take.taker(), same_number)
+        .next()
+        .is_some()
+    {
+        let why = format!(
+            "take {} of this session has taken another entry",
+            take.number.0
+        );
+        return Some(Refused::Malformed(why));
+    }
+    if ctx.state().open_votes_of(&take.client) >= limits.open_votes_per_client {
+        let why = format!(
+            "at most {} undecided takes for each client key",
+            limits.open_votes_per_client
+        );
+        return Some(Refused::Limit(why));
+    }
+    ctx.refuse_growth(take)
 }

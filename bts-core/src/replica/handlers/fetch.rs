@@ -1,0 +1,158 @@
+//! Fetches: the answers to peers and clients, and the handling of contents and take requests that peers send.
+
+use crate::content::TakePayload;
+use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId};
+use crate::message::{FetchReply, FetchTarget, PeerMessage, ReplyBody};
+use crate::replica::context::Context;
+use crate::replica::instances::Instances;
+use crate::replica::outcome::send_outcome;
+use crate::replica::streams::applied_message;
+use crate::replica::{Principal, Replica};
+use crate::verified::Verified;
+
+/// Sends a client a content that it may read.
+pub(in crate::replica) fn on_client_fetch(
+    ctx: &mut Context,
+    from: ClientRef,
+    request: RequestId,
+    (id, hash): (EntryId, ContentHash),
+) {
+    if ctx.hides_key(&from, &id) {
+        return ctx.refuse_key(from, request, &id);
+    }
+    if ctx.state().is_removed(&id) {
+        return ctx.reply(from, request, ReplyBody::Removed { id });
+    }
+    let content = ctx.state().content(&id, &hash);
+    let content = content.and_then(|content| ctx.disclose_content(&from, &content));
+    let answer = match content {
+        Some(content) => ReplyBody::FetchReply { id, content },
+        None => ReplyBody::NotHeld { id, hash },
+    };
+    ctx.reply(from, request, answer);
+}
+
+pub(in crate::replica) fn on_peer_fetch(
+    ctx: &mut Context,
+    instances: &Instances,
+    from: ReplicaId,
+    key: FetchTarget,
+) {
+    let id = entry_of(&key).clone();
+    if let Some(kept) = ctx
+        .state()
+        .kept(&id)
+        .filter(|kept| kept.applied.contains(from))
+    {
+        // The peer has the decision, and asks only whether it is still kept here.
+        let (lsn, hash) = (kept.lsn.0, kept.decided.hash());
+        let items = vec![(lsn, id, hash)];
+        let applied = applied_message(ctx, lsn.saturating_sub(1), items);
+        return ctx.send_peer(from, applied);
+    }
+    if ctx.state().is_removed(&id) {
+        return send_outcome(ctx, from, &id);
+    }
+    let answer = match fetch_reply(ctx, instances, &key) {
+        Some(reply) => PeerMessage::FetchReply(reply),
+        None => PeerMessage::NotHeld(key),
+    };
+    ctx.send_peer(from, answer);
+}
+
+/// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
+pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id: &EntryId) {
+    if ctx.state().is_known(id) {
+        let key = FetchTarget::Decision(id.clone());
+        ctx.fetch(key, Principal::Client(from));
+    }
+}
+
+/// Returns whether the replica has what it asked for, or no longer needs it.
+pub(in crate::replica) fn has_fetched(
+    ctx: &Context,
+    instances: &Instances,
+    key: &FetchTarget,
+) -> bool {
+    match key {
+        FetchTarget::Content(id, hash) => !ctx.state().lacks(id, hash),
+        FetchTarget::Take(id, hash) => {
+            ctx.state().is_removed(id) || instances.known_take(ctx.state(), id, hash).is_some()
+        }
+        FetchTarget::Decision(id) => ctx.state().is_removed(id),
+    }
+}
+
+impl Replica {
+    /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the disk.
+    pub(in crate::replica) fn on_fetch_reply(&mut self, from: ReplicaId, reply: FetchReply) {
+        let by = Principal::Replica(from);
+        match reply {
+            FetchReply::Content(id, content) => {
+                let is_asked = self.ctx.fetches.contents_of(&id).next().is_some();
+                if is_asked || self.anti_entropy.is_fetched_from(from, &id) {
+                    if self.store_attached(by, content, &id).is_err() {
+                        self.on_fetched_without_room(from, &id);
+                    }
+                    self.anti_entropy.note_answer(from);
+                }
+            }
+            FetchReply::Take(take) => match self.ctx.verifier.take(take) {
+                Ok(take) => self.on_take_fetched(from, take),
+                Err(invalid) => self.ctx.report_invalid(by, invalid),
+            },
+        }
+    }
+
+    /// Sends a kept decision to a peer that lacks it. A restart can restore a forgotten decision that the stream has already
+    /// passed. To forget it again, the replica may need this peer's acknowledgement.
+    pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, key: FetchTarget) {
+        if let FetchTarget::Decision(id) = &key
+            && self.ctx.state().kept(id).is_some()
+        {
+            send_outcome(&mut self.ctx, from, id);
+        }
+        self.anti_entropy.on_not_held(from, key);
+    }
+
+    /// Handles a take request that was fetched because votes name it.
+    fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
+        let key = FetchTarget::Take(take.id.clone(), take.hash());
+        if !self.ctx.fetches.contains(&key) {
+            return;
+        }
+        self.ctx.close_fetch(&key);
+        self.anti_entropy.note_answer(from);
+        self.instances.on_take_fetched(&mut self.ctx, take);
+    }
+
+    /// Stops fetching an entry, because its creator's quota is full here. The replica fetches the entry again if something
+    /// needs it.
+    fn on_fetched_without_room(&mut self, from: ReplicaId, id: &EntryId) {
+        self.anti_entropy.skip_creator_of(from, id);
+        let open: Vec<_> = self.ctx.fetches.contents_of(id).cloned().collect();
+        open.iter().for_each(|key| self.ctx.close_fetch(key));
+    }
+}
+
+fn fetch_reply(ctx: &Context, instances: &Instances, key: &FetchTarget) -> Option<FetchReply> {
+    match key {
+        FetchTarget::Content(id, hash) => {
+            let content = ctx.state().content(id, hash)?;
+            Some(FetchReply::Content(id.clone(), content.to_wire()))
+        }
+        FetchTarget::Take(id, hash) => Some(FetchReply::Take(
+            instances
+                .known_take(ctx.state(), id, hash)?
+                .signed()
+                .clone(),
+        )),
+        FetchTarget::Decision(_) => None,
+    }
+}
+
+fn entry_of(key: &FetchTarget) -> &EntryId {
+    match key {
+        FetchTarget::Content(id, _) | FetchTarget::Take(id, _) | FetchTarget::Decision(id) => id,
+    }
+}

@@ -1,0 +1,9 @@
+//! The handlers that belong to no single component. Those that can store or remove an entry are methods of
+//! [`Replica`](super::Replica), because every component must learn of that. Most others are functions that name what they use.
+
+pub(super) mod fetch;
+mod out;
+pub(super) mod read;
+mod removal;
+pub(super) mod session;
+mod take;

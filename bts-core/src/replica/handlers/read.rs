@@ -1,0 +1,87 @@
+//! Reads and listings. These handlers check the rights of the client, and wait for the index of the template if
+//! necessary. [`Readers`](crate::replica::readers::Readers) then finds the entries and replies.
+
+use crate::counters;
+use crate::ids::{ClientRef, EntryId, RequestId};
+use crate::message::{ClientBody, ReadRequest, ReplyBody};
+use crate::replica::Replica;
+use crate::replica::context::{Context, Deferred, Need, Page};
+
+impl Replica {
+    /// Handles a read, or defers it until the index for its template is complete.
+    pub(in crate::replica) fn on_read(
+        &mut self,
+        from: ClientRef,
+        request: RequestId,
+        read: ReadRequest,
+    ) {
+        let admitted = self.readers.admit_read(&self.ctx, &from, request, &read);
+        let viewer = match admitted {
+            Ok(viewer) => viewer,
+            Err(refused) => return self.ctx.refuse(from, request, refused),
+        };
+        let wanted = (&read.space, &read.template);
+        let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
+        if !self
+            .deferred_for_index
+            .defer(&mut self.ctx, (from, request), wanted, again)
+        {
+            self.readers
+                .on_read(&mut self.ctx, from, request, &viewer, read);
+        }
+    }
+
+    /// Handles a request for a page of a listing, or defers it until the index for its template is complete.
+    pub(in crate::replica) fn on_list(&mut self, from: ClientRef, request: RequestId, page: Page) {
+        let (space, template) = (&page.space, &page.template);
+        let viewer = match self.readers.admit(&self.ctx, &from, space, template, false) {
+            Ok(viewer) => viewer,
+            Err(refused) => return self.ctx.refuse(from, request, refused),
+        };
+        let again = || Deferred::List(from, request, page.clone());
+        if !self
+            .deferred_for_index
+            .defer(&mut self.ctx, (from, request), (space, template), again)
+        {
+            self.readers
+                .on_list(&mut self.ctx, from, request, &viewer, page);
+        }
+    }
+}
+
+/// Handles the read of a key.
+pub(in crate::replica) fn on_get(
+    ctx: &mut Context,
+    from: ClientRef,
+    request: RequestId,
+    id: &EntryId,
+) {
+    if !id.is_key() || ctx.hides_key(&from, id) {
+        return ctx.refuse_key(from, request, id);
+    }
+    let current = ctx.state().current(id);
+    reply_current(ctx, from, request, &current);
+}
+
+/// Sends the current version of a key. Waits while the version at the request's arrival is contested, because a client may
+/// already know that it has replaced this version. Does not wait for later writes, so writers cannot starve a reader.
+pub(in crate::replica) fn reply_current(
+    ctx: &mut Context,
+    from: ClientRef,
+    request: RequestId,
+    at_arrival: &EntryId,
+) {
+    if ctx.state().is_contested(at_arrival) {
+        let again = Deferred::Get(from, request, at_arrival.clone());
+        ctx.count(counters::GET_DEFERRED);
+        return ctx.wait(at_arrival, Need::Votes, again);
+    }
+    let id = ctx.state().current(at_arrival);
+    let content = ctx.state().contents(&id).next();
+    let content = content.and_then(|content| ctx.disclose_content(&from, &content));
+    ctx.reply(
+        from,
+        request,
+        ReplyBody::Current(content.map(|content| (id.version(), content))),
+    );
+}
