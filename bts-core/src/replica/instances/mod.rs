@@ -211,8 +211,7 @@ impl Instances {
             return;
         };
         if promised > Ballot::ZERO {
-            let company = pending.promised_at_least(promised);
-            if company >= ctx.size.promise_quorum() {
+            if pending.ballot_of(ctx.size.promise_quorum()) >= promised {
                 let proposer = proposer(ctx.size, id, promised);
                 let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
                 // Each proposer is skipped once at most. Otherwise replicas could race through the ballots while no proposer is

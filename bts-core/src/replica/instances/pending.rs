@@ -10,7 +10,7 @@ use crate::counters;
 use crate::ids::{Ballot, ClientRef, PublicKey, ReplicaId, RequestId, TakeHash};
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::Proposal;
-use crate::quorum::ClusterSize;
+use crate::quorum::{ClusterSize, reached_by};
 use crate::replica::context::Context;
 use crate::time::{Span, Time};
 use crate::verified::Verified;
@@ -90,8 +90,8 @@ impl Pending {
     ) -> Option<(Ballot, &'static str)> {
         let promised = own.promised();
         let next = Ballot(promised.0 + 1);
-        let reached = self.nth_highest(size.weak_quorum());
-        if let Some(reached) = reached.filter(|reached| *reached > promised) {
+        let reached = self.ballot_of(size.weak_quorum());
+        if reached > promised {
             return Some((reached, counters::BALLOT_FOLLOWED));
         }
         if self.times_out_at.is_some_and(|ends| ends <= now) {
@@ -174,23 +174,10 @@ impl Pending {
         self.is_awaited || self.takes.len() > 1
     }
 
-    /// Returns how many replicas are known to have promised `ballot` or a higher one.
-    pub(super) fn promised_at_least(&self, ballot: Ballot) -> usize {
-        self.ballots()
-            .filter(|promised| *promised >= ballot)
-            .count()
-    }
-
-    /// Returns the highest ballot that `count` replicas have reached.
-    fn nth_highest(&self, count: usize) -> Option<Ballot> {
-        let mut ballots: Vec<_> = self.ballots().collect();
-        ballots.sort_unstable_by(|a, b| b.cmp(a));
-        ballots.get(count.checked_sub(1)?).copied()
-    }
-
-    fn ballots(&self) -> impl Iterator<Item = Ballot> {
-        let promises = self.promises.values();
-        promises.map(|promised| promised.promise.payload().ballot)
+    /// Returns the highest ballot that this many replicas are known to have reached.
+    pub(super) fn ballot_of(&self, replicas: usize) -> Ballot {
+        let ballots = self.promises.values().map(|it| it.promise.payload().ballot);
+        reached_by(replicas, ballots).unwrap_or_default()
     }
 
     /// Returns when the next of its timers is due.
