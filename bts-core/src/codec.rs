@@ -71,7 +71,7 @@ pub fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeErro
 }
 
 /// Decodes a list of at most `MAX` elements. Refuses a longer one before it decodes any element. Use it with
-/// `serde(deserialize_with)` for lists whose elements take much more memory than bytes on the wire.
+/// `serde(deserialize_with)` for elements that are much larger in memory than on the wire.
 pub fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     T: Deserialize<'de>,
@@ -134,8 +134,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeEr
     }
 }
 
-/// Largest ratio of decoded size, as the library counts it, to encoded size. A small integer of a tuple counts 4 bytes for its
-/// tag and 16 for its value. Each of them is encoded in one byte.
+/// Largest ratio of decoded size, as the library counts it, to encoded size. A small integer of a tuple counts 4 bytes for its tag
+/// and 16 for its value. On the wire, both take one byte each.
 const DECODED_SIZE_RATIO: usize = 10;
 const SMALL: usize = 4 * 1024;
 const MIDDLE: usize = 64 * 1024;

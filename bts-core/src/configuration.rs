@@ -143,7 +143,7 @@ impl Policy {
             && listed.is_none_or(|keys| keys.contains(client))
     }
 
-    /// Returns whether this client may take such an entry if `to_take` is true, and otherwise whether it may read it.
+    /// Returns whether this client may take such an entry if `to_take` is true, and otherwise whether it may read the entry.
     pub fn may(
         &self,
         client: &PublicKey,
@@ -157,8 +157,8 @@ impl Policy {
         }
     }
 
-    /// Returns whether this client lacks the right to read in the space or, if `to_take` is true, to take from it. Replicas then
-    /// refuse its requests, instead of telling it that nothing matches.
+    /// Returns whether this client lacks the right to read in the space. With `to_take`, also checks the right to take. Replicas
+    /// refuse the requests of such a client, instead of replying that nothing matches.
     pub fn forbids_space(&self, client: &PublicKey, space: &SpaceName, to_take: bool) -> bool {
         let rights = self.of(space);
         !rights.read.includes(client) || (to_take && !rights.take.includes(client))
@@ -236,7 +236,7 @@ impl Configuration {
         Self::with_genesis(cluster, number, replicas, faults, policy, None)
     }
 
-    /// Creates a configuration that continues an earlier one if it has a genesis.
+    /// Creates a configuration. With a genesis, it continues an earlier one.
     pub fn with_genesis(
         cluster: ClusterId,
         number: u64,

@@ -46,8 +46,8 @@ impl Policy {
         self.may_insert(creator, space) && (!expires || self.may_take(creator, space, None))
     }
 
-    /// Returns whether the policy allows the take request of an entry with these attributes. The client needs the right to take
-    /// and, for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
+    /// Returns whether the policy allows a take request for an entry with these attributes. The client needs the right to take and,
+    /// for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
     pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes);
@@ -124,8 +124,8 @@ impl EndPayload {
     }
 }
 
-/// The signed payload of a take request: a request to remove one version of an entry and, for a swap, to put the next version in
-/// its place. Votes name the hash of the whole take request (A3).
+/// The signed payload of a take request. It asks to remove one version of an entry. A swap also puts the next version in its place.
+/// Votes name the hash of the whole request (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePayload {
     /// The public key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
@@ -136,12 +136,12 @@ pub struct TakePayload {
     pub id: EntryId,
     /// The hash of the content to take. A faulty creator may have signed several for one entry (A2).
     pub content: ContentHash,
-    /// The replacement tuple, if this is a swap. The signature of the take request covers it.
+    /// The replacement tuple, if this is a swap. The signature of the request covers it.
     pub replacement: Option<NewTuple>,
 }
 
 impl TakePayload {
-    /// Returns the session that takes.
+    /// Returns the session that made the request.
     pub fn taker(&self) -> ClientRef {
         ClientRef {
             key: self.client,
@@ -317,7 +317,7 @@ impl DecidedTake {
         }
     }
 
-    /// Returns the content that this decision puts in place, if it is a swap.
+    /// Returns the replacement, if the decided request is a swap.
     pub fn replacement(self: &Arc<Self>) -> Option<HeldContent> {
         let replacement = self.take.replacement.as_ref()?;
         Some(HeldContent {
@@ -340,8 +340,8 @@ impl Verifier {
         Ok(entry)
     }
 
-    /// Verifies a signed take request: its signature and form, and that the signer is the client that it names.
-    /// Also accepts an unsigned expiry take request, without checking that the content has expired.
+    /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
+    /// expiry request, which is unsigned, without checking that the content has expired.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
@@ -363,7 +363,7 @@ impl Verifier {
         ))
     }
 
-    /// Checks that a take request without a signature has exactly the form of an expiry. Anybody can make such a take request, so
+    /// Checks that a take request without a signature has exactly the form of an expiry. Anybody can make such a request, so
     /// replicas vote for it only after they have agreed that the content has expired.
     fn unsigned_take(
         &self,
@@ -398,7 +398,7 @@ impl Verifier {
         Ok(end)
     }
 
-    /// Verifies a decision: its votes, its take request, and that the votes name the take request.
+    /// Verifies a decision: its votes, its take request, and that the votes name this request.
     pub fn decision(&self, decision: Decision) -> Result<Arc<DecidedTake>, InvalidMessage> {
         let certificate = self.decision_certificate(decision.certificate)?;
         let decided = DecidedTake::new(certificate, self.take(decision.take)?)?;
@@ -462,7 +462,7 @@ impl HeldContent {
         }
     }
 
-    /// Returns the client that wrote the content, by `out` or by a swap.
+    /// Returns the client key that wrote the content, by `out` or by a swap.
     pub fn author(&self) -> PublicKey {
         match &self.proof {
             ContentProof::Entry(entry) => entry.signer(),

@@ -15,7 +15,7 @@ pub const BALLOT_AFTER_SPLIT: &str = "ballot: votes are split";
 /// Counts ballots that the replica has entered because the previous one timed out, or its proposer was unreachable.
 pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
 
-/// Counts requests that got no first vote, because the replica had voted for another take request or had promised a ballot.
+/// Counts take requests that got no first vote, because the replica had voted for another one or had promised a ballot.
 pub const TAKE_CONTENDED: &str = "take contended";
 
 /// Counts reads and listings that wait for the end of an instance.
@@ -52,7 +52,7 @@ pub(crate) const PROPOSED_FREE: &str = "proposed free";
 pub(crate) const PROPOSAL_LACKS_TAKE: &str = "proposal lacks its take";
 /// Counts justified proposals that the acceptor refused.
 pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
-/// Counts proposals of a take request that is not among the choices which this replica finds.
+/// Counts proposals that got no vote, because the proposer knew other take requests than this replica.
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
 /// Counts proposals that got no vote, because they would use the reserve of the disk.
 pub(crate) const FREE_CHOICE_WITHOUT_ROOM: &str = "free choice without room";
@@ -107,7 +107,7 @@ pub(crate) const ASKED_TO_FORGET: &str = "asked to forget";
 
 // The disk.
 
-/// Counts restarts from the write-ahead log, so it is at most 1.
+/// Is 1 if the replica started from its write-ahead log.
 pub(crate) const RESTART: &str = "restart";
 /// Counts reports that the disk has room again.
 pub(crate) const ROOM_ENOUGH: &str = "room: enough";

@@ -96,7 +96,7 @@ impl Evidence {
         })
     }
 
-    /// Returns the entry and the ballot, if both statements are about the same ones and differ.
+    /// Returns the entry and the ballot, if the statements differ but are about the same entry and ballot.
     fn conflict(&self) -> Option<(EntryId, Ballot)> {
         match self.kind {
             Kind::First | Kind::Prepare | Kind::Commit => {

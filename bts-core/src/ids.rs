@@ -49,8 +49,8 @@ number!(
     RequestId(u64), "r{}"
 );
 number!(
-    /// A client, from its creation to its end. A process can have several. The number is the start time in microseconds, with
-    /// random low bits, so the sessions of a client key are ordered by time.
+    /// Identifies one client, from its creation to its end. A process can have several clients. The number is the start time in
+    /// microseconds, with random low bits, so the sessions of a client key are ordered by time.
     Session(u64), "{:x}"
 );
 number!(
@@ -127,12 +127,13 @@ macro_rules! digest {
 }
 
 digest!(
-    /// The hash of a whole signed take request. Votes name a take request by this hash. It also identifies a decision, because
-    /// each version of an entry is taken at most once.
+    /// The hash of a whole signed take request. Votes name a request by this hash. It also identifies a decision, because each
+    /// version of an entry is taken at most once.
     TakeHash
 );
 digest!(
-    /// The hash of a content: that of the signed entry or, for a replacement, that of the take request that contains it.
+    /// The hash of a content. For version 0, it is the hash of the signed entry. For a replacement, it is the hash of the swap's
+    /// take request.
     ContentHash
 );
 
@@ -161,9 +162,9 @@ pub struct SpaceName(Arc<str>);
 )]
 pub struct BadSpaceName(String);
 
-/// The suffix of the name of a space that holds the keys of another one.
+/// Appended to the name of a space, gives the space that holds its keys.
 const KEYS_SUFFIX: &str = "#keys";
-/// The suffix of the name of a space that holds the pieces of the large values of another one.
+/// Appended to the name of a space, gives the space that holds the pieces of its large values.
 const PIECES_SUFFIX: &str = "#pieces";
 
 impl SpaceName {

@@ -12,7 +12,7 @@ use crate::limits::ACCESS_KEYS_MAX;
 pub enum InvalidMessage {
     #[error("the signature is not by {0}")]
     BadSignature(PublicKey),
-    /// The signature is valid, but the message is ill-formed.
+    /// The signature is valid, but the message is malformed.
     #[error("ill-formed: {0}")]
     Malformed(#[from] Malformed),
     #[error("no such replica: {0}")]
@@ -48,8 +48,8 @@ pub enum InvalidMessage {
     NotTheProposer,
 }
 
-/// The reason why a signed message is ill-formed. All replicas apply the same rules, so they agree about which take
-/// requests are valid.
+/// The reason why a signed message is malformed. All replicas apply the same rules, so they agree about which take requests
+/// are valid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
     #[error("the signer is not the client that the message names")]

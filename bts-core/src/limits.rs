@@ -34,11 +34,11 @@ pub const INDEX_CHUNK: usize = 512;
 /// Maximum number of reads of one client key that wait until the index for their template is complete.
 pub const READS_KEPT_PER_CLIENT_MAX: usize = 256;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
-/// nothing matches starts again if its space has more changes meanwhile.
+/// nothing matches starts again if its space has more writes and removals meanwhile.
 pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
 /// Maximum number of bytes of these contents.
 pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum number of changes that a watch remembers while it waits for the reports of slower replicas.
+/// Maximum number of events that a watch remembers while it waits for the reports of slower replicas.
 pub const WATCH_CHANGES_MAX: usize = 128 * 1024;
 /// Maximum number of entries in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
@@ -72,7 +72,7 @@ pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
 /// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
 /// log and the indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
-/// The charge for each further content of an entry grows by this number of bytes. Only faulty creators sign several.
+/// Each further content of an entry is charged this many bytes more than the one before. Only faulty creators sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 /// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
@@ -93,8 +93,8 @@ pub const CONTENTS_PER_STATUS_MAX: usize = 64;
 /// Maximum number of take requests that a replica remembers for an instance: that of its first vote, and those that a recovery
 /// would prefer.
 pub const TAKES_PER_INSTANCE_MAX: usize = 3;
-/// Maximum number of bytes of the take requests in the promises of one peer, in all pending instances. The replica ignores a
-/// promise over this limit until other instances have ended.
+/// Maximum total size of the take requests in one peer's promises, over all pending instances. The replica ignores a promise over
+/// this limit until other instances have ended.
 pub const PROMISED_BYTES_PER_REPLICA_MAX: usize = 4 * PEER_FRAME_BYTES_MAX;
 /// Maximum number of take requests in a promise.
 pub const TAKES_PER_PROMISE_MAX: usize = 2;
@@ -125,9 +125,9 @@ pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
 pub const OPERATORS_MAX: usize = 64;
 /// Maximum length of an encoded change of the configuration. A key in the policy takes 33 bytes.
 pub const CHANGE_BYTES_MAX: usize = 256 * 1024;
-/// Maximum length of a request about changes, and of a value that stopped replicas vote on. Both add signatures to a change.
+/// Maximum length of a reconfiguration request, and of a value that stopped replicas vote on. Both add signatures to a change.
 pub const SIGNED_CHANGE_BYTES_MAX: usize = CHANGE_BYTES_MAX + 160 * 1024;
-/// Maximum length of a reply about changes: four changes, and the promises of all replicas with their certificates.
+/// Maximum length of a reconfiguration reply: four changes, and the promises of all replicas with their certificates.
 pub const CHANGE_REPLY_BYTES_MAX: usize =
     4 * SIGNED_CHANGE_BYTES_MAX + REPLICAS_MAX * REPLICAS_MAX * 1400;
 /// Maximum number of verified signatures that a process remembers.

@@ -36,7 +36,7 @@ pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 pub struct ClientRequest {
     /// The number of the request. Replies repeat it. The client may send the same request several times.
     pub request: RequestId,
-    /// The client knows the outcome of all take requests of the session below this number.
+    /// The client knows the outcomes of its take requests below this number.
     pub settled_below: TakeNumber,
     pub body: ClientBody,
 }
@@ -46,8 +46,8 @@ pub struct ClientRequest {
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
     Out { entry: SignedBytes },
-    /// Requests the entries that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until the
-    /// request is cancelled.
+    /// Requests the entries that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until
+    /// the request is cancelled.
     Read(ReadRequest),
     /// Begins round 2 of the proof that nothing matches. The replica replies `EmptySince`.
     StillEmpty {
@@ -59,8 +59,7 @@ pub enum ClientBody {
     /// Writes back an entry that fewer than `q` replicas report. The replica replies `Ack` once it holds the entry and the entry
     /// is not contested.
     WriteBack { id: EntryId, content: Content },
-    /// Takes an entry. The replica replies `Voted` if it votes for this take request, and `Won` or `Removed` when the entry is
-    /// gone.
+    /// Takes an entry. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the entry is gone.
     Take(TakeMessage),
     /// Requests a content of an entry. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: EntryId, hash: ContentHash },
@@ -154,11 +153,11 @@ pub struct ReadRequest {
 pub enum ReadMode {
     /// `rdp`: finds entries that the client may read.
     Rdp,
-    /// `inp` and `swapp`: finds entries that the client may take, and reserves one of them.
+    /// `inp`, or a swap that does not wait: finds entries that the client may take, and reserves one of them.
     Inp,
     /// `rd`: like `Rdp`, and waits for further matches.
     Rd,
-    /// `in` and `swap`: like `Inp`, and waits for further matches.
+    /// `in`, or a swap that waits: like `Inp`, and waits for further matches.
     In,
 }
 
@@ -211,7 +210,7 @@ pub enum ReplyBody {
     Ack,
     /// The entries that match.
     Found {
-        /// Present entries that are not contested, those reserved for other clients last (B6).
+        /// Present entries that are not contested. Those that are reserved for other clients come last (B6).
         candidates: Vec<Candidate>,
         /// The absence check that began with this reply, if nothing matches.
         check: Option<AbsenceCheckId>,
@@ -226,7 +225,7 @@ pub enum ReplyBody {
     },
     /// The replica has voted for this take request.
     Voted,
-    /// This take request took the entry.
+    /// This take request has won the entry.
     Won,
     /// An entry that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
@@ -414,7 +413,7 @@ pub enum PeerMessage {
         /// gone.
         until: u64,
     },
-    /// Requests the stream of the receiver's decisions from this record on, because a part was lost.
+    /// Asks the receiver to repeat its stream of decisions from this record on, because a part was lost.
     Resume {
         /// The record number.
         next: u64,
@@ -467,7 +466,7 @@ pub struct Proposal {
 pub struct FoundEntry {
     pub id: EntryId,
     pub hash: ContentHash,
-    /// The client that wrote this version, by `out` or by a swap.
+    /// The client key that wrote this version, by `out` or by a swap.
     pub author: PublicKey,
     pub tuple: Tuple,
     pub attributes: Option<Attributes>,

@@ -135,7 +135,7 @@ pub(crate) struct WalAcceptance {
     /// The peers that have accepted or rejected the WAL since the replica started.
     accepted_by: ReplicaSet,
     rejected_by: ReplicaSet,
-    /// Whether the WAL says that enough peers have accepted it, in this run or an earlier one.
+    /// Whether the acceptance of the WAL is stored on disk, from this run or an earlier one.
     is_stored: bool,
     state: WalVerdict,
 }
@@ -145,7 +145,7 @@ pub(crate) struct WalAcceptance {
 pub enum WalVerdict {
     /// Too few peers have answered since the replica started.
     Pending,
-    /// `n-f` replicas accept the WAL, including this one. If it had lost records, enough correct peers would reject it.
+    /// `n-f` replicas accept the WAL, including this one. If the WAL had lost records, enough correct peers would reject it.
     Accepted,
     /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is final.
     Rejected,
@@ -209,7 +209,7 @@ impl WalAcceptance {
         self.state == WalVerdict::Pending && !self.is_stored && self.has_quorum()
     }
 
-    /// Notes that the WAL durably says that enough peers have accepted it.
+    /// Notes that the acceptance of the WAL is stored on disk.
     pub(crate) fn on_stored(&mut self) {
         self.is_stored = true;
         if self.state == WalVerdict::Pending {

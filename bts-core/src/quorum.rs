@@ -1,4 +1,4 @@
-//! the quorum sizes of a cluster, with tests of the lemmas that they rest on. No other file computes with `n` and `f`.
+//! The quorum sizes of a cluster, with tests of the lemmas that they rest on. No other file computes with `n` and `f`.
 
 use thiserror::Error;
 
@@ -70,10 +70,10 @@ impl ClusterSize {
     }
 
     /// Returns whether first votes may have decided a take request. `heard` replicas have reported their first votes, `votes` of
-    /// them for this take request. All others may have voted for it too, and `f` faulty replicas may deny that they did.
+    /// them for this request. All others may have voted for it too, and `f` faulty replicas may deny that they did.
     ///
-    /// If `heard` is at least `q`, the claims of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for
-    /// at most one take request.
+    /// If `heard` is at least `q`, the claims of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for at
+    /// most one request.
     pub fn may_be_decided(self, votes: usize, heard: usize) -> bool {
         let possible = votes + (self.n - heard.min(self.n)) + self.f;
         possible >= self.fast_quorum()
@@ -104,8 +104,8 @@ impl ClusterSize {
     }
 }
 
-/// Returns the highest value that `count` of the values reach, or `None` if there are fewer. For `count = f+1`, the value of a
-/// correct replica is at least as high.
+/// Returns the `count`-th highest value, or `None` if there are fewer values. For `count = f+1`, some correct replica has reached
+/// the result.
 pub fn reached_by<T: Ord>(count: usize, values: impl IntoIterator<Item = T>) -> Option<T> {
     let mut values: Vec<_> = values.into_iter().collect();
     values.sort_unstable();
@@ -148,7 +148,7 @@ mod tests {
                     assert!(f == 0 || !may_be(f, heard), "liars alone raise no doubt");
                 }
                 assert!(!may_be(n - fast + f, p), "a rival of a decision, {n},{f}");
-                assert!(!may_be(p / 2, p), "two Takes among P promises, {n},{f}");
+                assert!(!may_be(p / 2, p), "two requests among P promises, {n},{f}");
                 assert!(
                     c.listed_by(q) >= 1 && c.listed_by(n) > f,
                     "listings of {n},{f}"

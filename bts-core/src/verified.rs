@@ -19,8 +19,8 @@ use crate::invalid::InvalidMessage;
 
 /// A payload that the [`Verifier`] has accepted, and the message that it was decoded from.
 ///
-/// The payload has a valid signature, unless it is an expiry take request. Such a take request is unsigned, and anybody
-/// can make one. So a vote needs more than a verified take request: see `replica/kernel/voting.rs`.
+/// The payload has a valid signature, unless it is an expiry request. Such a request is unsigned, and anybody can make one.
+/// So a vote needs more than a verified take request: see `replica/kernel/voting.rs`.
 pub struct Verified<T>(Arc<VerifiedInner<T>>);
 
 struct VerifiedInner<T> {
@@ -133,8 +133,7 @@ impl Verifier {
         self.checks.get()
     }
 
-    /// Wraps a payload that this process has just signed, or an expiry take request that it has computed. Does not check the
-    /// signature.
+    /// Wraps a payload that this process has just signed, or an expiry request that it has computed. Does not check the signature.
     pub(crate) fn assume_verified_own<T: codec::Payload>(
         &self,
         kind: Kind,

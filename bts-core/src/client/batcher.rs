@@ -1,5 +1,5 @@
-//! Batching. While replicas are busy, a message waits for further ones. All are then signed with one signature and sent
-//! together. Safety does not depend on this.
+//! Batching. While replicas are busy, the client collects messages, signs them with one signature, and sends them together.
+//! Safety does not depend on this.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ pub(super) struct Batcher {
     asked: Vec<RequestId>,
     /// When the first message of the batch was added.
     since: Time,
-    /// Recent number of operations in progress. It estimates how many operations may add messages soon.
+    /// The number of operations that were recently in progress. It estimates how many operations may add messages soon.
     busy: usize,
 }
 
@@ -64,7 +64,7 @@ impl Batcher {
     }
 
     /// Clears the batch, and records the number of operations in progress. The recorded number falls by at most half with each
-    /// batch, because another operation often follows one that has ended.
+    /// batch, because callers often begin a new operation when one ends.
     pub(super) fn clear(&mut self, busy: usize) {
         self.of.clear();
         self.busy = busy.max(usize::midpoint(self.busy, busy));

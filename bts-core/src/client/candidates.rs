@@ -65,8 +65,8 @@ impl Candidates {
         views.filter_map(|view| view.into_ready(step)).collect()
     }
 
-    /// Drops entries outside the range of a listing, and those that too few of the finished replicas report. Keeps the
-    /// replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    /// Drops entries outside the range of a listing. Also drops entries that too few of the finished replicas report. Keeps
+    /// the replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,
@@ -127,8 +127,8 @@ impl Candidates {
             .collect()
     }
 
-    /// Returns the entry to take next: the first one in hash order. Prefers entries that replicas have not refused to this
-    /// client, and then those that are not reserved for other clients.
+    /// Returns the entry to take next: the first one in hash order. Entries that are reserved for other clients come later, and
+    /// entries that replicas have refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,

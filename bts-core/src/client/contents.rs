@@ -19,8 +19,8 @@ pub(super) struct UnverifiedContent {
     pub(super) author: PublicKey,
     pub(super) tuple: Tuple,
     pub(super) attributes: Option<Attributes>,
-    /// The replica that sent it. Only this replica is at fault if the proof is invalid, because the hash covers neither the
-    /// signature of an entry nor the votes for a swap.
+    /// The replica that sent the content. If the proof is invalid, only this replica is at fault. The others reported just the
+    /// hash, which does not cover the proof.
     pub(super) from: ReplicaId,
     /// The content with its proof. `None` for the replacement of this client's own swap.
     proof: Option<Content>,

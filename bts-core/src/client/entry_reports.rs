@@ -24,8 +24,8 @@ struct WellFormedReport {
 }
 
 impl Candidates {
-    /// Replaces the earlier reports of a replica with those of its answer to round 1. Returns `None`, and ignores the whole
-    /// answer, if a part of it breaks the rules.
+    /// Replaces the earlier reports of a replica with those of its answer to round 1. If a report is malformed, ignores the whole
+    /// answer and returns `None`.
     pub(super) fn on_report(
         &mut self,
         step: &mut Step<'_>,
@@ -40,8 +40,8 @@ impl Candidates {
         Some(())
     }
 
-    /// Adds reports of a replica: a new match, or a page of a listing. Returns `None`, and ignores all of them, if one breaks the
-    /// rules.
+    /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed, ignores all of them and returns
+    /// `None`.
     pub(super) fn on_more(
         &mut self,
         step: &mut Step<'_>,

@@ -1,5 +1,5 @@
-//! The reports about one entry, and the decision whether the client may return it (R-4.2a). Reports count even if replicas
-//! made them at different times during the operation.
+//! The reports about one entry, and the rule for when the client may return it (R-4.2a). Reports count even if replicas made them
+//! at different times during the operation.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -116,7 +116,7 @@ impl EntryView {
         ranked.max().map(|(_, _, hash)| hash)
     }
 
-    /// Returns the replicas that report this content, without those that sent it with an invalid proof.
+    /// Returns the replicas that report this content, except those that sent it with an invalid proof.
     pub(super) fn holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
         self.holdings(hash).map(|(replica, _)| replica)
     }
@@ -189,7 +189,7 @@ impl EntryView {
         write_back.send(step, self.id.clone(), hash, held.to_wire(), lacking);
     }
 
-    /// Returns the content to try next. Verifies it first if the client has it and fewer than `f+1` replicas report it.
+    /// Returns the content to try next. If fewer than `f+1` replicas report a received content, verifies it first.
     pub(super) fn best_verified_content(&mut self, step: &mut Step<'_>) -> Option<ContentHash> {
         loop {
             let hash = self.best_content(step.size())?;

@@ -1,5 +1,5 @@
-//! Fetches the content of an entry if no replica has sent a content that matches the reported hash. The client first asks one of
-//! the replicas that report the entry, and then all of them (R-4.2, D5).
+//! Fetches a content of which the client knows only the hash. The client first asks one of the replicas that report the entry, and
+//! then all of them (R-4.2, D5).
 
 use std::collections::BTreeMap;
 
@@ -57,8 +57,8 @@ impl Fetch {
         self.again = Backoff::starting(due, TIMEOUT);
     }
 
-    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the replicas to which an incomplete
-    /// request went.
+    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the replicas that got a request
+    /// which still lacks answers.
     pub(super) fn ask(
         &mut self,
         step: &mut Step<'_>,

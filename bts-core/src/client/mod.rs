@@ -51,7 +51,7 @@ pub struct Handle(pub u64);
 pub enum Input {
     /// The application begins an operation.
     Invoke(Handle, Op),
-    /// The driver begins an operation for whose outcome nobody waits.
+    /// The driver begins an operation in the background. Nobody waits for its outcome.
     Background(Op),
     /// The application cancels an operation. The operation still ends with an outcome.
     Cancel(Handle),
@@ -114,7 +114,7 @@ pub struct Client {
     is_excluded: bool,
 }
 
-/// An operation, with the state that all kinds of operations have.
+/// An operation, with the state that is common to all kinds of operations.
 #[derive(Debug)]
 struct Live {
     operation: Box<dyn Operation>,
@@ -309,7 +309,7 @@ impl Client {
         }
     }
 
-    /// Wakes operations that have waited because another operation of this client tried to take their entry.
+    /// Wakes operations that waited while another operation of this client tried to take the same entry.
     fn wake_freed(&mut self, now: Time, out: &mut Outputs) {
         while let Some(op_id) = self.shared.taken_entries.next_freed() {
             self.step(now, op_id, out, |_, _| None);

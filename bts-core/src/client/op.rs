@@ -159,7 +159,7 @@ pub enum Outcome {
     Taken(FoundEntry),
     /// The tuple that a swap has replaced.
     Swapped(FoundEntry),
-    /// The tuple that the function of a take or swap has declined. It was present at some instant during the operation.
+    /// The tuple that the [`TakeCallback`] has declined. It was present at some instant during the operation.
     Declined(FoundEntry),
     /// Nothing matched at some instant during the operation.
     None,
@@ -173,7 +173,8 @@ pub enum Outcome {
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
-    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, it may still have had an effect.
+    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, the operation may still have
+    /// had an effect.
     Refused(Refused),
     /// The tuple or template exceeds the limits. Nothing was sent.
     Malformed(String),
@@ -189,7 +190,7 @@ pub enum Outcome {
 pub struct KeyVersion {
     pub id: EntryId,
     pub hash: ContentHash,
-    /// The client that wrote this version, or `None` for version 0.
+    /// The author of this version, or `None` for version 0.
     pub author: Option<PublicKey>,
     /// The content, or `None` for version 0.
     pub content: Option<NewTuple>,
@@ -221,9 +222,9 @@ impl KeyVersion {
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// The first event. The watch reports the changes of all operations that begin from now on.
+    /// The first event. The watch reports the effects of all operations that begin from now on.
     Started,
     Changed(JournalEvent),
-    /// The watch may have left out changes that happened before now.
+    /// The watch may have missed writes or removals before this event.
     Missed,
 }

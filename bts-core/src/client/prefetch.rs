@@ -2,9 +2,9 @@
 //! ones, so that the next take of the same template can skip the read. The replacement of the client's own swap also becomes a
 //! candidate.
 //!
-//! All operations of the client share the candidates. Their number doubles when a take wins a prefetched entry, and falls to 1
-//! when another client has taken one. Only takes use the candidates. A read needs reports that are younger than the operation, and
-//! so does the proof that nothing matches.
+//! All operations of the client share the candidates. Their number doubles when a take wins a prefetched entry, and falls to 1 when
+//! another client has taken one. Only takes use the candidates. A read needs reports that are younger than the operation, and so
+//! does a proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -31,9 +31,9 @@ pub(super) type Query = (SpaceName, Template);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// Replicas have reported them.
+    /// Replicas have reported the candidates.
     Reported,
-    /// They are replacements of this client's own swaps.
+    /// The candidates are replacements of this client's own swaps.
     OwnReplacement,
 }
 
@@ -103,8 +103,8 @@ impl Prefetched {
 }
 
 impl Prefetch {
-    /// Returns how many candidates to request now. Returns `None` if there are enough, or if the next take of this template will
-    /// probably come too late to use them.
+    /// Returns how many candidates to request now. Returns `None` if there are enough, or if new ones would probably be stale
+    /// before the next take of this template.
     pub(super) fn wants(&mut self, query: &Query, now: Time, timeout: Span) -> Option<usize> {
         let prefetched = self.by_query.get_mut(query)?;
         let is_low = prefetched.candidates.len() <= prefetched.depth / 4;

@@ -17,7 +17,8 @@ impl Client {
         // Afterwards no operation waits for a signature, which leaves fewer cases.
         self.sign(now, out);
         out.send.clear();
-        // A new client may pass through configurations from before its admission. Faulty replicas can pretend to accept it there.
+        // A new client may pass through old configurations that did not admit it yet. Faulty replicas can pretend to accept it
+        // there.
         let size = self.shared.options.configuration.size();
         self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);

@@ -1,4 +1,4 @@
-//! The latest answer of each replica to a read, its report about an entry, and the replicas that refuse an operation.
+//! Keeps the replies of each replica: its latest answer to a read, its report about an entry, and its refusal of an operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,7 +26,7 @@ pub(super) struct Requests {
     open: BTreeMap<(OperationId, RequestId), Exchange>,
 }
 
-/// When a replica got a request, and of which kind the request was.
+/// The time at which a replica was asked, and the kind of the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) at: Time,
@@ -39,8 +39,8 @@ pub(super) struct Asked {
 struct Exchange {
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
-    /// Whether this is a blocked `rd` or `in`. It ends with the connection, so the client sends it again on the next one, even if
-    /// it was answered.
+    /// Whether this is a blocked `rd` or `in`. Replicas drop it when the connection ends. So the client sends it again on the next
+    /// connection, even if it was answered.
     stays_registered: bool,
     /// When it was first sent, or `None` if the RTT is no longer measured. Automatic repetitions do not end the measurement,
     /// because some replicas may always need longer.
@@ -167,8 +167,8 @@ impl Requests {
         self.ask_again(request, replica, now)
     }
 
-    /// Records a reply. Returns the operation that sent the request, and when the replica got it if the RTT can be measured.
-    /// Returns `None` if the client has not asked the replica.
+    /// Records a reply. Returns the operation that sent the request. If the RTT can be measured, also returns when the replica was
+    /// asked. Returns `None` if the client has not asked the replica.
     pub(super) fn on_answer(
         &mut self,
         replica: ReplicaId,

@@ -36,7 +36,7 @@ pub(super) struct RttEstimates {
 #[derive(Debug, Default)]
 struct Answering {
     rtt: Estimate,
-    /// The estimates for requests that it answers at once, and for those that it may have to log first.
+    /// One estimate for requests that the replica answers at once, and one for requests that may need a sync of its disk.
     kinds: [Kind; 2],
     /// How long requests wait in its queue: the mean RTT minus the minimum.
     queueing: Span,

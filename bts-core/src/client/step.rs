@@ -131,7 +131,7 @@ impl Shared {
             .collect()
     }
 
-    /// Adds messages to the outputs. Repeated messages also contain the present `settled_below`.
+    /// Adds messages to the outputs. Repeated messages also contain the current `settled_below`.
     pub(super) fn post(&self, messages: Vec<Addressed>, out: &mut Outputs) {
         let settled_below = self.takes.settled_below();
         let mut messages = messages.into_iter().peekable();
@@ -332,7 +332,7 @@ impl Step<'_> {
         Ok(take)
     }
 
-    /// Notes that the outcome of a take request is known, or that the take request will never be sent.
+    /// Notes that the outcome of a take request is known, or that the request will never be sent.
     pub(super) fn end_take(&mut self, take: &TakePayload) {
         self.shared.takes.settle(take.number);
         self.shared.taken_entries.end_attempt(&take.id);

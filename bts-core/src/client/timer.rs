@@ -10,8 +10,8 @@ pub(super) struct Backoff {
     not_before: Time,
 }
 
-/// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas report a limited number
-/// of entries to it, and then wait for the next request.
+/// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas report a limited
+/// number of entries to it, and then wait for the next request.
 const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {
@@ -54,7 +54,7 @@ impl Backoff {
 pub(super) struct Wake(Option<Time>);
 
 impl Wake {
-    /// Notes that something is due then.
+    /// Notes that something is due at this time.
     pub(super) fn at(&mut self, time: Time) {
         self.0 = Some(self.0.map_or(time, |earlier| earlier.min(time)));
     }
@@ -68,7 +68,7 @@ impl Wake {
 mod tests {
     use super::*;
 
-    /// A blocked `in` must not wait for minutes because it has waited long.
+    /// Even after a long wait, a blocked `in` must repeat its request within seconds.
     #[test]
     fn backoff_is_due_again_after_5_seconds_at_most() {
         let mut again = Backoff::new(Span::from_millis(250));

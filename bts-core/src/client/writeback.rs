@@ -42,8 +42,8 @@ impl WriteBack {
         sent.map(|(_, hash)| *hash)
     }
 
-    /// Returns whether the replicas that lack the content need a new request. If the newest request went to all of them and some
-    /// have not answered, waits or repeats that request instead.
+    /// Returns whether the replicas that lack the content need a new request. They need none while the newest request went to all
+    /// of them and still lacks answers. If at most `f` answers are missing, repeats that request when it is due.
     pub(super) fn is_due(
         &mut self,
         step: &mut Step<'_>,

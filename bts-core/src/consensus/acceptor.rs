@@ -11,7 +11,7 @@
 use crate::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
 use crate::ids::{Ballot, EntryId, TakeHash};
 
-/// The state of an acceptor. Every change is durable before a message reveals it.
+/// The state of an acceptor. Every mutation is durable before a message reveals it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acceptor {
     promised: Ballot,
@@ -158,8 +158,8 @@ impl Acceptor {
         }
     }
 
-    /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the ballot before. Two certificates
-    /// of one ballot have the same value, because they share a correct voter, so the acceptor keeps the first one.
+    /// Stores a prepared certificate and gives a commit vote. The acceptor must have entered the ballot before. Two certificates of
+    /// one ballot share a correct voter, so they have the same value. The acceptor keeps the first one.
     pub fn commit_vote(&mut self, certificate: ValidQuorumCertificate) {
         let ballot = certificate.statement().ballot;
         assert_eq!(

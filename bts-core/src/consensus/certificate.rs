@@ -1,5 +1,5 @@
-//! Votes and certificates. A certificate is a set of signed votes of one kind by different replicas for one
-//! statement. The kind and the number of the votes determine what it proves.
+//! Votes and certificates. A certificate is a set of equal votes, each signed by a different replica. The kind and the number of
+//! the votes determine what it proves.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -159,8 +159,8 @@ pub struct QuorumCertificate {
     pub payload: Vec<u8>,
     /// The voters, with their signatures.
     pub votes: Vec<(ReplicaId, BatchSignature)>,
-    /// The proof that an earlier configuration decided this, in place of votes. It is the Merkle path from the statement
-    /// to [`crate::configuration::Genesis::decisions_root`].
+    /// Replaces the votes if an earlier configuration made the decision. It is the Merkle path from the statement to
+    /// [`crate::configuration::Genesis::decisions_root`].
     #[serde(deserialize_with = "path_if_any")]
     pub inherited: Option<Box<[PathStep]>>,
 }
@@ -355,7 +355,7 @@ impl Verifier {
         Ok(self.valid(certificate, statement))
     }
 
-    /// Verifies the proof that an earlier configuration decided this. Such a certificate has the kind `Commit`, and
+    /// Verifies the proof that an earlier configuration made a decision. Such a certificate has the kind `Commit`, and
     /// contains no votes.
     fn inherited(
         &self,
@@ -388,7 +388,7 @@ impl Verifier {
         }))
     }
 
-    /// Verifies a certificate that decides.
+    /// Verifies a certificate, and that it proves a decision.
     pub fn decision_certificate(
         &self,
         certificate: QuorumCertificate,

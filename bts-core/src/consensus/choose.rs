@@ -1,5 +1,5 @@
-//! which value a ballot may propose, given exactly `P` valid promises for it. The proposer of the ballot and the replicas
-//! that check its proposal run the same code.
+//! Determines which value may be proposed in a ballot, given exactly `P` valid promises for it. The proposer of the ballot
+//! and the replicas that check its proposal run the same code.
 //!
 //! The section "Why one value" in docs/protocol.md says why this is safe.
 
@@ -14,7 +14,7 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{Ballot, EntryId, PublicKey, TakeHash};
 use crate::quorum::ClusterSize;
 
-/// The values that a ballot may propose.
+/// The values that may be proposed in a ballot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice<V> {
     /// Only this value, because it may have been decided. It needs no further check: a correct replica

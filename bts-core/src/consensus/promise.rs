@@ -30,7 +30,7 @@ pub struct PromisePayload {
 }
 
 impl PromisePayload {
-    /// Returns what a replica with this acceptor promises when it enters a ballot (R-5.1b).
+    /// Returns the promise with which this acceptor enters a ballot (R-5.1b).
     pub fn of(id: &EntryId, own: &Acceptor, ballot: Ballot, takes: Vec<TakeHash>) -> Self {
         Self {
             id: id.clone(),

@@ -16,9 +16,9 @@ use crate::verified::Verifier;
 pub enum Unjustified {
     /// The proposer is at fault.
     Forged(InvalidMessage),
-    /// The policy allows none of the values that a promise names, as far as this replica knows them.
+    /// A promise names no value that this replica knows and that the policy allows.
     NothingAllowed,
-    /// The proposer knows other values than this replica. Both may be correct.
+    /// The proposer and this replica know different values. Both may be correct.
     OtherValues,
 }
 
@@ -39,7 +39,7 @@ impl From<InvalidMessage> for Unjustified {
 }
 
 /// Checks that the promises permit the proposed value. Also returns the choice that they leave to the proposer. `values` came with
-/// the proposal. No others count, so that the replica judges by the same values as the proposer.
+/// the proposal. Only these count, so that the replica sees the same values as the proposer.
 pub fn justify<V: Value>(
     verifier: &Verifier,
     proposed: Statement,

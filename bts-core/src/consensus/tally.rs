@@ -33,8 +33,8 @@ impl Votes {
         None
     }
 
-    /// Returns the votes of a certificate that conflict with counted votes, each with the counted one. A faulty replica that sends
-    /// different votes to different peers is noticed only this way.
+    /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here. Only this check detects a
+    /// replica that sends different votes to different peers.
     pub fn rivals_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
         let QuorumCertificate {
             kind,
@@ -105,7 +105,7 @@ impl Votes {
         (prepared < Some(ballot) && own.may_commit(ballot).is_ok()).then_some(next)
     }
 
-    /// R-5.1a (iii): returns whether the first votes are split, so that ballot 0 cannot decide even if the `missing` ones arrive.
+    /// Returns whether the first votes are split: ballot 0 cannot decide even if the `missing` ones arrive (R-5.1a, iii).
     pub fn are_split(&self, own: &Acceptor, missing: usize, size: ClusterSize) -> bool {
         let (most, has_rivals) = self.leading();
         own.promised() == Ballot::ZERO

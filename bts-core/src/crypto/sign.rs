@@ -35,8 +35,8 @@ pub enum Kind {
     Promise = 6,
     /// The snapshot of a stopped replica.
     Snapshot = 7,
-    /// A decision of an earlier configuration. It has no signature. It is a leaf of the Merkle tree whose root is part of the
-    /// current configuration.
+    /// A decision of an earlier configuration. It has no signature. It is a leaf of a Merkle tree, and the current configuration
+    /// contains the root.
     Inherited = 8,
     /// The approval of a change, by an operator.
     Approval = 9,
@@ -52,8 +52,8 @@ pub struct SigningContext {
 }
 
 impl SigningContext {
-    /// Returns the leaf of a decision of an earlier configuration. It does not cover the current configuration, which contains
-    /// the root above this leaf.
+    /// Returns the leaf of a decision of an earlier configuration. The leaf cannot cover the current configuration, because that
+    /// configuration contains the root above the leaf.
     pub fn inherited_leaf(&self, statement: &[u8]) -> Digest {
         self.leaf(Kind::Inherited, &PublicKey([0; 32]), statement)
     }
@@ -105,7 +105,7 @@ impl SignedBytes {
     /// The signer of messages without a signature. This public key has small order, so none of its signatures is valid.
     pub const NOBODY: PublicKey = PublicKey([0; 32]);
 
-    /// Returns a message without a signature. Only expiry take requests have none.
+    /// Returns a message without a signature. Only expiry requests have none.
     pub fn unsigned(payload: Vec<u8>) -> Self {
         let signature = BatchSignature {
             of_root: [0; 64],

@@ -16,7 +16,8 @@ use crate::hash::Digest;
 pub struct EntryId {
     /// The space. Votes name the id, so a vote for an entry of one space does not count in another (E1).
     space: SpaceName,
-    /// The client that wrote version 0. Keys have no such client, and store their [`EntryKind`] in this field and the next two.
+    /// The client key that wrote version 0. The id of a key has no creator. It stores its [`EntryKind`] in this field and the next
+    /// two.
     creator: PublicKey,
     session: Session,
     seq: Seq,
@@ -103,7 +104,7 @@ impl EntryId {
         &self.space
     }
 
-    /// Returns the client that wrote version 0, or `None` for a key.
+    /// Returns the client key that wrote version 0, or `None` for a key.
     pub fn creator(&self) -> Option<&PublicKey> {
         (!self.is_key()).then_some(&self.creator)
     }
@@ -142,7 +143,7 @@ impl EntryId {
         self.at(self.version.saturating_add(1))
     }
 
-    /// Returns the version that was swapped for this one, or `None` for version 0.
+    /// Returns the version that this one replaced, or `None` for version 0.
     pub fn previous(&self) -> Option<Self> {
         self.version.checked_sub(1).map(|version| self.at(version))
     }

@@ -33,8 +33,8 @@ pub enum HelloRole {
         /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
         run: u64,
     },
-    /// An operator or a replica that sends [requests](crate::reconfiguration::Request) about changes. Its
-    /// configuration may differ. It gets no reply to the Hello.
+    /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::Request). Its configuration may
+    /// differ. It gets no reply to the Hello.
     Reconfiguration,
 }
 

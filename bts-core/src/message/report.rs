@@ -17,7 +17,7 @@ pub struct StatusReport {
     pub uptime_us: u64,
     /// Present entries.
     pub entries: u64,
-    /// Present entries per space, for the spaces that the client may read, or for all if it is an operator.
+    /// Present entries in each space that the client may read. Operators see all spaces.
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,

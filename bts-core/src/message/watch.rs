@@ -43,7 +43,7 @@ impl Position {
 pub struct Cursor {
     /// The last event that was read.
     pub after: Position,
-    /// The watch ignores tuples that this record or an earlier one removed.
+    /// The watch ignores tuples that were removed up to this record.
     pub since: Lsn,
 }
 
@@ -84,7 +84,7 @@ pub struct JournalPage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalEvent {
     pub id: EntryId,
-    /// The client that wrote the tuple.
+    /// The client key that wrote the tuple.
     pub author: PublicKey,
     pub tuple: Tuple,
     /// Whether the tuple was taken, replaced or has expired. Otherwise it was written.

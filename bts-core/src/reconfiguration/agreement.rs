@@ -1,5 +1,5 @@
-//! The consensus instance in which stopped replicas decide their successor. The acceptor, the votes and the checks of promises
-//! are those of `consensus`. There is no ballot 0, and only a prepared certificate restricts the proposer.
+//! The consensus instance in which stopped replicas decide their successor. It uses the acceptor, the votes and the checks
+//! of promises from `consensus`. There is no ballot 0, and only a prepared certificate restricts the proposer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use crate::quorum::{ClusterSize, reached_by};
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// The timeout of the first ballots, if there is little data.
+/// The minimum ballot timeout. Large snapshots need a longer one.
 const BALLOT_TIMEOUT: Span = Span::from_millis(500);
-/// The timeout stops doubling, so that it cannot overflow.
+/// The timeout doubles at most this often, so that it cannot overflow.
 const DOUBLINGS_MAX: u32 = 20;
 
 /// The promise, proposal and votes of one replica.
@@ -112,7 +112,7 @@ impl Agreement {
         agreement
     }
 
-    /// Counts the promise, proposal and votes of a replica, as far as they are valid.
+    /// Counts the promise, proposal and votes of a replica. Ignores invalid ones.
     pub(super) fn on_ballots(&mut self, from: ReplicaId, ballots: Ballots) {
         if let Some((signed, value)) = ballots.promise {
             self.on_promise(signed, value);
@@ -272,7 +272,8 @@ impl Agreement {
         self.on_ballots(self.me, self.own.clone());
     }
 
-    /// Returns the choice that promises leave in the current ballot, or `None` unless they are exactly `P` valid ones.
+    /// Returns what these promises permit in the current ballot. Returns `None` unless there are exactly `P`, and all are
+    /// valid.
     fn choice(&self, promises: &[SignedBytes]) -> Option<Choice<AnySuccessor>> {
         let (id, values) = (instance(), AnySuccessor::by_hash());
         choice_of(

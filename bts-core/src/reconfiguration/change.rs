@@ -16,7 +16,7 @@ use crate::invalid::InvalidMessage;
 use crate::limits::{CHANGE_BYTES_MAX, OPERATORS_MAX, REPLICAS_MAX};
 use crate::verified::Verifier;
 
-/// The replicas, `f` and the policy that operators want after one configuration.
+/// The replicas, `f` and the policy that operators want for the next configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationChange {
     pub cluster: ClusterId,
@@ -49,7 +49,7 @@ pub struct Successor {
     pub genesis: Genesis,
 }
 
-/// A decided successor. It proves to everybody who knows one configuration which one comes next.
+/// A decided successor. Any process that knows a configuration can verify from it which configuration comes next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
     pub successor: Successor,

@@ -17,7 +17,7 @@ use crate::limits::SIGNED_CHANGE_BYTES_MAX;
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Asks what the replica does in the configuration with this hash.
+    /// Requests the replica's phase in the configuration with this hash.
     Status(Digest),
     /// Sends approvals of a change. The replica replies as to `Status`.
     Approve(Box<SignedChange>),
@@ -30,7 +30,7 @@ pub enum Request {
 pub enum Reply {
     /// The replica serves clients.
     Serving {
-        /// Number of approvals that it holds of the change in the request.
+        /// How many approvals of the requested change the replica holds.
         approvals: u16,
         /// Whether it has the memory and the disk space for a change.
         has_room: bool,
@@ -99,10 +99,11 @@ pub enum Input {
     Tick,
 }
 
-/// What the driver knows about the running replica.
+/// The condition of the running replica, as the driver sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
-    /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot would be a lie.
+    /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot could lack
+    /// votes that it has given.
     pub has_lost_records: bool,
     /// The replica lacks memory or disk space for a change. This only warns operators. The replica still takes part.
     pub lacks_room: bool,

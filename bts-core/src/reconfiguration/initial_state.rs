@@ -1,6 +1,6 @@
-//! The initial state of the next configuration, as the records of a log. Votes of the old configuration are not valid in
-//! the next one. Instead, each decision contains a path in a Merkle tree whose root is part of the new configuration. So replicas
-//! can verify old decisions without knowing earlier configurations.
+//! The initial state of the next configuration, as the records of a write-ahead log. Votes of the old configuration are not
+//! valid in the next one. Instead, each decision contains a path in a Merkle tree whose root is part of the new configuration. So
+//! replicas can verify old decisions without knowing earlier configurations.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ pub struct InitialState {
     /// Root of the Merkle tree over the decisions of earlier configurations. It becomes part of the next
     /// configuration's [`Genesis`](crate::configuration::Genesis).
     pub decisions_root: Digest,
-    /// The log that each replica begins with, numbered from 1.
+    /// The first records of each replica's write-ahead log, numbered from 1.
     pub records: Vec<Record>,
 }
 

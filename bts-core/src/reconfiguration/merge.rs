@@ -15,13 +15,13 @@ use crate::quorum::{ClusterSize, reached_by};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 use crate::verified::Verified;
 
-/// Why snapshots cannot be merged.
+/// The reason why snapshots cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum MergeError {
     /// There are snapshots of fewer than `P` replicas, or two of one replica.
     #[error("a merge needs one snapshot each of at least n-f replicas")]
     TooFew,
-    /// The snapshots do not show whether this entry was removed. Further snapshots will.
+    /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
     #[error("too few snapshots show whether entry {0} was removed")]
     UnconfirmedRemoval(EntryId),
     /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
@@ -45,7 +45,7 @@ pub struct MergedState {
     pub written: BTreeMap<(EntryId, ContentHash), HeldContent>,
     /// The later versions that are present. Each is the replacement of a swap among these take requests.
     pub swapped: BTreeSet<EntryId>,
-    /// For sessions that won one of these take requests, the number below which all their take requests are settled.
+    /// The settled watermark of each session that won one of these requests.
     pub settled: BTreeMap<ClientRef, TakeNumber>,
     /// The signed ends of sessions.
     pub ended: BTreeMap<ClientRef, SignedBytes>,
@@ -110,7 +110,7 @@ pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedSt
 
 struct Merge<'a> {
     size: ClusterSize,
-    /// In the order of their replicas, at least `P`.
+    /// At least `P` snapshots, in the order of their replicas.
     snapshots: Vec<&'a Snapshot>,
     merged: MergedState,
 }
@@ -161,8 +161,8 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above all others. They are as
-    /// binding, because stopped replicas do not vote any more.
+    /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above all others. Snapshots are as
+    /// binding as promises, because stopped replicas do not vote any more.
     fn recover(&mut self, id: &EntryId) -> Result<(), MergeError> {
         let asked = self.size.promise_quorum();
         let promises = self.snapshots.iter().take(asked);
@@ -214,8 +214,8 @@ impl Merge<'_> {
         self.merged.swapped = present.filter(|id| !self.is_removed(id)).collect();
     }
 
-    /// Finds the number below which the take requests of each winner are settled. It is the highest number that `f+1` snapshots
-    /// confirm, because one of these is from a correct replica.
+    /// Finds the settled watermark of each winner. It is the highest number that `f+1` snapshots confirm, because one of these is
+    /// from a correct replica.
     fn find_settled(&mut self) {
         let winners: BTreeSet<_> = self.merged.takes().map(|(_, take)| take.taker()).collect();
         for winner in winners {
@@ -230,8 +230,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Keeps the ends of sessions. One snapshot suffices, because the client key has signed each end. A session that continued
-    /// would not learn of its wins, because replicas forget the decisions of an ended session at once.
+    /// Keeps the ends of sessions. One snapshot suffices, because the client key has signed each end. If an ended session could
+    /// continue, it would not learn of its wins: replicas that know the end forget its decisions at once.
     fn collect_ends(&mut self, policy: &Policy) {
         let ends = self.snapshots.iter().flat_map(|snapshot| &snapshot.ends);
         for (session, end) in ends.filter(|(session, _)| policy.admits(&session.key)) {
@@ -247,8 +247,8 @@ impl Merge<'_> {
         let claims: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &claims);
         let mut ended = removed.clone();
-        // A recovered take request confirms no claim: a replica that has forgotten the decision has dropped its votes too, so the
-        // remaining votes may favor the loser.
+        // A recovered take request does not confirm a claim. A replica that has forgotten the decision has dropped its votes too,
+        // so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
             let (session, seq) = CreatorSession::of(id);

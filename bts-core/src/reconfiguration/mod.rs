@@ -8,8 +8,8 @@
 //! | The replicas agree on one change and one initial state. | `agreement.rs`, `instance.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs` |
 //!
-//! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which knows
-//! nothing about changes: the driver stops it, and starts another one.
+//! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
+//! knows nothing about changes: the driver stops it, and starts another one.
 
 mod agreement;
 mod change;

@@ -35,7 +35,7 @@ const REPEAT_AFTER: Span = Span::from_millis(250);
 #[derive(Debug)]
 pub struct Reconfigurer {
     key: SigningKey,
-    /// Belongs to the current configuration.
+    /// The verifier for the current configuration.
     verifier: Verifier,
     /// The known transitions, by the hash of the configuration that each has ended.
     transitions: BTreeMap<Digest, Transition>,
@@ -52,13 +52,13 @@ pub struct Stored {
     /// The transitions, in the order of their numbers.
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
-    /// Number of the configuration of the newest write-ahead log. The first configuration needs none to start.
+    /// Number of the configuration of the newest write-ahead log. The first configuration can start without one.
     pub newest_log: u64,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The replica runs. Each operator can have one approval here, and a restart loses them.
+    /// The replica runs. It holds at most one approval of each operator. A restart loses the approvals.
     Serving(BTreeMap<PublicKey, (Digest, SignedBytes)>),
     /// The driver stops the replica.
     Stopping(Box<SignedChange>),
@@ -125,7 +125,7 @@ impl Reconfigurer {
         Ok(machine)
     }
 
-    /// Stops timeouts from raising the limit on the size of snapshots above this.
+    /// Caps the limit on the size of snapshots, which otherwise grows with each timeout.
     #[must_use]
     pub fn with_snapshot_limit(mut self, bytes: u64) -> Self {
         self.snapshot_bytes_max = bytes;
@@ -424,7 +424,7 @@ impl Reconfigurer {
         }
     }
 
-    /// Makes this the current configuration, without a write-ahead log for it.
+    /// Enters a configuration for which the replica has no write-ahead log yet.
     fn enter(&mut self, next: Arc<Configuration>) {
         let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
         let genesis = next.genesis().filter(|_| self.me().is_some());

@@ -1,6 +1,6 @@
-//! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records, and
-//! lie about its votes and about removed entries and settled take requests. It cannot forge entries, take requests and decisions:
-//! their signatures are verified here.
+//! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records. It can
+//! also lie about its votes, about removed entries, and about settled watermarks. It cannot forge entries, take requests or
+//! decisions, because their signatures are verified here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -123,7 +123,7 @@ impl Snapshot {
         contents.map(|held| held.content())
     }
 
-    /// Returns the entries that were removed and whose decisions are deleted, as the replica claims.
+    /// Returns the entries that the replica claims were removed, and whose decisions it has forgotten.
     pub(super) fn removed(&self) -> &RemovedRanges {
         self.state.forgotten()
     }

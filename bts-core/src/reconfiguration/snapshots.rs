@@ -18,7 +18,7 @@ use crate::quorum::reached_by;
 use crate::time::Span;
 use crate::verified::Verifier;
 
-/// The limit on snapshots adds this to the announced length.
+/// The margin that the limit on snapshots adds to the announced length.
 const SMALL_BYTES: u64 = 1 << 20;
 
 /// The assumed speed of a merge. The first ballot timeout suffices for a snapshot of the largest size at this speed.
@@ -41,7 +41,7 @@ pub(super) struct Snapshots {
     too_few: usize,
     /// The last value that has failed the check.
     invalid: Option<TakeHash>,
-    /// The last valid value. The replica proposes it again, which saves each replica that has checked it another merge.
+    /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
     valid: Option<Successor>,
 }
 
@@ -110,8 +110,8 @@ impl Snapshots {
         }
     }
 
-    /// Returns the length of the largest snapshot to fetch. Faulty replicas cannot raise it, because it depends on the length that `f+1`
-    /// replicas announce.
+    /// Returns the length of the largest snapshot to fetch. Faulty replicas cannot raise it, because it depends on the length that
+    /// `f+1` replicas announce.
     pub(super) fn limit(&self, doublings: u32) -> u64 {
         let lengths = self.announced.values().map(|(file, _)| file.length);
         let weak_quorum = self.verifier.configuration().size().weak_quorum();

@@ -1,5 +1,5 @@
 //! Schedules garbage collection: asks the kernel in batches which decisions can be forgotten, and asks peers about
-//! decisions that are kept for long.
+//! decisions that the replica has kept for a long time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -30,7 +30,7 @@ pub(super) struct Collector {
     changed: BTreeSet<HashedId>,
     /// The settled watermark that the client of each session reported.
     watermarks: BTreeMap<ClientRef, TakeNumber>,
-    /// Decisions that wait for peers or for the winner: when to ask peers next, and the interval before that.
+    /// Decisions that wait for peers or for the winner: when to ask peers next, and the current interval between requests.
     asked: IdMap<(Time, Span)>,
     due: BTreeSet<(Time, HashedId)>,
 }
@@ -42,7 +42,7 @@ impl Collector {
         if below <= *known {
             return;
         }
-        // Decisions about earlier take requests were checked when they were applied.
+        // Decisions below the previous watermark were checked when they were applied.
         let before = std::mem::replace(known, below);
         self.check_won(ctx, &client, before..below);
     }
@@ -58,7 +58,7 @@ impl Collector {
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
-    /// Returns the number below which a client says that its take requests are settled.
+    /// Returns the settled watermark that a client has reported.
     pub(super) fn settled_by(&self, client: &ClientRef) -> TakeNumber {
         let watermark = self.watermarks.get(client);
         watermark.copied().unwrap_or_default()
@@ -96,7 +96,7 @@ impl Collector {
         }
     }
 
-    /// Forgets the decisions that nobody needs, and asks peers about those that are kept for long.
+    /// Forgets the decisions that nobody needs, and asks peers about old ones.
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
         let mut collectable = Vec::new();
         let mut sessions = BTreeSet::new();
@@ -173,8 +173,7 @@ impl Collector {
         }
     }
 
-    /// Asks peers about decisions that are kept for long. A peer answers that it has applied the decision, or that it has
-    /// forgotten it.
+    /// Asks peers about old decisions. A peer answers that it has applied the decision, or that it has forgotten it.
     fn ask_due(&mut self, ctx: &mut Context) {
         for _ in 0..ASK_BATCH_MAX {
             let due = self.due.first().filter(|(at, _)| *at <= ctx.now);

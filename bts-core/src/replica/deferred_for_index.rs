@@ -17,8 +17,8 @@ use crate::time::{Span, Time};
 const PAUSE: Span = Span::from_millis(1);
 /// How long a client key waits after its index has evicted another one, as a multiple of the build time.
 const COOLDOWN_FACTOR: u64 = 15;
-/// Maximum number of waiting reads that are answered at once. Answers are large, and the driver has to send them before there are
-/// more.
+/// Maximum number of waiting reads that are answered at once. Answers are large, so the driver must send them before the replica
+/// produces more.
 pub(super) const ANSWERS_AT_ONCE: usize = 16;
 
 /// The space and the shape of an index that a read needs.
@@ -46,8 +46,8 @@ pub(super) struct DeferredForIndex {
 }
 
 impl DeferredForIndex {
-    /// Defers a request if the index for its template is not complete, or refuses it if its client key has too many waiting reads.
-    /// Returns whether it did either.
+    /// Defers a read if the index for its template is not complete. Refuses the read instead if its client key has too many waiting
+    /// reads. Returns false if the caller can answer the read now.
     pub(super) fn defer(
         &mut self,
         ctx: &mut Context,
@@ -136,7 +136,7 @@ impl DeferredForIndex {
         Some(message)
     }
 
-    /// Returns when there is something to do, and what.
+    /// Returns when the next step is due, and the reason.
     pub(super) fn due(&self) -> Option<(Time, &'static str)> {
         let is_idle = !self.is_busy() && self.kept.is_empty();
         (!is_idle).then_some((self.due, "an index that is being built"))

@@ -6,8 +6,8 @@ use crate::ids::{ClientRef, EntryId, RequestId};
 use crate::message::{Disclosed, Refused};
 
 impl Context {
-    /// Returns whether this is a key that the client may not read. The client must not even learn which versions are removed,
-    /// because it can compute the id, and the version may be the value of a counter.
+    /// Returns whether this is a key that the client may not read. Such a client must not even learn which versions are removed. It
+    /// can compute the id of any key, and the version may reveal the value of a counter.
     pub(super) fn hides_key(&self, to: &ClientRef, id: &EntryId) -> bool {
         id.is_key()
             && !self

@@ -1,6 +1,6 @@
 //! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields have a value, a type or a
-//! wildcard. The *projection* of a template is the hash of its length and its values. A template matches a tuple that fits its shape and has the
-//! same projection, so a lookup needs only one key for each shape.
+//! wildcard. The *projection* of a template is the hash of its length and its values. A template matches a tuple that fits its
+//! shape and has the same projection, so a lookup needs only one key for each shape.
 
 mod audience;
 mod space;
@@ -53,8 +53,8 @@ impl Shape {
         has_length && self.0.iter().zip(tuple.fields()).all(accepts)
     }
 
-    /// Returns the digest of the length and the values of a template. The template matches a tuple that fits this shape if [`Projections::on`]
-    /// returns the same digest.
+    /// Returns the projection of a template. The template matches a tuple if [`Projections::on`] returns the same projection for
+    /// this shape.
     pub(super) fn project_template(&self, template: &Template) -> Digest {
         let exact = template
             .patterns()
@@ -167,8 +167,7 @@ impl<K: Ord + Clone> TemplateIndex<K> {
     }
 }
 
-/// A tuple with its projections on the shapes that it was compared with so far. Many clients wait with the same
-/// few shapes, so each projection is computed once.
+/// A tuple with a cache of its projections. The cache saves work, because many clients wait with the same few shapes.
 #[derive(Debug)]
 pub(super) struct Projections<'a> {
     tuple: &'a Tuple,

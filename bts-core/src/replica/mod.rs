@@ -79,7 +79,7 @@ pub enum Input {
 #[derive(Debug)]
 pub struct Replica {
     ctx: Context,
-    /// Take requests that are not decided yet.
+    /// Consensus instances that are not decided yet.
     instances: Instances,
     /// Reads and blocked operations.
     readers: Readers,
@@ -197,7 +197,7 @@ impl Replica {
         timer.into_iter().chain(others).min()
     }
 
-    /// Returns the number after the last decision that was received from this peer's stream, for the Hello.
+    /// Returns where this peer should continue its stream of decisions. The driver puts the number into the Hello.
     pub fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.streams.expected_next(peer)
     }

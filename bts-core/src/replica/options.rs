@@ -82,7 +82,7 @@ pub struct Limits {
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply.
     pub reply_bytes: usize,
-    /// Maximum number of bytes of the take requests in the promises of one peer, in all pending instances.
+    /// Maximum total size of the take requests in one peer's promises, over all pending instances.
     pub promised_bytes_per_replica: usize,
     /// Maximum number of decisions in a message of the stream to a peer.
     pub applied_batch: usize,

@@ -44,7 +44,7 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. It counts against the client key `charged`, unless `copied_for` names another one.
+    /// Counts a content that became present. Charges it to `copied_for` if that is set, and otherwise to `charged`.
     pub(super) fn add(
         &mut self,
         charged: PublicKey,
@@ -114,8 +114,8 @@ pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
     })
 }
 
-/// Returns the extra charge for a content whose entry already has other contents. A take request must remove all contents in one
-/// step, so the charge grows with their number.
+/// Returns the extra charge for a content whose entry already has other contents. The charge grows with their number, because a
+/// take must remove all of them in one step.
 pub(super) fn surcharge(other_contents: usize) -> u32 {
     let others = u32::try_from(other_contents).unwrap_or(u32::MAX);
     others.saturating_mul(FURTHER_CONTENT_BYTES)

@@ -57,8 +57,8 @@ impl Replica {
         }
     }
 
-    /// Returns the state of this replica, as far as the client may know it. An operator sees everything. Other clients see the
-    /// names of the spaces that they may read, and accusations against replicas and against themselves.
+    /// Returns the part of this replica's state that the client may see. An operator sees everything. Other clients see the names
+    /// of the spaces that they may read, and accusations against replicas and against themselves.
     pub(super) fn report(&self, to: &ClientRef) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();

@@ -1,6 +1,6 @@
 //! Restart. The kernel restores the durable state, and the other components derive their state from it. Sessions, absence
-//! checks, blocked operations and reservations are lost. So are the received messages about pending instances, but clients and
-//! peers repeat them.
+//! checks, blocked operations and reservations are lost. The messages about pending instances are lost too, but clients and peers
+//! repeat them.
 
 use super::kernel::{Kernel, Logged, Record, Unreplayable, WalReader};
 use super::{Options, Outputs, Replica};
@@ -22,7 +22,7 @@ impl Replica {
         Self::restore_read(options, now, read, out)
     }
 
-    /// Restores a replica from records that a [`WalReader`] has read, in the order of the log.
+    /// Restores a replica from records that a [`WalReader`] has read, in the order of the WAL.
     pub fn restore_read(
         options: Options,
         now: Time,

@@ -17,7 +17,7 @@ use crate::message::{FetchTarget, PeerMessage};
 use crate::time::Span;
 
 /// Delay before the replica reports the end of its stream and write-ahead log. Peers use the report to detect lost messages and
-/// old copies of this log. It is repeated twice, at growing intervals.
+/// rollbacks of this log. The report is repeated twice, at growing intervals.
 const POSITION_AFTER: Span = Span::from_millis(500);
 const POSITION_TIMES: u32 = 3;
 /// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
@@ -36,7 +36,7 @@ pub(super) struct Streams {
     received: BTreeMap<ReplicaId, u64>,
     /// The announcements of peers for decisions that this replica has not applied yet.
     early: BTreeMap<EntryId, BTreeMap<ReplicaId, TakeHash>>,
-    /// The number of these announcements of each peer.
+    /// The number of early announcements from each peer.
     early_of: BTreeMap<ReplicaId, usize>,
     /// How many more times the replica announces the end of its stream.
     positions_left: u32,

@@ -115,7 +115,7 @@ impl Absence {
         rounds.any(|round| round.confirmed.len() >= enough)
     }
 
-    /// Returns whether a replica has begun an absence check that the last round 2 did not ask about.
+    /// Returns whether a replica has begun an absence check that the latest round 2 did not ask about.
     fn has_new_check(&self, empty: &BTreeMap<ReplicaId, AbsenceCheckId>) -> bool {
         self.rounds.last().is_none_or(|last| {
             empty

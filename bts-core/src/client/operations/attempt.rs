@@ -1,5 +1,5 @@
 //! One attempt to take one entry (R-4.3b). The client sends its take request to all replicas and counts their replies. It stops
-//! only when the replicas have decided, never because time passed: its take request may still win.
+//! only when the replicas have decided, never after a timeout, because its request may still win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,11 +47,11 @@ pub(in crate::client) struct Attempt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
     Won {
-        /// Whether `F` replicas voted for it, so that no other client seems to compete for the entry.
+        /// Whether `F` replicas voted for the request. Then probably no other client competes for the entry.
         at_once: bool,
     },
     Lost,
-    /// `f+1` replicas refuse the take request, or the session has ended. In the second case, the take request may have won.
+    /// `f+1` replicas refuse the take request, or the session has ended. In the second case, the request may have won.
     Refused(Refused),
 }
 
@@ -148,8 +148,8 @@ impl Attempt {
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
                 let is_fact = self.lost.len() >= size.weak_quorum();
-                // Replicas also say "removed" if this take request won and they have forgotten the decision. They forget it only
-                // if this client was unreachable for so long that another client has ended its session.
+                // Replicas also say "removed" if this request won and they have forgotten the decision. That happens only if
+                // another client has ended this session while this client was unreachable.
                 is_fact.then_some(match was_away {
                     true => AttemptOutcome::Refused(Refused::SessionEnded),
                     false => AttemptOutcome::Lost,
@@ -195,9 +195,8 @@ impl Attempt {
     }
 
     /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
-    /// know which take request has won. If `F` replicas can vote in time, the client first waits for them. If some votes are
-    /// late, it repeats the take request at once. If some replicas are disconnected, the others report the result without a
-    /// repetition.
+    /// know which request has won. If `F` replicas can vote in time, the client first waits for them. If some votes are late, it
+    /// repeats the request at once. If some replicas are disconnected, the others report the result without a repetition.
     fn expect_others(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);

@@ -13,7 +13,7 @@ use crate::message::Reply;
 
 #[derive(Debug)]
 pub(super) enum CompareAndSwap {
-    /// The operation waits while another one of this client tries to take the same version.
+    /// The operation waits while another operation of this client tries to take the same version.
     Waiting(EntryId, ContentHash, Option<NewTuple>),
     Taking(PendingTake),
 }

@@ -162,7 +162,7 @@ impl List {
         if sent.len() < step.size().quorum() {
             return;
         }
-        // This end lies between those of two correct replicas, so faulty ones can make the part neither tiny nor huge.
+        // The chosen end lies between the ends of two correct replicas, so faulty replicas can make the part neither tiny nor huge.
         sent.sort_by_key(|(_, end)| *end);
         let end = *self.end.get_or_insert(sent[step.size().faults()].1);
         for (replica, sent) in sent.into_iter().filter(|(_, sent)| *sent < end) {

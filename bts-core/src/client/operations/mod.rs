@@ -36,7 +36,7 @@ use watch::Watch;
 
 /// An operation in progress. Methods that return an outcome end the operation.
 pub(super) trait Operation: Debug + Send {
-    /// Continues with a message that the operation wanted to be signed.
+    /// Continues after the client has signed a message of this operation.
     fn on_signed(&mut self, _: &mut Step<'_>, _: SignedBytes) {}
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
@@ -46,7 +46,7 @@ pub(super) trait Operation: Debug + Send {
         None
     }
 
-    /// Continues with the replicas of the next configuration. No answer of the old ones counts any more.
+    /// Continues with the replicas of the next configuration. Answers of the old replicas no longer count.
     fn restart(&mut self, step: &mut Step<'_>);
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled;

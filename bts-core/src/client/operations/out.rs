@@ -21,7 +21,7 @@ pub(super) struct Out {
 }
 
 impl Out {
-    /// Adds the entry to the messages to be signed. Fails if it is ill-formed.
+    /// Adds the entry to the messages to be signed. Fails if it is malformed.
     pub(super) fn begin(
         step: &mut Step<'_>,
         space: SpaceName,

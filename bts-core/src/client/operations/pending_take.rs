@@ -1,4 +1,4 @@
-//! The stages of one take request at its client: the take request is signed, sent, and then settled.
+//! The stages of one take request at its client: signed, sent, and settled.
 
 use super::attempt::{Attempt, AttemptOutcome};
 use crate::client::contents::UnverifiedContent;
@@ -12,9 +12,9 @@ use crate::message::ReplyBody;
 /// A take request that [`Step::begin_take`] has created.
 #[derive(Debug)]
 pub(in crate::client) enum PendingTake {
-    /// The take request waits to be signed.
+    /// The request waits to be signed.
     Signing(Box<TakePayload>),
-    /// The take request was sent to the replicas, so it may win.
+    /// The request was sent to the replicas, so it may win.
     Sent(Box<Attempt>),
 }
 
@@ -48,7 +48,7 @@ impl PendingTake {
         }
     }
 
-    /// Returns the attempt, once the take request was sent.
+    /// Returns the attempt, if the request was sent.
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match self {
             Self::Signing(_) => None,
@@ -63,7 +63,7 @@ impl PendingTake {
         }
     }
 
-    /// Counts a reply. Once the outcome is certain, settles the take request and returns the outcome.
+    /// Counts a reply. Once the outcome is certain, settles the request and returns the outcome.
     pub(super) fn on_reply(
         &mut self,
         step: &mut Step<'_>,
@@ -82,7 +82,7 @@ impl PendingTake {
         Some(outcome)
     }
 
-    /// Withdraws the take request if it was not sent yet. Returns whether it was sent, and so must finish in the background.
+    /// Withdraws the take request if it was not sent yet. Returns true if it was sent: then it must finish in the background.
     pub(super) fn cancel(&self, step: &mut Step<'_>) -> bool {
         if let Self::Signing(payload) = self {
             step.end_take(payload);

@@ -238,7 +238,7 @@ impl Reading {
         self.stragglers = None;
         self.began = step.now;
         match self.is_asked {
-            // Only takes start again, and they ask all replicas.
+            // Only the read of a take starts again, and it always asks all replicas.
             true => step.ask_all_again(self.request),
             false => self.ask(step),
         }
@@ -252,7 +252,7 @@ impl Reading {
         }
     }
 
-    /// Ends the read. If it waits for matches, also ends it at the replicas.
+    /// Ends the read. If the read waits for matches, also cancels it at the replicas.
     pub(super) fn close(&mut self, step: &mut Step<'_>) {
         if self.mode.waits() && self.is_asked {
             let waiter = self.request;
@@ -296,7 +296,7 @@ impl Reading {
         }
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
         let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
-        // The entry is probably still on its way from the creator to the other replicas.
+        // The entry is probably still on its way from its author to the other replicas.
         let resolve_at = step.now + wait.max(step.timeout());
         let added = self
             .candidates

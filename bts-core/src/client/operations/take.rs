@@ -1,5 +1,5 @@
-//! `inp`, `in` and swaps. A read finds candidates. The client tries to take one at a time until it wins
-//! one. So an operation loses at most one tuple if its client crashes.
+//! `inp`, `in` and swaps. A read finds candidates. The client tries them one at a time until it wins. So an
+//! operation loses at most one tuple if its client crashes.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,7 +35,7 @@ enum Stage {
     Choosing,
     /// The client tries to take this entry.
     Taking(PendingTake, Box<FoundEntry>),
-    /// The function declined the tuple. The operation checks that the tuple was present.
+    /// The callback declined the tuple. The operation checks that the tuple was present.
     Declining(Box<Reading>),
 }
 

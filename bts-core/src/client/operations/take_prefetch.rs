@@ -52,8 +52,8 @@ impl TakePrefetch {
         (reading, prefetch)
     }
 
-    /// Requests candidates for the next takes, if the client takes in a loop. This request follows the take request, so that
-    /// replicas do not name its entry again.
+    /// Requests candidates for the next takes, if the client takes in a loop. The client sends this read after the take request, so
+    /// that replicas do not report the same entry again.
     pub(super) fn on_sent(&mut self, step: &mut Step<'_>) {
         if self.next.is_some() {
             return;

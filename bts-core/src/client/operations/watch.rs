@@ -1,5 +1,5 @@
-//! A watch. The client reads the journal of each replica at that replica's own pace. It stops asking while the caller
-//! does not consume the events. [`WatchTally`] decides which changes the caller gets.
+//! A watch. The client reads the journal of each replica at that replica's own pace. It stops asking while the caller does
+//! not consume the events. [`WatchTally`] decides which events the caller gets.
 
 use std::collections::BTreeMap;
 
@@ -16,11 +16,11 @@ use crate::time::{Span, Time};
 
 /// How long the start of a watch waits for the other replicas after `q` have answered. A later answer counts as a gap.
 const START_WAIT: Span = Span::from_millis(100);
-/// Minimum time between two requests to a replica. It lets changes form batches, and limits the work that a faulty replica causes.
+/// Minimum time between two requests to a replica. It lets events form batches, and limits the work that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);
-/// Maximum time between two requests to a replica, because the notice of a change may be lost.
+/// Maximum time between two requests to a replica, because a `NewEvents` message may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// Maximum time by which unread journal pages can delay the event `Missed`. Malicious writers could otherwise delay it forever.
+/// Maximum time by which unread journal pages can delay the event `Missed`. Malicious clients could otherwise delay it forever.
 const LAG_MAX: Span = Span::from_millis(30_000);
 /// Maximum number of unconsumed events before fetching pauses.
 const UNCONSUMED_MAX: usize = 256;
@@ -53,7 +53,7 @@ struct Progress {
     is_behind: bool,
     /// Whether the replica has said since `asked_at` that there is more to read.
     has_more: bool,
-    /// The client has read all changes that the replica made before this time.
+    /// The client has read all events that the replica recorded before this time.
     read_until: Time,
 }
 
@@ -128,8 +128,8 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // Pauses a replica that is far ahead only while `f+1` others are catching up. An unconditional pause could last
-        // forever, because other replicas might never report these changes.
+        // Pauses a replica that is far ahead only while `f+1` others are catching up. An unconditional pause could last forever,
+        // because other replicas might never report these events.
         let behind = self
             .journals
             .iter()
@@ -199,7 +199,7 @@ impl Operation for Watch {
         None
     }
 
-    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed changes.
+    /// Starts again at the end of the new journals. If the watch had started, it then warns that it may have missed events.
     fn restart(&mut self, step: &mut Step<'_>) {
         let is_resumed = self.has_started || self.is_resumed;
         *self = Self {

@@ -1,4 +1,5 @@
-//! Merges the journals of all replicas into the events of one watch.
+//! Merges the journals of all replicas into the events of one watch. In this file, a *change* is the write or the removal
+//! of a tuple.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -257,7 +257,7 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the entries of a creator whose quota has no room for an entry that the peer sent.
+    /// Skips the other entries of a creator, because its quota had no room for an entry that the peer sent.
     pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &EntryId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_creator_of(id);
@@ -319,7 +319,7 @@ impl AntiEntropy {
         passes.map(|(peer, pass)| pass.progress(*peer)).collect()
     }
 
-    /// Returns the position of a peer among those whose passes run at full speed, and the number of these.
+    /// Returns the position of a peer among the peers whose passes run at full speed, and the number of such peers.
     fn share_of(&self, ctx: &Context, peer: ReplicaId) -> (usize, usize) {
         let fast = self.passes.iter().filter(|(_, pass)| pass.is_fast);
         let fast = fast.map(|(peer, _)| *peer);

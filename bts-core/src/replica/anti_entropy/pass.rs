@@ -17,8 +17,8 @@ const RANGE_EVERY: Span = Span::from_millis(5);
 const RANGES_AT_ONCE: u64 = 64;
 /// Maximum number of contents that are requested from a peer at once.
 const FETCHES_AT_ONCE: usize = 32;
-/// After this many consecutive ranges in which the peer listed missing contents but sent none, the pass continues in the
-/// background.
+/// A range is *fruitless* if the peer listed missing contents, but sent none. After this many such ranges in a row, the pass
+/// continues in the background.
 const FRUITLESS_MAX: u32 = 4;
 /// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of the missing contents, but not
 /// all.
@@ -47,7 +47,7 @@ pub(super) struct Pass {
     lacked: u64,
     /// Creators whose quotas are full at this replica. Their other entries are not fetched in this pass.
     without_room: BTreeSet<PublicKey>,
-    /// Consecutive ranges of which the peer listed missing contents, but sent none.
+    /// The number of fruitless ranges in a row. See [`FRUITLESS_MAX`].
     fruitless: u32,
     pub(super) stage: Stage,
     /// When to continue the pass, or to repeat a request.
@@ -58,8 +58,7 @@ pub(super) struct Pass {
     /// When the last complete pass ended. A pass is complete if it fetched everything that was missing. Reset when the peer
     /// connects.
     complete_at: Option<Time>,
-    /// Whether this replica has compared everything that the peer had or lacked when it connected, and has fetched what was
-    /// missing.
+    /// Whether this replica has compared all entries since the peer connected, and has fetched the missing ones.
     is_caught_up: bool,
     /// The rate limit on the peer's requests: the theoretical arrival time of the next one, as in GCRA.
     spent_until: Time,
@@ -310,9 +309,9 @@ impl MaybeRemoved {
         self.waiting.extend(ids.into_iter().take(room));
     }
 
-    /// Returns the entries to ask about next. If all entries of the last request are still present, the peer probably lacks many
-    /// entries, and the rest is left to later passes. Otherwise the number of entries per request doubles, up to
-    /// `MAYBE_REMOVED_MAX`.
+    /// Returns the entries to ask about next. If all entries of the last request are still present, they were not removed, and the
+    /// peer probably just lacks many entries. Later passes then handle the rest. Otherwise the number of entries per request
+    /// doubles, up to `MAYBE_REMOVED_MAX`.
     pub(super) fn next(&mut self, is_held: impl Fn(&EntryId) -> bool) -> Vec<EntryId> {
         let asked = std::mem::take(&mut self.asked);
         match (asked.is_empty(), asked.iter().all(&is_held)) {
@@ -331,8 +330,8 @@ impl MaybeRemoved {
     }
 }
 
-/// Returns the client whose quota may have no room for an entry: its creator, or `None` for a replacement, which is never refused
-/// here.
+/// Returns the creator, to whose quota a fetched entry is charged. Returns `None` for a replacement, because quotas never refuse a
+/// fetched replacement.
 fn charged_to(id: &EntryId) -> Option<&PublicKey> {
     id.creator().filter(|_| id.version() == 0)
 }

@@ -6,8 +6,8 @@
 //! | [`DeferredForEntry`] | one entry arrives or ends | the oldest message is dropped, because the sender repeats it |
 //! | `DeferredForIndex` | the index for its template is built | the new read is refused |
 //!
-//! The queues also differ in who ends the wait. Another message wakes the first one, and all woken messages are handled at once.
-//! The replica builds indexes itself, so the second queue also schedules this work, fairly among client keys.
+//! In the first queue, another message ends the wait, and the replica handles all woken messages at once. In the second, the wait
+//! ends only when the replica has built the index. So this queue also schedules that work, fairly among client keys.
 //!
 //! A blocked `rd` or `in` is not deferred. The replica has answered it, and keeps only a subscription to new matches, a *waiter*
 //! (`readers/waiters.rs`).
@@ -47,7 +47,7 @@ pub(in crate::replica) enum Deferred {
     Get(ClientRef, RequestId, EntryId),
 }
 
-/// What a deferred message needs of an entry. It determines how the replica gets that.
+/// The event that a deferred message waits for. It determines what the replica fetches or speeds up.
 #[derive(Debug)]
 pub(in crate::replica) enum Need {
     /// The end of the entry's instance, in which this replica takes part (R-4.2d).
@@ -61,7 +61,7 @@ pub(in crate::replica) enum Need {
 }
 
 impl Context {
-    /// Defers a message until something happens to the entry `id`, and takes the steps that make it happen.
+    /// Defers a message until the entry `id` arrives or ends. Fetches or speeds up what the message needs.
     pub(in crate::replica) fn wait(&mut self, id: &EntryId, need: Need, message: Deferred) {
         let by = message.sender();
         self.deferred_for_entry.keep(id, message);
@@ -108,7 +108,7 @@ pub(in crate::replica) struct DeferredForEntry {
     ready: VecDeque<Deferred>,
 }
 
-/// A message in the order of its sender.
+/// The place of a message in the queue of its sender.
 #[derive(Debug)]
 struct Queued {
     id: EntryId,
@@ -116,7 +116,7 @@ struct Queued {
     bytes: usize,
 }
 
-/// Sessions of one client key have a common limit.
+/// The sender whose limit a message counts against. The sessions of one client key share a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum SenderKey {
     Client(PublicKey),
@@ -133,8 +133,8 @@ impl From<Principal> for SenderKey {
 }
 
 impl DeferredForEntry {
-    /// Keeps a message until something happens to `id`. A repetition is not kept twice. Above the sender's limit,
-    /// drops its oldest messages.
+    /// Keeps a message until [`Self::wake`] is called for `id`. A repetition is not kept twice. Above the sender's limit, drops its
+    /// oldest messages.
     fn keep(&mut self, id: &EntryId, message: Deferred) {
         let sender = message.sender();
         let waiting = self.waiting.entry(id.clone()).or_default();

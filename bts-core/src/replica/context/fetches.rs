@@ -15,7 +15,7 @@ use crate::replica::timers::Timer;
 use crate::replica::usage::Usage;
 use crate::time::{Span, Time};
 
-/// How long the replica waits for the votes of a decision that others know of. Then it fetches the decision.
+/// How long the replica waits for the votes of a decision that others have reported, before it fetches the decision.
 pub(in crate::replica) const EXPECT_WITHIN: Span = Span::from_millis(50);
 /// Time until a fetch is repeated. It doubles with each repetition.
 const FETCH_AGAIN: Span = Span::from_millis(100);
@@ -175,7 +175,7 @@ impl Context {
         }
     }
 
-    /// Repeats a fetch if it is due, unless the replica has what it asked for.
+    /// Repeats a fetch if it is due, unless the item has arrived.
     pub(in crate::replica) fn on_fetch_timer(&mut self, key: &FetchTarget, has_fetched: bool) {
         let Some(fetch) = self.fetches.open.get_mut(key) else {
             return;

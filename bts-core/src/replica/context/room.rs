@@ -11,7 +11,7 @@ use crate::ids::{ClientRef, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::quota::{Quota, charge_of_replacement};
 
-/// The room on a replica's disk. The texts give operators the reason.
+/// The room on a replica's disk. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Room {
     /// More than the reserve is free.
@@ -72,7 +72,7 @@ impl Context {
         true
     }
 
-    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica handles only requests.
+    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only answers fetches and digests.
     pub(in crate::replica) fn drops_unlogged(&mut self, message: &PeerMessage) -> bool {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
         let drops = !self.can_log() && !is_request;
@@ -103,9 +103,8 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if there is no room for the replacement of a take request. This also applies if kept decisions contain
-    /// too many earlier replacements of its client. Take requests without a replacement are never refused, because they free
-    /// space.
+    /// Returns a refusal if there is no room for the replacement of a take request. Also refuses a swap if kept decisions contain
+    /// too many earlier replacements of its client. Requests without a replacement are never refused, because they free space.
     pub(in crate::replica) fn refuse_growth(&self, take: &TakePayload) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
@@ -129,7 +128,7 @@ impl Context {
     }
 
     /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,
-    /// replicas do not vote for such a take request. So a faulty proposer cannot use up the reserve.
+    /// replicas do not vote for such a request. So a faulty proposer cannot use up the reserve.
     pub(in crate::replica) fn exceeds_reserve(&self, take: &TakePayload) -> bool {
         matches!(self.room, Room::Reserve(_)) && self.stores_more_than_it_removes(take)
     }

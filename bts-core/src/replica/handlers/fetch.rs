@@ -1,4 +1,4 @@
-//! Fetches: the answers to peers and clients, and the handling of contents and take requests that peers send.
+//! Answers the fetches of peers and clients, and handles the contents and take requests that this replica has fetched.
 
 use crate::content::TakePayload;
 use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId};
@@ -68,7 +68,7 @@ pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id
     }
 }
 
-/// Returns whether the replica has what it asked for, or no longer needs it.
+/// Returns whether the item of a fetch has arrived, or is no longer needed.
 pub(in crate::replica) fn has_fetched(
     ctx: &Context,
     instances: &Instances,

@@ -1,5 +1,5 @@
-//! New entries (R-4.1, R-4.2b): from the `out` of their creator, from a write-back, from a peer, or with a take request. Quotas
-//! limit them.
+//! New entries (R-4.1, R-4.2b): they come from the `out` of their creator, from a write-back, from a peer, or with a take request.
+//! Quotas limit them.
 
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::counters;
@@ -54,8 +54,8 @@ impl Replica {
         self.ctx.reply(from, request, ReplyBody::Ack);
     }
 
-    /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). Sends it on to the peers if `out` wrote it (E8).
-    /// Applies the whole decision if a swap wrote it.
+    /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). If `out` wrote the content, relays it to the peers
+    /// (E8). If a swap wrote it, applies the whole decision.
     pub(in crate::replica) fn on_write_back(
         &mut self,
         from: ClientRef,
@@ -83,8 +83,8 @@ impl Replica {
                 return self.ctx.refuse(from, request, refused);
             }
             self.ctx.count(counters::WRITE_BACK_STORED);
-            // Relaying causes work at the peers that no quota limits. So a client that signs many contents must not get all of them
-            // relayed. Anti-entropy finds the others.
+            // Relaying causes work at the peers that no quota limits. So the replica relays only the first few contents of an
+            // entry. Anti-entropy finds the others.
             if let ContentProof::Entry(entry) = proof
                 && self
                     .ctx
@@ -156,7 +156,7 @@ impl Replica {
         }
     }
 
-    /// Stores a verified content that did not come from its creator. Returns a refusal if there is no room for it.
+    /// Stores a verified content that did not come from its author. Returns a refusal if there is no room for it.
     fn store_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
@@ -190,9 +190,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Inserts a content of a written entry, unless it is held or its entry was removed. A second content of one id proves that
-    /// the creator is faulty, and is stored too. If the quota of the creator is full, `copied_for` is the client
-    /// key to which the content is charged instead.
+    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves that
+    /// the creator is faulty, and is stored too. If the quota of the creator is full, `copied_for` is the client key to
+    /// which the content is charged instead.
     fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.state().lacks(id, &content.hash) {
@@ -213,7 +213,7 @@ impl Replica {
         self.instances.advance(&mut self.ctx, &content.id);
     }
 
-    /// Notifies the replica's components that an `out` or a swap has stored a content.
+    /// Tells the components that an `out` or a swap has stored a content.
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.announce(&mut self.ctx, content);
         self.expiries.track(&mut self.ctx, content);
@@ -221,8 +221,8 @@ impl Replica {
     }
 }
 
-/// Returns whether the policy forbids the replica to store an entry. An entry that an earlier policy allowed is not forbidden,
-/// because the replica has held it from the start.
+/// Returns whether the policy forbids the replica to store an entry. Entries that the replica already holds are never forbidden,
+/// because an earlier policy may have allowed them.
 pub(super) fn is_forbidden(ctx: &Context, entry: &Verified<EntryPayload>) -> bool {
     !ctx.options.configuration.policy().allows_entry(entry)
         && ctx.state().lacks(&entry.id, &ContentHash(entry.leaf()))

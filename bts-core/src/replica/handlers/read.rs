@@ -63,8 +63,9 @@ pub(in crate::replica) fn on_get(
     reply_current(ctx, from, request, &current);
 }
 
-/// Sends the current version of a key. Waits while the version at the request's arrival is contested, because a client may
-/// already know that it has replaced this version. Does not wait for later writes, so writers cannot starve a reader.
+/// Sends the current version of a key. `at_arrival` was current when the request arrived. While that version is contested, the
+/// reply waits, because a client may already know that it has replaced the version. The reply does not wait for later versions, so
+/// frequent writes cannot starve a reader.
 pub(in crate::replica) fn reply_current(
     ctx: &mut Context,
     from: ClientRef,

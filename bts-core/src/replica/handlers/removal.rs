@@ -68,17 +68,16 @@ impl Replica {
         let current = self.ctx.state().current(id);
         match self.forgotten_from(id).filter(|it| it.has_ended()) {
             Some(forgotten) if *id == current => self.drop_entry(id, &forgotten),
-            // Some peers may still keep the decision about the version that is present here, because its winner has not settled
-            // it.
+            // Some peers may still keep the decision about the current version, if its winner has not settled it.
             Some(_) => self
                 .ctx
                 .fetch(FetchTarget::Decision(current), Principal::Replica(from)),
-            // A later decision may have waited for this.
+            // A later decision may have waited for this claim.
             None => self.ctx.deferred_for_entry.wake(id),
         }
     }
 
-    /// Applies a decision, or defers it until those about earlier versions have arrived.
+    /// Applies a decision, or defers it until the decisions about earlier versions have arrived.
     pub(in crate::replica) fn decide_or_wait(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
         let Applied::Lacks(earlier) = self.apply_decision(decided) else {
             return;

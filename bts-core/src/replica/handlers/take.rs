@@ -1,4 +1,4 @@
-//! Requests to take an entry (R-4.3a): the first vote of ballot 0.
+//! Handles the take requests of clients, and gives first votes (R-4.3a).
 
 use super::out::is_forbidden;
 use super::session::refuses_session;
@@ -33,8 +33,8 @@ impl From<Refused> for NoVote {
 }
 
 impl Replica {
-    /// Gives a first vote if the replica holds the content, has neither promised a ballot nor voted for another take request of
-    /// this entry, and if policy and limits allow the take request (R-4.3a).
+    /// Gives a first vote to a take request, if policy and limits allow it (R-4.3a). The replica must hold the content, and must
+    /// have neither promised a ballot nor voted for another request.
     pub(in crate::replica) fn on_take(
         &mut self,
         from: ClientRef,
@@ -45,7 +45,7 @@ impl Replica {
             Ok(take) => take,
             Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
         };
-        // A client may learn that it has won, even if a change has taken its rights since.
+        // A client may learn that it has won, even if it has lost its rights since.
         let decided = self.ctx.state().decision(&take.id);
         let has_won = take.taker() == from && decided.is_some_and(|it| it.hash() == take.hash());
         if !has_won && self.ctx.hides_key(&from, &take.id) {
@@ -134,7 +134,7 @@ impl Replica {
             .verifier
             .content(content, &take.id)
             .map_err(NoVote::Invalid)?;
-        // A change of the policy has dropped the entry, so the take request cannot win any more.
+        // A change of the policy has dropped the entry, so the request cannot win any more.
         if matches!(&content.proof, ContentProof::Entry(entry) if is_forbidden(&self.ctx, entry)) {
             let why = format!("the creator of {} has no right to insert it", take.id);
             return Err(Refused::Forbidden(why).into());
@@ -165,8 +165,8 @@ fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, w
     }
 }
 
-/// Returns a refusal if the client has reached a limit, such as that of unsettled take requests. Limits apply only
-/// here, because refusing a first vote is always safe (C6).
+/// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
+/// votes, because refusing one is always safe (C6).
 fn over_limit(
     ctx: &Context,
     collector: &Collector,

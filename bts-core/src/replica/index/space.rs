@@ -267,8 +267,8 @@ fn keys(
         .filter_map(move |audience| Some(audience.key(bound?)))
 }
 
-/// Returns the contents under one key, in hash order from `start`. After the greatest hash, it continues with the least, and
-/// marks these contents with `true`.
+/// Returns the contents under one key, in hash order from `start`. Wraps around after the greatest hash, and marks the contents
+/// after the wrap with `true`.
 fn around<T: Positioned>(
     positions: &BTreeSet<Indexed<Projection, T>>,
     key: Projection,

@@ -79,9 +79,9 @@ impl Indexes {
         index.is_some_and(|index| index.replaces(shape))
     }
 
-    /// Visits the contents that match and that the viewer may see, in hash order from `start`, until the visitor has enough or
-    /// `limit` uncontested ones were visited. Contested entries do not count, because they must not hide the others from a
-    /// blocked operation. The limits on undecided take requests keep them few.
+    /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,
+    /// or after `limit` uncontested contents. Contested entries do not count, because they must not hide the others from a blocked
+    /// operation. The limits on undecided take requests keep the number of contested entries small.
     pub(in crate::replica) fn visit_matches(
         &mut self,
         state: &DurableState,

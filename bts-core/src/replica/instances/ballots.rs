@@ -55,7 +55,7 @@ impl Instances {
         self.add_promise(ctx, signed, takes);
     }
 
-    /// Returns the take requests that a promise names: that of the first vote, and the best other one (D3).
+    /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (D3).
     fn takes_to_name(&self, ctx: &Context, id: &EntryId) -> Vec<Verified<TakePayload>> {
         let first = ctx
             .state()
@@ -175,8 +175,7 @@ impl Instances {
         if !is_proposer || pending.own.is_some() {
             return;
         }
-        // A promise is useless without the take request of its prepared certificate. A correct replica sends that take request
-        // along.
+        // A promise is useless without the take request of its prepared certificate. A correct replica sends both together.
         let is_usable = |promise: &&TakePromise| {
             let prepared = promise.prepared().map(|prepared| prepared.statement().hash);
             promise.payload().ballot == ballot
@@ -221,7 +220,7 @@ impl Instances {
         }
     }
 
-    /// Returns the take requests on which the choice rests, and the chosen one.
+    /// Returns the take requests that the choice depends on, and the chosen one.
     fn takes_behind(
         &self,
         ctx: &Context,
@@ -249,7 +248,7 @@ impl Context {
         }
     }
 
-    /// Returns the valid take requests of this entry among those that came with a message.
+    /// Verifies the take requests that came with a message. Returns the valid ones for this entry, and reports the others.
     pub(super) fn takes_of(
         &mut self,
         by: Principal,

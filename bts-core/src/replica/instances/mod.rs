@@ -32,7 +32,7 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 is at least this multiple of the time in which take requests are usually decided.
+/// The timeout of ballot 0 is at least this multiple of the usual time to decide an instance.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ pub(super) struct Instances {
     /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
-    /// How long take requests need until they are decided, without a recovery.
+    /// How long it takes to decide an instance without a recovery.
     deciding: Estimate,
     /// Which peers give their first votes in time.
     stragglers: StragglerDetector,
@@ -101,8 +101,8 @@ impl Instances {
         true
     }
 
-    /// Opens the instance of an entry, unless it is open or the opener has `limit` others. Without an opener, there is no
-    /// limit.
+    /// Returns the instance of an entry, and opens it if necessary. Returns `None` if the opener already has `limit` other
+    /// instances. Without an opener, there is no limit.
     fn open(
         &mut self,
         ctx: &Context,

@@ -23,7 +23,7 @@ const MISSING_AFTER: Span = Span::from_millis(20);
 /// The public key and the peer that an open instance counts against. Each pair has a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
-    /// The client key of the take request in a promise, or the public key of the sender of a vote.
+    /// For a promise, the client key of its take request. For a vote, the public key of the voter.
     pub(super) charged_to: PublicKey,
     pub(super) sender: ReplicaId,
 }
@@ -50,7 +50,7 @@ pub(super) struct Pending {
     pub(super) votes_due: Option<Time>,
     /// Whether this deadline has passed. Then the replica no longer waits for these votes.
     pub(super) are_votes_late: bool,
-    /// When the ballot times out, once its timeout has begun.
+    /// When the ballot times out. `None` until its timer has started.
     pub(super) times_out_at: Option<Time>,
     /// When to repeat the replica's promise, proposal and votes.
     pub(super) repeat_at: Option<Time>,
@@ -61,7 +61,7 @@ pub(super) struct Pending {
 pub(super) struct WaitingClient {
     pub(super) request: RequestId,
     pub(super) hash: TakeHash,
-    /// Whether it repeated its request, because too few voters have told it that they voted.
+    /// Whether the client has repeated its request, because it got too few `Voted` replies.
     pub(super) has_asked_again: bool,
 }
 
@@ -80,7 +80,7 @@ impl Pending {
         }
     }
 
-    /// Returns the ballot that a replica enters next (R-5.1a, i to iii), and why, if it is time for one.
+    /// If it is time for a new ballot, returns this ballot and the reason (R-5.1a, i to iii).
     pub(super) fn next_ballot(
         &self,
         own: &Acceptor,
@@ -111,8 +111,8 @@ impl Pending {
     }
 
     /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
-    /// a client or a read waits for the instance, and either one take request has `q` votes or several take requests compete. The
-    /// missing votes then get as much time as the others took, but at least `MISSING_AFTER`.
+    /// a client or a read waits for the instance, and either one take request has `q` votes or several compete. The missing votes
+    /// then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_rivals) = self.votes.leading();
         let is_waiting = most >= size.quorum() || has_rivals;
@@ -123,8 +123,8 @@ impl Pending {
         }
     }
 
-    /// If too many take requests are known, drops the one that a recovery would choose last. Keeps the take request of this
-    /// replica's first vote.
+    /// If too many take requests are known, drops the one that a recovery would choose last. Keeps the one that got this replica's
+    /// first vote.
     pub(super) fn drop_worst_take(&mut self, ctx: &Context, first: Option<TakeHash>) {
         if self.takes.len() > TAKES_PER_INSTANCE_MAX {
             let others = self
@@ -189,9 +189,9 @@ impl Pending {
     }
 }
 
-/// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A take request whose client is
-/// connected comes first, because somebody waits for the entry. Next comes a take request that stores no more than it removes,
-/// because replicas with full disks refuse the others. If this replica's disk is full, take requests that store more come last.
+/// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
+/// comes first, because somebody waits for the entry. Next comes a request that stores no more than it removes, because replicas
+/// with full disks refuse the others. If this replica's disk is full, requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (

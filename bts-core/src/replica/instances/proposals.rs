@@ -1,5 +1,5 @@
-//! Proposals of the higher ballots, and the prepare votes that they get. The proposer checks its own proposal as the other
-//! replicas do.
+//! Proposals of the higher ballots, and the prepare votes that they get. The proposer checks its own proposal like any
+//! other.
 
 use std::collections::BTreeMap;
 
@@ -80,7 +80,7 @@ impl Instances {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
             }
             (Err(Unjustified::Forged(invalid)), _) => return ctx.report_invalid(by, invalid),
-            // The policy can judge a take request only if its entry is held.
+            // The policy can judge a take request only if the replica holds the entry.
             _ if !lacks.is_empty() => {}
             (Err(Unjustified::OtherValues), _) => return ctx.count(counters::FREE_CHOICE_DIFFERS),
             (Ok(_) | Err(Unjustified::NothingAllowed), _) => {

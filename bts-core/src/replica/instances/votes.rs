@@ -1,4 +1,4 @@
-//! Votes (R-4.3b, R-5.4). Every replica sends its votes to all others, and counts those of all.
+//! Votes (R-4.3b, R-5.4). Every replica sends its votes to all others, and counts all votes itself.
 
 use std::collections::BTreeSet;
 
@@ -128,7 +128,8 @@ impl Instances {
         }
     }
 
-    /// Notes the take request that the votes decide. Returns false if there is none, or if the take request is not known yet.
+    /// Notes the take request that the votes decide. Returns false if there is none, or if the replica does not know the request
+    /// yet.
     pub(super) fn decide(&mut self, ctx: &mut Context, id: &EntryId) -> bool {
         let pending = self.pending.get(id);
         let Some(votes) = pending.and_then(|pending| pending.votes.decision(ctx.size)) else {
@@ -137,7 +138,7 @@ impl Instances {
         let Some(take) = self.take_of(ctx, &votes) else {
             return false;
         };
-        let decided = DecidedTake::new(votes, take).expect("the votes decide this Take");
+        let decided = DecidedTake::new(votes, take).expect("the votes decide this take request");
         self.decided.push_back(decided.into());
         true
     }
@@ -191,7 +192,7 @@ impl Instances {
         ctx.count(counters::VOTES_LATE);
     }
 
-    /// Returns the replicas whose first votes are missing, and may arrive in time.
+    /// Returns the replicas whose first votes are missing but may still arrive in time.
     pub(super) fn missing_votes(&self, ctx: &Context, id: &EntryId) -> Vec<ReplicaId> {
         let pending = self.pending.get(id);
         let Some(pending) = pending.filter(|pending| !pending.are_votes_late) else {
@@ -238,8 +239,7 @@ impl Instances {
         take: Verified<TakePayload>,
     ) {
         let id = take.id.clone();
-        // The votes prove that a correct replica has allowed this take request. Without the entry, the replica runs no timer
-        //
+        // The votes prove that a correct replica has allowed this request. Without the entry, the replica runs no timer.
         if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {

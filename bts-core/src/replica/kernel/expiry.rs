@@ -1,5 +1,5 @@
-//! Agreement on expiries. An expiry take request has no signature, so anybody can make one. It gets a vote only after `q`
-//! replicas have announced that its content has expired.
+//! Agreement on expiries. An *expiry request* is the take request that removes an expired content. It has no signature, so
+//! anybody can make one. It gets a vote only after `q` replicas have announced that its content has expired.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ impl Kernel {
         }
     }
 
-    /// Allows votes for an expiry if `q` replicas have announced it. Returns true only the first time that it does.
+    /// Allows votes for an expiry if `q` replicas have announced it. Returns true if they were not allowed before.
     pub(crate) fn agree_on_expiry(
         &mut self,
         id: &EntryId,
@@ -34,7 +34,7 @@ impl Kernel {
 pub(super) struct AgreedExpiries(BTreeMap<EntryId, BTreeSet<(ContentHash, PublicKey)>>);
 
 impl AgreedExpiries {
-    /// Restores the set after a restart. A logged expiry take request proves that the replicas had agreed on the expiry.
+    /// Restores the set after a restart. A logged expiry request proves that the replicas had agreed on the expiry.
     pub(super) fn logged_in(state: &DurableState) -> Self {
         let mut agreed = Self::default();
         let acceptors = state.instances().filter_map(|id| state.acceptor_state(id));
@@ -58,7 +58,7 @@ impl AgreedExpiries {
         self.0.remove(id);
     }
 
-    /// Returns whether the content that an expiry take request names is in the set.
+    /// Returns whether the content that an expiry request names is in the set.
     pub(super) fn contains(&self, take: &TakePayload) -> bool {
         let contents = self.0.get(&take.id);
         contents.is_some_and(|contents| contents.contains(&(take.content, take.client)))

@@ -1,5 +1,5 @@
-//! The safety kernel of the replica. It owns the private key, the durable state, and the way to the write-ahead log. Its fields
-//! are private, so other code can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
+//! The safety kernel of the replica. It owns the private key and the durable state, and it alone appends to the write-ahead log.
+//! Its fields are private, so other code can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
 //!
 //! | file | guarantee |
 //! |---|---|
@@ -10,8 +10,9 @@
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel trusts its callers in three ways. They must report correctly which records the driver has synced, and what a peer or a
-//! client has said without a signature. And `q` replicas must have announced each expiry that they name in a promise.
+//! The kernel trusts its callers in three ways. They report correctly which records the driver has synced. They report correctly
+//! what a peer or a client has said without a signature. They name an expiry in a promise only after `q` replicas have announced
+//! it.
 
 mod collect;
 mod expiry;
@@ -90,7 +91,7 @@ impl Kernel {
         self.log_observed(&Mutation::Entry(content, copied_for), observer);
     }
 
-    /// Stores that the take requests of a session with numbers less than `below` are settled.
+    /// Stores the settled watermark of a session.
     pub(crate) fn settle(&mut self, session: ClientRef, below: TakeNumber) {
         self.log(&Mutation::Settled(session, below));
     }
@@ -105,7 +106,7 @@ impl Kernel {
         self.log_observed(mutation, &mut ());
     }
 
-    /// Logs and applies a mutation. No other function does either of the two while the replica runs.
+    /// Logs and applies a mutation. While the replica runs, all mutations pass through this function.
     fn log_observed(&mut self, mutation: &Mutation, observer: &mut dyn Observer) {
         let lsn = self.outbox.log(mutation);
         self.state.apply(lsn, mutation, observer);

@@ -161,7 +161,7 @@ impl Kernel {
         }
     }
 
-    /// Notes that all records up to this one are durable. Releases the messages and votes that depend on no later one.
+    /// Notes that all records up to this one are durable. Releases the messages and votes that waited only for these records.
     pub(crate) fn on_synced(&mut self, lsn: Lsn) {
         let (last, outbox) = (self.last_lsn(), &mut self.outbox);
         assert!(lsn <= last, "{lsn} was never logged, the last was {last}");
@@ -181,7 +181,7 @@ impl Kernel {
         std::mem::take(&mut self.outbox.votes)
     }
 
-    /// Moves the new records, the obsolete ones, and the messages that may leave to the lists of the driver.
+    /// Hands the driver the new records, the obsolete records, and the messages that it may send.
     pub(crate) fn drain_into(
         &mut self,
         records: &mut Vec<(Lsn, Record)>,

@@ -15,7 +15,7 @@ use crate::invalid::InvalidMessage;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
-/// One step of a replica's durable state, as it is written. New variants come last, as in messages.
+/// One mutation of a replica's durable state, as it is stored. New variants go to the end, as in messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// A content of an entry. If the quota of its creator was full, the content is charged to another client key.
@@ -56,10 +56,10 @@ impl Record {
     }
 }
 
-/// One verified step of the durable state. Only the kernel can name this type, so only the kernel can log or apply a step.
+/// One verified step of the durable state. Only the kernel can name this type, so only the kernel can log or apply a mutation.
 #[derive(Clone, Debug)]
 pub(super) enum Mutation {
-    /// A content of an entry that was written. Replacements become present with their decisions.
+    /// A content that `out` wrote. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
     FirstVote(Verified<TakePayload>),
     Entered(SignedPromise, Vec<Verified<TakePayload>>),

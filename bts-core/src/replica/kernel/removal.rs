@@ -43,7 +43,7 @@ pub(crate) enum DecisionOrder {
     Early,
 }
 
-/// A decision whose earlier versions are all removed here, or forgotten by `f+1` peers.
+/// A decision that may be applied now. Each earlier version is removed here, or `f+1` peers have forgotten its decision.
 pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
@@ -59,8 +59,8 @@ impl Kernel {
         Some(ForgottenByWeakQuorum { from, until })
     }
 
-    /// Classifies a decision as already applied, next, or too early. `forgotten` can bridge the gap between the current version and that of the
-    /// decision.
+    /// Classifies a decision as already applied, next, or too early. `forgotten` can bridge the gap between the current version and
+    /// that of the decision.
     pub(crate) fn order_of(
         &self,
         decided: &Arc<DecidedTake>,
@@ -110,7 +110,7 @@ impl Kernel {
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
     }
 
-    /// Tells a client whether its take request has won a version that is removed.
+    /// Tells a client whether its take request has won. The version must already be removed.
     pub(crate) fn reply_outcome(
         &mut self,
         to: ClientRef,

@@ -1,5 +1,5 @@
-//! Restores the kernel from its write-ahead log. It never contradicts a message that it sent before the restart, because
-//! it had logged the records behind the message.
+//! Restores the kernel from its write-ahead log. The replica never contradicts a message that it sent before the restart,
+//! because the records behind the message were durable.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::replica::options::Options;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::Verifier;
 
-/// The reason why a write-ahead log cannot be replayed. The log belongs to another configuration, or it is damaged.
+/// The reason why a write-ahead log cannot be replayed. The WAL belongs to another configuration, or it is damaged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("record {lsn} of the write-ahead log cannot be replayed: {why}")]
 pub struct Unreplayable {
@@ -38,8 +38,8 @@ pub enum BadRecord {
     Contradicts(&'static str),
 }
 
-/// Reads the records of a log, which is most of the work of a replay. Their signatures are not verified again, because the
-/// replica did that before it wrote them. Each record can be read on its own, so several threads can share the work.
+/// Reads the records of a WAL, which is most of the work of a replay. Skips the signature checks, because the replica made them
+/// before it wrote the records. Each record can be read on its own, so several threads can share the work.
 #[derive(Debug)]
 pub struct WalReader {
     verifier: Verifier,
@@ -47,12 +47,12 @@ pub struct WalReader {
     session: Option<Arc<CreatorSession>>,
 }
 
-/// A record that was read, or what is wrong with it.
+/// A record that was read, or the reason why it is invalid.
 #[derive(Debug)]
 pub struct Logged(Result<VerifiedRecord, InvalidMessage>);
 
 impl WalReader {
-    /// Creates a reader for logs of this configuration.
+    /// Creates a reader for WALs of this configuration.
     pub fn new(configuration: Arc<Configuration>) -> Self {
         Self {
             verifier: Verifier::assume_verified_signatures(configuration),

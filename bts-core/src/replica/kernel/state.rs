@@ -52,7 +52,7 @@ pub(crate) struct AcceptorState {
     logged: Vec<Lsn>,
 }
 
-/// Is told which contents become present and which are removed, in the order in which that happens.
+/// An observer of the contents. The state reports each insertion and each removal to it, in order.
 pub(crate) trait Observer {
     /// `content` is the unpacked form of `held`.
     fn on_inserted(&mut self, held: &Arc<PresentContent>, content: &HeldContent);
@@ -180,8 +180,8 @@ impl DurableState {
             && self.undecided_before(id).is_none()
     }
 
-    /// Returns an instance that must end before this version becomes present: that of an earlier version, or that of the
-    /// previous index of a log.
+    /// Returns an instance that must end before this version becomes present. It belongs to an earlier version, or to the previous
+    /// index of a log.
     pub(crate) fn undecided_before(&self, id: &EntryId) -> Option<EntryId> {
         let current = self.current(id);
         if current.version() < id.version() {
@@ -279,8 +279,8 @@ impl DurableState {
         }
     }
 
-    /// Returns the version of the entry that the next decision is about, as far as this replica knows: the present one, or the
-    /// first.
+    /// Returns the present version of the entry, or version 0 if none is present. As far as this replica knows, the next decision
+    /// is about this version.
     pub(crate) fn current(&self, id: &EntryId) -> EntryId {
         id.at(self.present.version_of(id).unwrap_or(0))
     }
@@ -402,7 +402,7 @@ impl DurableState {
         self.obsolete.extend(records);
     }
 
-    /// Removes the present version of an entry, and the votes and promises about this version and about `id`.
+    /// Removes the present version of an entry. Drops the votes and promises about that version, and about the version `id`.
     fn remove_present(&mut self, lsn: Lsn, id: &EntryId, observer: &mut dyn Observer) {
         let present = self.current(id);
         for version in [id, &present] {
@@ -453,7 +453,7 @@ impl AcceptorState {
         self.first.iter().chain(&self.prepared).chain(promised)
     }
 
-    /// Returns a take request for which the replica gave its first vote or its latest commit vote.
+    /// Returns the take request with this hash, if it got the replica's first vote or its latest commit vote.
     pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
         self.first
             .iter()

@@ -26,7 +26,7 @@ use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::verified::Verified;
 
 /// A take request whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A
-/// verified take request is not enough for a vote, because anybody can make an expiry take request.
+/// verified request is not enough for a vote, because anybody can make an expiry request.
 pub(crate) struct VotableTake(Verified<TakePayload>);
 
 /// A [`VotableTake`] that the policy allows (A4).
@@ -56,8 +56,8 @@ impl Kernel {
         FirstVoteOutcome::New
     }
 
-    /// Tells a client that its take request has this replica's first vote. The client counts such replies, although they are
-    /// unsigned.
+    /// Tells a client that its take request has this replica's first vote. The client counts such replies. They need no signature,
+    /// because the client never relays them.
     pub(crate) fn reply_voted(&mut self, to: ClientRef, request: RequestId, take: &AllowedTake) {
         let first = self.state.acceptor(&take.id).first();
         assert_eq!(
@@ -101,7 +101,7 @@ impl Kernel {
     ) -> bool {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
-        assert_eq!(take.0.hash(), hash, "the proposal names this Take");
+        assert_eq!(take.0.hash(), hash, "the proposal names this take request");
         let own = self.state.acceptor(&statement.id);
         if own.may_prepare(ballot, hash).is_err() {
             return false;
@@ -115,7 +115,7 @@ impl Kernel {
     /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.
     pub(crate) fn commit_vote(&mut self, certificate: ValidQuorumCertificate, take: VotableTake) {
         let prepared = PreparedTake::new(certificate, take.0);
-        let prepared = prepared.expect("the certificate names this Take");
+        let prepared = prepared.expect("the certificate names this take request");
         self.log(&Mutation::CommitVote(prepared));
     }
 
@@ -149,12 +149,12 @@ impl Kernel {
         }
     }
 
-    /// Returns the proof that the replica may vote for this take request, if it may.
+    /// Returns the proof that the replica may vote for this take request, or `None` if it may not.
     pub(crate) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
-    /// Returns the proof that the replica may give its first vote to this take request, if the content and the policy allow that.
+    /// Returns the proof that the replica may give its first vote to this take request, or `None` if it may not.
     pub(crate) fn allowed(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }

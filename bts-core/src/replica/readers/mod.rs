@@ -106,7 +106,7 @@ impl Readers {
         let checks: usize = state.checks.iter().map(|(_, check)| check.bytes()).sum();
         self.memory.release(&client.key, waiters + checks);
         for id in state.reservations {
-            // A client that reconnects does not get another turn before those that wanted the entry.
+            // By reconnecting, a client must not get ahead of the others that wanted the entry.
             match self.reservations.get_mut(&id) {
                 Some(held) if held.wanted => held.until = held.until.min(now),
                 _ => drop(self.reservations.remove(&id)),
@@ -159,8 +159,8 @@ impl Readers {
         self.memory.of(key)
     }
 
-    /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if that is not enough,
-    /// because other sessions of the client key use all of its memory.
+    /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if the check still does not
+    /// fit, because other sessions of the client key use all of the key's memory.
     fn begin_check(
         &mut self,
         client: &ClientRef,
@@ -268,8 +268,8 @@ impl Readers {
         self.reservations.insert(id.clone(), reservation);
     }
 
-    /// Ends the reservation of an entry that was taken. If the reservation had expired and another client took the entry, the
-    /// first client's key gets no more reservations until it takes a tuple of another creator.
+    /// Ends the reservation of an entry that was taken. If the holder let the reservation expire and another client key took the
+    /// entry, marks the holder's key as unresponsive. Such a key gets no reservations until it takes a tuple of another creator.
     pub(super) fn on_taken(&mut self, id: &EntryId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);

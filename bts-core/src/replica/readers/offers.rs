@@ -1,6 +1,6 @@
 //! Offers of entries to blocked operations. The replica sends a new entry to all blocked `rd`s that match. Blocked `in`s
 //! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4 and more
-//! others. Client keys that ignored an offer come last until they take an entry that they did not write.
+//! others. Client keys that ignored an offer come last until they take an entry of another creator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(super) struct Offers {
     rounds: u32,
     /// The client that was offered the entry first, and when.
     first: Option<(ClientRef, Time)>,
-    /// For each client key the number of its waiters that were offered the entry, and the last of them.
+    /// For each client key: how many of its waiters were offered the entry, and which one was the last.
     made: BTreeMap<PublicKey, (usize, Turn)>,
     /// Whether a content arrived since the last offer. The replica then offers the entry to all waiters again, because some may
     /// match only the new content.
@@ -37,8 +37,8 @@ pub(super) struct Offers {
 }
 
 impl Readers {
-    /// Tells blocked operations of a content that became present. Ignores other contents of the entry, so that a creator that
-    /// signs many contents for one id does not cause much work. If the entry is being offered, the next offers include this
+    /// Tells blocked operations of a content that became present. Ignores the other contents of the entry. Otherwise a creator
+    /// could cause much work by signing many contents for one id. If the entry is being offered, the next offers include this
     /// content.
     pub(in crate::replica) fn announce(&mut self, ctx: &mut Context, content: &HeldContent) {
         self.tell_all(ctx, WaiterKind::Rd, content);
@@ -167,8 +167,7 @@ impl Readers {
         set.max(needed.min(set.times(OFFER_STRETCH_MAX)))
     }
 
-    /// Measures the time from the first offer of an entry to its take request, if the take request comes from the client that got
-    /// this offer.
+    /// Measures how long a client needed to answer the first offer of an entry with a take request. Ignores other clients.
     pub(in crate::replica) fn note_answer_to_offer(
         &mut self,
         ctx: &Context,

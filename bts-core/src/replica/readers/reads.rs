@@ -142,8 +142,8 @@ impl Readers {
             && undecided_swap(ctx, client, sought, ctx.kernel.last_lsn()).is_none()
     }
 
-    /// Sends one page of all entries that match. If this replica voted for a swap with a matching replacement before the
-    /// request arrived, the page waits until the swap is decided, because its client may already know that it has won.
+    /// Sends one page of all entries that match. The page waits for undecided swaps whose replacements match, if this
+    /// replica voted for them before the request arrived. The client of such a swap may already know that it has won.
     pub(in crate::replica) fn on_list(
         &mut self,
         ctx: &mut Context,
@@ -182,7 +182,7 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Page { candidates, next });
     }
 
-    /// Returns these entries as a reply lists them. With `full`, contents are included until `reply_bytes` is reached.
+    /// Converts entries to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
     pub(in crate::replica) fn describe(
         &self,
         ctx: &Context,

@@ -1,8 +1,9 @@
 //! Waiters: the subscriptions of blocked `rd` and `in` operations, with indexes to find those that match a new tuple. A
-//! waiter differs from a [deferred](crate::replica::deferred) request: the replica has already answered it.
+//! waiter differs from a [deferred](crate::replica::context::Deferred) request: the replica has already answered it.
 //!
-//! Blocked operations must not make the `out`s of other clients expensive. So the number of template shapes and the memory of
-//! each client key's waiters are limited. Each waiter is told of a limited number of entries until its client asks again.
+//! Blocked operations must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each
+//! client key's waiters are limited. The replica tells each waiter of a limited number of entries, and then waits until its client
+//! asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};

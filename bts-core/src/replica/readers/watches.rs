@@ -46,7 +46,7 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
     }
 
-    /// Tells the watches that match a version which is about to be removed.
+    /// Notifies the matching watches that a version is about to be removed.
     pub(in crate::replica) fn announce_removal(&mut self, ctx: &Context, id: &EntryId) {
         if self
             .waiters

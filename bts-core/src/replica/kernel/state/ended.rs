@@ -27,7 +27,7 @@ impl Ends {
         }
     }
 
-    /// Notes that the last decision which this session has won was forgotten. Returns the record that has become obsolete.
+    /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete.
     pub(super) fn on_last_forgotten(&mut self, winner: ClientRef) -> Option<Lsn> {
         remove_from(&mut self.unended, &winner.key, &winner.session);
         let lsn = *self.ended.get(&winner)?;
@@ -47,7 +47,7 @@ impl Ends {
         }
     }
 
-    /// Remembers the end of a session that has no kept decisions. If the client key has too many of them, drops the oldest one,
+    /// Remembers the end of a session that has no kept decisions. If the client key has too many such ends, drops the oldest one,
     /// and returns its record.
     fn add_idle(&mut self, session: ClientRef, lsn: Lsn) -> Option<Lsn> {
         insert_into(&mut self.idle, session.key, (lsn, session.session));

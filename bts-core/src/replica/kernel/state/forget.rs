@@ -35,7 +35,7 @@ impl DurableState {
         self.removed.numbered(from)
     }
 
-    /// Returns the entries that take requests of this session with these numbers have won, if their decisions are kept.
+    /// Returns the entries that a session has won by the take requests with these numbers. Covers only kept decisions.
     pub(crate) fn won_between(
         &self,
         winner: &ClientRef,
@@ -44,14 +44,14 @@ impl DurableState {
         self.removed.won_between(winner, numbers)
     }
 
-    /// Returns the number below which the take requests of a session are settled, as logged.
+    /// Returns the logged settled watermark of a session.
     pub(crate) fn settled(&self, winner: &ClientRef) -> TakeNumber {
         self.settled
             .get(winner)
             .map_or(TakeNumber(0), |(number, _)| *number)
     }
 
-    /// Drops the settled numbers of sessions that have won no kept decision.
+    /// Drops the settled watermarks of sessions that have won no kept decision.
     pub(in crate::replica::kernel) fn drop_unused_watermarks(&mut self) {
         let (removed, obsolete) = (&self.removed, &mut self.obsolete);
         self.settled.retain(|session, (_, lsn)| {

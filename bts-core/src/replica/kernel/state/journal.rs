@@ -1,6 +1,6 @@
-//! The journal: the contents that were written and removed in each space, in the order of the write-ahead log. It
-//! contains all present contents, and the latest removed ones. Watches and absence checks search it, so writes buffer nothing for
-//! each reader.
+//! The journal: the contents that were written and removed in each space, in the order of the write-ahead log. It contains
+//! all present contents, and the latest removed ones. Watches and absence checks search it, so the replica needs no buffer for each
+//! reader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -124,8 +124,8 @@ impl Journal {
             .then_some(watermark)
     }
 
-    /// Returns whether no match that the client may see has arrived after this record. Returns false if there were too many events
-    /// to check.
+    /// Returns true if nothing that matches and that the client may see has arrived after this record. Returns false if something
+    /// has, or if there were too many events to check.
     pub(crate) fn was_empty_since(
         &self,
         since: Lsn,

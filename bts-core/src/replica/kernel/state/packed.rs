@@ -1,5 +1,5 @@
-//! Compact storage of verified entries. A replica may hold millions of them, and reads few. So each entry is kept as the bytes
-//! that were signed, without the parts that it shares with other entries of its session, and is decoded when it is needed.
+//! Compact storage of verified entries. A replica may hold millions of them, and reads few. So the replica keeps the signed bytes
+//! of each entry, and decodes them on demand. It stores only once the parts that the entries of a session share.
 
 use std::sync::Arc;
 
@@ -79,7 +79,7 @@ impl Parts<'_> {
 }
 
 impl PackedEntry {
-    /// Packs an entry. `session` is that of its id, and `encoded_id` the id as this program encodes it.
+    /// Packs an entry. `session` is the session in its id. `encoded_id` is the id as this program encodes it.
     pub(super) fn pack(
         entry: &Verified<EntryPayload>,
         session: Arc<CreatorSession>,

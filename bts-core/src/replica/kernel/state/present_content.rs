@@ -32,7 +32,7 @@ pub(crate) struct PresentContent {
 #[derive(Debug)]
 pub(super) enum Packed {
     Entry(PackedEntry),
-    /// The replacement of this swap, with the session that wrote the entry.
+    /// The replacement of this swap, with the session that wrote version 0.
     Replacement(Arc<CreatorSession>, Arc<DecidedTake>),
 }
 
@@ -84,7 +84,7 @@ impl PresentContent {
         }
     }
 
-    /// Returns the client that wrote the content, by `out` or by a swap. Its bytes are charged to this client.
+    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this key.
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().creator,

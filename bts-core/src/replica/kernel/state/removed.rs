@@ -35,7 +35,7 @@ struct RangeRecords {
 pub(super) struct Removed {
     /// Kept decisions by version 0 of the entry, and by the version that was taken.
     kept: IdMap<BTreeMap<u64, Kept>>,
-    /// The keys of `kept` in the order of ids. With them, a wide range of counters costs no more than a narrow one.
+    /// The keys of `kept` in the order of ids, so that searching a wide range of counters costs no more than a narrow one.
     in_order: BTreeSet<EntryId>,
     by_number: BTreeMap<Lsn, EntryId>,
     /// Winners of kept decisions, with the numbers of their take requests and of the records.
@@ -161,7 +161,7 @@ impl Removed {
         records.needed.extend(repeating.into_iter().chain([lsn]));
     }
 
-    /// Notes a record that contains only known ranges, `ranges` in number. Returns the records that it makes obsolete.
+    /// Notes a record that repeats `ranges` known ranges, and contains no new one. Returns the records that it makes obsolete.
     pub(super) fn note_repeating_record(
         &mut self,
         session: &CreatorSession,
@@ -192,7 +192,7 @@ impl Removed {
     }
 }
 
-/// When this many records describe the ranges of one session, fewer ones may replace them.
+/// When this many records describe the ranges of one session, the replica may replace them by fewer records.
 const RANGE_RECORDS_MAX: usize = 16;
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! Applies records that were read from a write-ahead log, after a restart or from a snapshot. A record that contradicts those
-//! before it shows that the log is damaged, or that its replica is faulty.
+//! before it shows that the WAL is damaged, or that its replica is faulty.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ pub(crate) struct VerifiedRecord(Step);
 
 #[derive(Debug)]
 enum Step {
-    /// The same as [`Mutation::Entry`], but already packed. Most records of a large log are entries, and several threads can
-    /// share this work.
+    /// The same as [`Mutation::Entry`], but already packed. Most records of a large WAL are entries, and several threads can share
+    /// this work.
     Entry(PackedWritten, Option<PublicKey>),
     Other(Mutation),
 }
@@ -84,8 +84,8 @@ enum Admitted {
 type Conflict = &'static str;
 
 impl DurableState {
-    /// Applies record `lsn`, unless it contradicts the records before it. The kernel never lends its state mutably, so other
-    /// code can call this only on a state of its own, which cannot vote.
+    /// Applies record `lsn`, unless it contradicts the records before it. The kernel never lends its state mutably. So other code
+    /// can call this only on a separate state, from which no vote can follow.
     pub(crate) fn fold(&mut self, lsn: Lsn, record: VerifiedRecord) -> Result<(), Conflict> {
         match record.0 {
             Step::Entry(entry, copied_for) => {
