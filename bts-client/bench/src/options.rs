@@ -75,7 +75,7 @@ pub struct Bench {
     /// Draw the latencies as SVG
     #[arg(long, value_name = "FILE")]
     pub(crate) plot: Option<PathBuf>,
-    /// Write the history of all operations, for a checker (docs/histories.md)
+    /// Write the history of all operations, for the program `check-history`
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
 }

@@ -1,4 +1,4 @@
-//! Records the operations of the benchmark's clients as a history (docs/histories.md).
+//! Records the operations of the benchmark's clients as a [history](crate::history).
 //!
 //! A history needs the ids of entries, but clients receive only tuples. So each tuple has a unique number, which identifies its
 //! entry.

@@ -179,7 +179,7 @@ fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<()
     let folder = folder.display();
     eprintln!(
         "made a cluster of {} replicas in {folder}, of which {} may be faulty; start each with\n\
-         \x20   bts-replica --config {folder}/replica-<index>.toml\n\
+         \x20   bts replica --config {folder}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
         plan.members.replicas, plan.faults,
     );

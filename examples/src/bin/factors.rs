@@ -27,14 +27,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         // Four tasks at a time, until Ctrl-C. If a task fails or panics, it is tried again.
         queue.work(4, |task| async move { factors(task) }).await?;
     } else {
-        let count = numbers.len();
         let tasks = numbers.into_iter().map(|number| Task { number });
-        queue.push_all(tasks).await?;
+        let mut missing = queue.push_all(tasks).await?;
         let mut results = queue.results();
-        for _ in 0..count {
+        // All readers share the results of a queue, so this also prints those that earlier runs left.
+        while !missing.is_empty() {
             let Some(finished) = results.next().await.transpose()? else {
                 break;
             };
+            missing.retain(|id| *id != finished.id);
             println!("{}: {:?}", finished.task.number, finished.result?.primes);
         }
         // Confirms the last result. Without this it is delivered again, as after a crash.

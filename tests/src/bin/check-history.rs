@@ -1,4 +1,4 @@
-//! Checks the histories in files: `cargo run --release -p bts-tests --bin check-history -- FILE`. docs/histories.md describes the
+//! Checks the histories in files: `cargo run --release -p bts-tests --bin check-history -- FILE`. `bts_bench::history` describes the
 //! format. Prints the violations in each history, then `N histories, V violations`.
 
 use std::fs;

@@ -1,5 +1,6 @@
-//! Histories: the operations of clients, with times and results, as JSON lines. `docs/histories.md` describes the format for
-//! other programs.
+//! Histories: the operations of clients, with times and results, as JSON lines. `bts bench --history FILE` and `sim --history FILE`
+//! write them, and `check-history FILE` checks them. The line `{"history":"seed 17","format":1}` starts a history, and its
+//! operations follow in any order.
 //!
 //! ```
 //! use bts_bench::history::HistoryLine;
@@ -15,7 +16,18 @@
 //! # }
 //! ```
 //!
-//! This module only reads and writes histories. It does not check them.
+//! A history is correct if its operations can be ordered so that
+//!
+//! - A comes before B if `end_ns` of A is less than `start_ns` of B;
+//! - each operation is one atomic step on the entries of its space, and adds each `id` at most once;
+//! - an operation with the outcome `none` finds no matching entry, except those in `hidden`.
+//!
+//! There are two exceptions:
+//!
+//! - A malicious client can sign several tuples for one `id`. Operations of the kind `ghost` may then add each of them
+//!   until the entry is taken. A take removes them all.
+//! - `list` is not atomic. It returns each matching entry that is present throughout, except those in `hidden`. Each entry
+//!   that it returns is present at some moment.
 
 mod id;
 mod raw;
