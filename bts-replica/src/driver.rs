@@ -29,7 +29,7 @@ use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
 use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, Shared, WAL_REJECTED};
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Store, StoreError};
+use crate::store::StoreError;
 use crate::writer::Writer;
 
 use observing::Observations;
@@ -43,12 +43,12 @@ const KEPT_MAX: usize = 1024;
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
 /// Drives a state machine, and owns its store.
-pub(crate) struct Driver<M, S, F> {
+pub(crate) struct Driver<M, F> {
     shared: Arc<Shared>,
-    factory: MachineFactory<S, F>,
+    factory: MachineFactory<F>,
     machine: M,
     supervisor: Supervisor<PositionsRequest>,
-    writer: Writer<S>,
+    writer: Writer,
     started: Instant,
     /// Measures how long inputs take. Tests replace it.
     clock: Box<dyn Fn() -> Duration + Send>,
@@ -60,24 +60,24 @@ pub(crate) struct Driver<M, S, F> {
     observed: Observations,
 }
 
-impl<M: StateMachine, S: Store, F> Driver<M, S, F>
+impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
     /// Restores the machine from the store, and starts a driver for it.
     pub(crate) fn start(
         shared: Arc<Shared>,
-        opened: Opened<S>,
-        mut factory: MachineFactory<S, F>,
+        opened: Opened,
+        mut factory: MachineFactory<F>,
         monitor: Monitor,
     ) -> Result<Self, StoreError> {
         let (mut store, mut out) = (opened.store, Outputs::default());
-        let (machine, position) = factory.make(&mut store, Time::ZERO, &mut out)?;
+        let (machine, position) = factory.make(&mut *store, Time::ZERO, &mut out)?;
         let started = Instant::now();
         let size = shared.configuration().size();
         Ok(Self {
             observed: Observations::new(monitor, store.usage()),
-            writer: factory.start_writer(store)?,
+            writer: Writer::start(store)?,
             factory,
             machine,
             supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),

@@ -24,8 +24,7 @@ use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
 use crate::state_machine::{Start, StateMachine, options};
-use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, Store};
-use crate::writer::Writer;
+use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, StoreError};
 
 /// Maximum time for closing all connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -159,56 +158,12 @@ impl Process {
     ) -> Result<T, RunError> {
         self.enter(Phase::Replaying);
         let mut settings = self.stage.borrow().history.settings.clone();
-        if let Some(bytes) = settings.storage.stored_bytes_per_client {
-            settings.limits.stored_bytes_per_client = bytes;
-        }
-        match settings.durability.clone() {
-            Durability::Memory => {
-                let store = Opened {
-                    store: MemoryStore::default(),
-                    incarnation: Incarnation(rand::random()),
-                    peers: Peers::new(),
-                    is_accepted: false,
-                };
-                self.run_with(settings, store, Writer::memory, make, end)
-                    .await
-            }
-            Durability::Sync(home) => {
-                let dir = DataDir(home).store(settings.cluster.configuration().number());
-                let owner = settings
-                    .store_identity()
-                    .expect("only a replica of the configuration runs");
-                let (mut store, found) = DiskStore::open(&dir, &owner)?;
-                introduce_store(&dir, &store, &found);
-                let space = store.limit_space(settings.store_bytes())?;
-                if settings.storage.stored_bytes_per_client.is_none() {
-                    settings.limits.stored_bytes_per_client = space / CLIENT_FRACTION;
-                }
-                let store = Opened {
-                    incarnation: store.incarnation(),
-                    peers: store.peers().clone(),
-                    is_accepted: store.is_accepted(),
-                    store,
-                };
-                self.run_with(settings, store, Writer::thread, make, end)
-                    .await
-            }
-        }
-    }
-
-    async fn run_with<M: StateMachine, S: Store, T>(
-        &mut self,
-        settings: Settings,
-        opened: Opened<S>,
-        start_writer: fn(S) -> io::Result<Writer<S>>,
-        make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
-        end: impl Future<Output = T>,
-    ) -> Result<T, RunError> {
+        let opened = open_store(&mut settings)?;
         let incarnation = opened.incarnation;
         let shared = Arc::new(Shared::new(settings, incarnation));
         introduce(&shared, incarnation);
-        let factory =
-            MachineFactory::new(options(&shared.settings, incarnation), make, start_writer);
+        let options = options(&shared.settings, incarnation);
+        let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         self.stage
             .send_modify(|stage| stage.running = Some(shared.clone()));
@@ -249,6 +204,36 @@ pub fn serve<M: StateMachine>(
             let signal = signal().map_err(RunError::Process)?;
             run(settings, make, signal).await
         })
+}
+
+/// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's space.
+fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
+    let quota = settings.storage.stored_bytes_per_client;
+    let Durability::Sync(home) = &settings.durability else {
+        if let Some(quota) = quota {
+            settings.limits.stored_bytes_per_client = quota;
+        }
+        return Ok(Opened {
+            store: Box::new(MemoryStore::default()),
+            incarnation: Incarnation(rand::random()),
+            peers: Peers::new(),
+            is_accepted: false,
+        });
+    };
+    let dir = DataDir(home.clone()).store(settings.cluster.configuration().number());
+    let owner = settings
+        .store_identity()
+        .expect("only a replica of the configuration runs");
+    let (mut store, found) = DiskStore::open(&dir, &owner)?;
+    introduce_store(&dir, &store, &found);
+    let space = store.limit_space(settings.store_bytes())?;
+    settings.limits.stored_bytes_per_client = quota.unwrap_or(space / CLIENT_FRACTION);
+    Ok(Opened {
+        incarnation: store.incarnation(),
+        peers: store.peers().clone(),
+        is_accepted: store.is_accepted(),
+        store: Box::new(store),
+    })
 }
 
 /// Logs which replica this is, and warns if it stores nothing.

@@ -1,4 +1,4 @@
-//! Runs the store, on a separate thread if it uses a disk.
+//! Runs jobs on the store. A store that blocks gets its own thread.
 
 use std::sync::mpsc as jobs;
 use std::thread;
@@ -11,103 +11,96 @@ use tokio::sync::mpsc;
 use crate::store::{Store, StoreError, Usage};
 
 /// Passes jobs to a store, and receives their results.
-pub(crate) struct Writer<S> {
-    worker: Worker<S>,
-    done: mpsc::UnboundedReceiver<Done<S>>,
+pub(crate) struct Writer {
+    worker: Worker,
+    results: mpsc::UnboundedReceiver<Done>,
 }
 
 /// Where the store runs.
-enum Worker<S> {
-    Here(S, mpsc::UnboundedSender<Done<S>>),
+enum Worker {
+    /// On the caller's thread. The store is `None` after it has failed.
+    Inline(Option<Box<dyn Store>>, Results),
     Thread(jobs::Sender<Job>),
 }
 
+type Results = mpsc::UnboundedSender<Done>;
+
 /// The result of a job.
-pub(crate) enum Done<S> {
+pub(crate) enum Done {
     /// The commit is durable. Contains the last record of the write-ahead log, and the room on the disk.
     Committed(Option<Lsn>, Room, Usage),
-    /// A commit or the background work failed. Returns the store, so that the driver can replay it.
-    Failed(S, StoreError),
-    /// The room on the disk, after it was full.
+    /// The result of [`Job::FindRoom`].
     Room(Result<Room, StoreError>),
-    /// There are no more jobs. The store is returned.
-    Ended(S),
+    /// A commit or the background work failed. Returns the store, so that the driver can replay it.
+    Failed(Box<dyn Store>, StoreError),
+    /// The thread has ended, and returns the store.
+    Ended(Box<dyn Store>),
 }
 
-impl<S: Store> Writer<S> {
-    /// Runs a store that has no disk, and so neither waits nor fails.
-    pub(crate) fn memory(store: S) -> std::io::Result<Self> {
-        let (sender, done) = mpsc::unbounded_channel();
-        Ok(Self {
-            worker: Worker::Here(store, sender),
-            done,
-        })
-    }
-
-    /// Runs a store on its own thread.
-    pub(crate) fn thread(store: S) -> std::io::Result<Self> {
-        let (sender, done) = mpsc::unbounded_channel();
-        let (worker, jobs) = jobs::channel();
-        thread::Builder::new()
-            .name("bts-store".into())
-            .spawn(move || work(store, &jobs, &sender))?;
-        Ok(Self {
-            worker: Worker::Thread(worker),
-            done,
-        })
+impl Writer {
+    pub(crate) fn start(store: Box<dyn Store>) -> Result<Self, StoreError> {
+        let (sender, results) = mpsc::unbounded_channel();
+        let worker = if store.blocks() {
+            let (worker, jobs) = jobs::channel();
+            let thread = thread::Builder::new().name("bts-store".into());
+            let spawned = thread.spawn(move || work(store, &jobs, &sender));
+            spawned.map_err(|error| {
+                StoreError::Other(format!(
+                    "cannot start the thread that writes the write-ahead log: {error}"
+                ))
+            })?;
+            Worker::Thread(worker)
+        } else {
+            Worker::Inline(Some(store), sender)
+        };
+        Ok(Self { worker, results })
     }
 
     pub(crate) fn begin(&mut self, job: Job) {
         match &mut self.worker {
-            Worker::Here(store, done) => {
-                let result = do_job(store, job);
-                // A store without a disk does not fail.
-                let _ = done.send(result.unwrap_or_else(|error| Done::Room(Err(error))));
+            Worker::Inline(store, results) => {
+                *store = store.take().and_then(|store| run_job(store, job, results));
             }
-            // Sending fails only if the thread panicked. Then `done` returns `None`.
+            // Sending fails only if the thread has failed or panicked, which `done` reports.
             Worker::Thread(jobs) => drop(jobs.send(job)),
         }
     }
 
     /// Returns the next result, if there is one.
-    pub(crate) fn try_done(&mut self) -> Option<Done<S>> {
-        self.done.try_recv().ok()
+    pub(crate) fn try_done(&mut self) -> Option<Done> {
+        self.results.try_recv().ok()
     }
 
     /// Waits for the next result. Returns `None` if the store panicked. Cancel-safe.
-    pub(crate) async fn done(&mut self) -> Option<Done<S>> {
-        self.done.recv().await
+    pub(crate) async fn done(&mut self) -> Option<Done> {
+        self.results.recv().await
     }
 
     /// Waits for the current job, and returns the store.
-    pub(crate) async fn end(self) -> Option<S> {
-        let Self {
-            worker, mut done, ..
-        } = self;
-        match worker {
-            Worker::Here(store, _) => return Some(store),
+    pub(crate) async fn end(mut self) -> Option<Box<dyn Store>> {
+        match self.worker {
+            Worker::Inline(store, _) => return store,
             Worker::Thread(jobs) => drop(jobs),
         }
-        while let Some(done) = done.recv().await {
-            match done {
-                Done::Ended(store) | Done::Failed(store, _) => return Some(store),
-                Done::Committed(..) | Done::Room(_) => {}
+        loop {
+            if let Done::Ended(store) | Done::Failed(store, _) = self.results.recv().await? {
+                return Some(store);
             }
         }
-        None
     }
 }
 
-fn work<S: Store>(mut store: S, jobs: &jobs::Receiver<Job>, done: &mpsc::UnboundedSender<Done<S>>) {
+/// Runs the jobs, and the store's background work between them.
+fn work(mut store: Box<dyn Store>, jobs: &jobs::Receiver<Job>, results: &Results) {
     let mut next = jobs.recv().ok();
     while let Some(job) = next {
-        match do_job(&mut store, job) {
-            Ok(result) => drop(done.send(result)),
-            Err(error) => return drop(done.send(Done::Failed(store, error))),
-        }
+        store = match run_job(store, job, results) {
+            Some(store) => store,
+            None => return,
+        };
         next = loop {
             match (store.maintain(), jobs.try_recv()) {
-                (Err(error), _) => return drop(done.send(Done::Failed(store, error))),
+                (Err(error), _) => return drop(results.send(Done::Failed(store, error))),
                 (Ok(_), Ok(job)) => break Some(job),
                 (Ok(false), Err(_)) => break jobs.recv().ok(),
                 (Ok(true), Err(jobs::TryRecvError::Disconnected)) => break None,
@@ -115,15 +108,21 @@ fn work<S: Store>(mut store: S, jobs: &jobs::Receiver<Job>, done: &mpsc::Unbound
             }
         };
     }
-    drop(done.send(Done::Ended(store)));
+    drop(results.send(Done::Ended(store)));
 }
 
-fn do_job<S: Store>(store: &mut S, job: Job) -> Result<Done<S>, StoreError> {
-    Ok(match job {
-        Job::Commit(commit) => {
-            let last = store.commit(commit)?;
-            Done::Committed(last, store.room()?, store.usage())
-        }
-        Job::FindRoom => Done::Room(store.find_room()),
-    })
+/// Runs a job, and sends its result. Returns the store, unless it was sent with [`Done::Failed`].
+fn run_job(mut store: Box<dyn Store>, job: Job, results: &Results) -> Option<Box<dyn Store>> {
+    let result = match job {
+        Job::Commit(commit) => store
+            .commit(commit)
+            .and_then(|last| Ok(Done::Committed(last, store.room()?, store.usage()))),
+        Job::FindRoom => Ok(Done::Room(store.find_room())),
+    };
+    let (done, store) = match result {
+        Ok(done) => (done, Some(store)),
+        Err(error) => (Done::Failed(store, error), None),
+    };
+    drop(results.send(done));
+    store
 }

@@ -18,7 +18,6 @@ use crate::inbox::Sender;
 use crate::settings::ConnectionLimits;
 use crate::shared::Connection;
 use crate::state_machine::{Start, StateMachine};
-use crate::store::Store;
 
 /// Approximate time to encode, encrypt and send 1 KiB of an answer. The driver charges it to the client's key, if the answer has
 /// at least `LONG_ANSWER_BYTES`.
@@ -27,7 +26,7 @@ const LONG_ANSWER_BYTES: usize = 4 << 10;
 /// The driver checks the queue limits whenever it has queued this many bytes. So the queues can exceed the limits by this amount.
 const CHECK_BYTES: usize = 4 << 20;
 
-impl<M: StateMachine, S: Store, F> Driver<M, S, F>
+impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {

@@ -13,7 +13,7 @@ use super::spans::Spans;
 use crate::monitor::{Monitor, Phase, Sample};
 use crate::resident::ResidentMemory;
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Store, Usage};
+use crate::store::Usage;
 
 /// How often the driver passes a sample to the monitor.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -90,7 +90,7 @@ impl Observations {
     }
 }
 
-impl<M: StateMachine, S: Store, F> Driver<M, S, F>
+impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {

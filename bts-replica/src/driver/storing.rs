@@ -18,8 +18,8 @@ use crate::writer::{Done, Writer};
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(1000);
 
 /// A store, and its content other than records.
-pub(crate) struct Opened<S> {
-    pub(crate) store: S,
+pub(crate) struct Opened {
+    pub(crate) store: Box<dyn Store>,
     pub(crate) incarnation: Incarnation,
     pub(crate) peers: Peers,
     /// Whether enough peers have accepted the write-ahead log in an earlier run.
@@ -27,37 +27,24 @@ pub(crate) struct Opened<S> {
 }
 
 /// Restores the state machine from the write-ahead log.
-pub(crate) struct MachineFactory<S, F> {
-    options: Options,
-    make: F,
-    start_writer: fn(S) -> std::io::Result<Writer<S>>,
+pub(crate) struct MachineFactory<F> {
+    pub(crate) options: Options,
+    /// Creates a machine from its records.
+    pub(crate) make: F,
 }
 
-impl<S: Store, F> MachineFactory<S, F> {
-    /// `make` creates a machine from its records, and `start_writer` starts the writer of a store.
-    pub(crate) fn new(
-        options: Options,
-        make: F,
-        start_writer: fn(S) -> std::io::Result<Writer<S>>,
-    ) -> Self {
-        Self {
-            options,
-            make,
-            start_writer,
-        }
-    }
-
+impl<F> MachineFactory<F> {
     /// Restores the machine from the store. Returns it with the number of its last record.
     pub(super) fn make<M>(
         &mut self,
-        store: &mut S,
+        store: &mut dyn Store,
         now: Time,
         out: &mut Outputs,
     ) -> Result<(M, Lsn), StoreError>
     where
         F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
     {
-        let Self { options, make, .. } = self;
+        let Self { options, make } = self;
         // Absence checks are lost in a restart. The new run number distinguishes those of different runs (B3).
         options.run = rand::random();
         let (mut made, mut last) = (None, Lsn(0));
@@ -83,17 +70,9 @@ impl<S: Store, F> MachineFactory<S, F> {
             None => unreachable!("a store that is replayed calls back"),
         }
     }
-
-    pub(super) fn start_writer(&self, store: S) -> Result<Writer<S>, StoreError> {
-        (self.start_writer)(store).map_err(|error| {
-            StoreError::Other(format!(
-                "cannot start the thread that writes the write-ahead log: {error}"
-            ))
-        })
-    }
 }
 
-impl<M: StateMachine, S: Store, F> Driver<M, S, F>
+impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
@@ -108,7 +87,7 @@ where
         }
     }
 
-    pub(super) fn on_done(&mut self, done: Option<Done<S>>) -> Result<(), StoreError> {
+    pub(super) fn on_done(&mut self, done: Option<Done>) -> Result<(), StoreError> {
         let commit_began = self.observed.commit_began.take();
         match done {
             Some(Done::Committed(last, room, usage)) => {
@@ -137,7 +116,7 @@ where
     }
 
     /// Restores the machine from the durable records, because the others did not fit on the disk.
-    fn restore(&mut self, mut store: S, error: &StoreError) -> Result<(), StoreError> {
+    fn restore(&mut self, mut store: Box<dyn Store>, error: &StoreError) -> Result<(), StoreError> {
         tracing::error!(
             "{error}. Until there is room, this replica stores nothing: it does not vote, and only answers reads"
         );
@@ -145,9 +124,9 @@ where
         self.observed.monitor.enter(cluster, Phase::Replaying);
         self.out = Outputs::default();
         let now = self.now();
-        let (machine, position) = self.factory.make(&mut store, now, &mut self.out)?;
+        let (machine, position) = self.factory.make(&mut *store, now, &mut self.out)?;
         self.machine = machine;
-        self.writer = self.factory.start_writer(store)?;
+        self.writer = Writer::start(store)?;
         self.supervisor
             .on_restored(self.now(), position, error.to_string());
         self.execute_actions();

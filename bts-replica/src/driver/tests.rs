@@ -18,7 +18,7 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 use super::*;
 use crate::inbox::Sender;
 use crate::settings::{Durability, Settings};
-use crate::store::Log;
+use crate::store::{Log, Store};
 
 mod clients;
 
@@ -253,14 +253,14 @@ impl Store for TracedStore {
         panic!("{why}")
     }
 
-    fn close(self) -> Result<(), StoreError> {
+    fn close(self: Box<Self>) -> Result<(), StoreError> {
         Ok(())
     }
 }
 
 type LoggerFactory = Box<dyn FnMut(Start<'_>) -> Result<Logger, Unreplayable>>;
 
-fn driver(failing: StoreFault) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
+fn driver(failing: StoreFault) -> (Driver<Logger, LoggerFactory>, Trace) {
     driver_knowing(Peers::new(), 1, failing)
 }
 
@@ -268,7 +268,7 @@ fn driver_knowing(
     peers: Peers,
     replicas: u32,
     failing: StoreFault,
-) -> (Driver<Logger, TracedStore, LoggerFactory>, Trace) {
+) -> (Driver<Logger, LoggerFactory>, Trace) {
     let trace = Trace::default();
     let store = TracedStore {
         trace: trace.clone(),
@@ -280,7 +280,7 @@ fn driver_knowing(
     let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
     let options = crate::state_machine::options(&shared.settings, Incarnation(1));
     let opened = Opened {
-        store,
+        store: Box::new(store),
         incarnation: Incarnation(1),
         peers,
         is_accepted: true,
@@ -299,7 +299,7 @@ fn driver_knowing(
             clock: clock.clone(),
         })
     });
-    let factory = MachineFactory::new(options, make, Writer::thread);
+    let factory = MachineFactory { options, make };
     let monitor = Monitor::new(&shared.settings);
     let mut driver = Driver::start(shared, opened, factory, monitor).expect("it starts");
     driver.clock = Box::new(move || Duration::from_millis(milliseconds.load(Ordering::Relaxed)));

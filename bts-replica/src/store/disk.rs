@@ -205,6 +205,21 @@ impl DiskStore {
         Err(self.log_dir.damaged(self.state.tail.file, what))
     }
 
+    /// Closes the store after its last commit.
+    pub(crate) fn close(mut self) -> Result<(), StoreError> {
+        match std::mem::replace(&mut self.log, Writing::Never) {
+            Writing::Open(_) => match self.dir.set_closed(Some(&self.closed())) {
+                // The next start reads the log as after a crash, which loses nothing.
+                Err(error @ StoreError::Full { .. }) => {
+                    tracing::warn!("{error}");
+                    Ok(())
+                }
+                done => done,
+            },
+            Writing::Failed | Writing::Never => Ok(()),
+        }
+    }
+
     fn closed(&self) -> Closed {
         Closed {
             commits: self.state.commits,
@@ -466,17 +481,7 @@ impl Store for DiskStore {
         StoreError::Unreplayable { path, why }
     }
 
-    fn close(mut self) -> Result<(), StoreError> {
-        match std::mem::replace(&mut self.log, Writing::Never) {
-            Writing::Open(_) => match self.dir.set_closed(Some(&self.closed())) {
-                // The next start reads the log as after a crash, which loses nothing.
-                Err(error @ StoreError::Full { .. }) => {
-                    tracing::warn!("{error}");
-                    Ok(())
-                }
-                done => done,
-            },
-            Writing::Failed | Writing::Never => Ok(()),
-        }
+    fn close(self: Box<Self>) -> Result<(), StoreError> {
+        Self::close(*self)
     }
 }

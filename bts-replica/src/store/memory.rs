@@ -13,6 +13,10 @@ pub(crate) struct MemoryStore {
 }
 
 impl Store for MemoryStore {
+    fn blocks(&self) -> bool {
+        false
+    }
+
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
         read(&mut std::iter::empty());
         Ok(0)
@@ -27,7 +31,7 @@ impl Store for MemoryStore {
         unreachable!("there are no records, so none can be wrong: {why}")
     }
 
-    fn close(self) -> Result<(), StoreError> {
+    fn close(self: Box<Self>) -> Result<(), StoreError> {
         Ok(())
     }
 }

@@ -72,6 +72,11 @@ pub(crate) type Log<'a> = &'a mut dyn Iterator<Item = (Lsn, Record)>;
 
 /// A write-ahead log. After an error, it must be replayed before it can be used again.
 pub(crate) trait Store: Send + 'static {
+    /// Returns whether the methods may wait for a disk. Such a store runs on its own thread.
+    fn blocks(&self) -> bool {
+        true
+    }
+
     /// Passes all durable records to `read`, and returns their number. The store can be used when this has succeeded.
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError>;
 
@@ -103,7 +108,5 @@ pub(crate) trait Store: Send + 'static {
     fn unreplayable(&self, why: Unreplayable) -> StoreError;
 
     /// Closes the store after its last commit.
-    fn close(self) -> Result<(), StoreError>
-    where
-        Self: Sized;
+    fn close(self: Box<Self>) -> Result<(), StoreError>;
 }
