@@ -168,7 +168,7 @@ impl WalVerdict {
     }
 
     /// Returns whether messages may leave the replica. A rejected replica sends nothing, including messages that waited for a sync.
-    pub fn may_send(self) -> bool {
+    pub(crate) fn may_send(self) -> bool {
         self != Self::Rejected
     }
 }

@@ -5,7 +5,9 @@
 //!   id and length of a peer's WAL before it accepts that peer.
 //! - **A full disk** (R-3.3). The supervisor tells the replica how much room the disk has, and checks for more every second.
 //!
-//! After reporting an event, the driver executes each [`Supervisor::next_action`]. It passes [`Supervisor::next_job`] to the disk.
+//! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
+//! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_job`] to
+//! the disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -179,9 +181,9 @@ impl<H> Supervisor<H> {
         Some(Job::Commit(std::mem::take(next)))
     }
 
-    /// Notes what an input says about a peer. Returns the input if the replica may handle it. `PeerConnected` means that the peer
-    /// has accepted the WAL.
-    pub fn admit(&mut self, input: Input) -> Option<Input> {
+    /// Notes what an input says about a peer, and forwards the input if the replica may handle it. `PeerConnected` means that
+    /// the peer has accepted the WAL.
+    pub fn on_input(&mut self, input: Input) {
         let is_admitted = self.wal_verdict().admits(&input);
         match input {
             Input::PeerConnected(peer, stream_next) => {
@@ -194,11 +196,16 @@ impl<H> Supervisor<H> {
             }
             _ => {}
         }
-        is_admitted.then_some(input)
+        if is_admitted {
+            self.actions.push_back(Action::Handle(input));
+        }
     }
 
-    /// Moves the replica's records into the next commit.
+    /// Moves the replica's records into the next commit. Drops its messages if the peers have rejected the WAL.
     pub fn append(&mut self, out: &mut Outputs) {
+        if !self.wal_verdict().may_send() {
+            out.send.clear();
+        }
         let lengths = out.records.iter().map(|(_, record)| record.payload_bytes());
         self.next_commit.bytes += lengths.sum::<usize>();
         self.next_commit.records.append(&mut out.records);

@@ -243,9 +243,8 @@ where
 
     /// Passes an input to the machine, unless the replica may have lost records (A8).
     fn handle(&mut self, input: Input) {
-        if let Some(input) = self.supervisor.admit(input) {
-            self.machine.handle(self.now(), input, &mut self.out);
-        }
+        self.supervisor.on_input(input);
+        self.execute_actions();
     }
 
     fn execute_actions(&mut self) {
@@ -299,8 +298,7 @@ where
             }
             let mut send = std::mem::take(&mut self.out.send);
             let events = std::mem::take(&mut self.out.events);
-            let may_send = self.supervisor.wal_verdict().may_send();
-            for outgoing in send.drain(..).filter(|_| may_send) {
+            for outgoing in send.drain(..) {
                 match outgoing {
                     Outgoing::Client(client, reply) => self.send_to_client(client, reply),
                     Outgoing::Peer(peer, message) => self.send_to_peer(peer, &message),

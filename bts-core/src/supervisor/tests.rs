@@ -89,7 +89,7 @@ impl World {
             24..29 => self.connect(peer),
             29..31 => {
                 self.connected.remove(&peer);
-                self.input(Input::PeerGone(peer));
+                self.supervisor.on_input(Input::PeerGone(peer));
             }
             31 => {
                 self.rejected_by.insert(peer);
@@ -197,7 +197,7 @@ impl World {
         self.connected.insert(peer);
         self.ever_accepted_by.insert(peer);
         self.rejected_by.remove(&peer);
-        self.input(Input::PeerConnected(peer, 0));
+        self.supervisor.on_input(Input::PeerConnected(peer, 0));
     }
 
     fn message(&mut self, peer: ReplicaId) {
@@ -208,14 +208,7 @@ impl World {
                 items: Vec::new(),
                 durable: *position,
             };
-            self.input(Input::Peer(peer, applied));
-        }
-    }
-
-    fn input(&mut self, input: Input) {
-        if let Some(input) = self.supervisor.admit(input) {
-            assert_eq!(self.state, WalVerdict::Accepted);
-            self.handle(input);
+            self.supervisor.on_input(Input::Peer(peer, applied));
         }
     }
 
@@ -246,6 +239,12 @@ impl World {
 
     /// Plays a replica that logs one record for each message.
     fn handle(&mut self, input: Input) {
+        match input {
+            Input::Synced(_) | Input::Room(_) => {}
+            // `Serve` follows the announcement of the connected peers.
+            Input::PeerConnected(..) => assert_ne!(self.state, WalVerdict::Rejected),
+            _ => assert_eq!(self.state, WalVerdict::Accepted),
+        }
         match input {
             Input::Synced(lsn) => {
                 assert!(self.replica.synced < lsn && lsn <= self.wal.position);

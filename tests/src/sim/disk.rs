@@ -72,8 +72,8 @@ impl Disk {
     pub(super) fn settled_supervisor(&self, size: ClusterSize) -> Supervisor<()> {
         let mut supervisor = self.supervisor(size);
         for peer in self.peers.keys() {
-            supervisor.admit(Input::PeerConnected(*peer, 0));
-            supervisor.admit(Input::PeerGone(*peer));
+            supervisor.on_input(Input::PeerConnected(*peer, 0));
+            supervisor.on_input(Input::PeerGone(*peer));
         }
         while supervisor.next_action().is_some() {}
         supervisor

@@ -25,14 +25,11 @@ impl World {
         let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {
             return;
         };
-        let admitted = match &mut node.supervisor {
-            Some(supervisor) => supervisor.admit(input),
-            None => Some(input),
-        };
-        self.run_supervisor(id);
-        if let Some(input) = admitted {
-            self.drive_machine(id, input);
+        match &mut node.supervisor {
+            Some(supervisor) => supervisor.on_input(input),
+            None => return self.drive_machine(id, input),
         }
+        self.run_supervisor(id);
     }
 
     /// Completes the commits of a replica's supervisor, and executes its actions.
@@ -81,7 +78,7 @@ impl World {
     }
 
     /// Carries out the outputs of a replica.
-    pub(super) fn carry_out(&mut self, id: ReplicaId, out: replica::Outputs) {
+    pub(super) fn carry_out(&mut self, id: ReplicaId, mut out: replica::Outputs) {
         if self.replicas.get(&id).is_some_and(|node| node.correct) {
             self.note_contents(id, &out.records);
         }
@@ -103,7 +100,9 @@ impl World {
             supervisor.save_peers(Time::from_micros(now_us), SAVE_PEERS_INTERVAL);
             node.disk.commit(supervisor, Disk::note);
         }
-        let may_send = node.wal_verdict().may_send();
+        if node.wal_verdict() == WalVerdict::Rejected {
+            out.send.clear();
+        }
         let doomed = node.doomed.take_if(|_| writes);
         if node.disk.append(out.records, out.obsolete) {
             self.start_sync(id);
@@ -112,7 +111,7 @@ impl World {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));
         }
-        for outgoing in out.send.into_iter().filter(|_| may_send) {
+        for outgoing in out.send {
             let (to, message) = match outgoing {
                 Outgoing::Client(to, reply) => (self.client_at(to), Message::Reply(reply)),
                 Outgoing::Peer(to, message) => {
