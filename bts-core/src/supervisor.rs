@@ -149,6 +149,11 @@ impl<H> Supervisor<H> {
         (self.disk != DiskState::HasRoom && !self.is_busy()).then_some(self.check_room_at)
     }
 
+    /// Returns the data that waits for the next commit.
+    pub fn next_commit(&self) -> &Commit {
+        &self.next_commit
+    }
+
     pub fn next_action(&mut self) -> Option<Action<H>> {
         self.actions.pop_front()
     }

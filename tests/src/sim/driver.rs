@@ -7,17 +7,12 @@ use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
-use bts_core::supervisor::Action;
-use bts_core::time::{Span, Time};
+use bts_core::supervisor::{Action, Supervisor};
+use bts_core::time::Time;
 use bts_core::{client, replica};
 
-use super::disk::Disk;
-use super::schedule::Event;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::{Flight, Message, Node};
-
-/// Minimum time between two writes of the positions of peers.
-const SAVE_PEERS_INTERVAL: Span = Span::from_millis(100);
 
 impl World {
     /// Passes an input to a replica, if its supervisor admits the input.
@@ -32,16 +27,12 @@ impl World {
         self.run_supervisor(id);
     }
 
-    /// Completes the commits of a replica's supervisor, and executes its actions.
+    /// Executes the jobs and actions of a replica's supervisor.
     pub(super) fn run_supervisor(&mut self, id: ReplicaId) {
-        while let ReplicaNode {
-            supervisor: Some(supervisor),
-            disk,
-            ..
-        } = self.node(id)
-        {
-            disk.commit(supervisor, Disk::remember);
-            match supervisor.next_action() {
+        loop {
+            self.start_commit(id);
+            let supervisor = self.node(id).supervisor.as_mut();
+            match supervisor.and_then(Supervisor::next_action) {
                 Some(Action::Handle(input)) => self.drive_machine(id, input),
                 Some(Action::Answer(..)) => {}
                 Some(Action::Serve) => self.on_wal_accepted(id),
@@ -95,18 +86,9 @@ impl World {
                 .on_replica_events(id, &out.events, &own, &members);
             self.observer.on_records(self.moment, id, &out.records);
         }
-        let writes = !out.records.is_empty();
-        if let Some(supervisor) = node.supervisor.as_mut().filter(|_| writes) {
-            supervisor.save_peers(Time::from_micros(now_us), SAVE_PEERS_INTERVAL);
-            node.disk.commit(supervisor, Disk::note);
-        }
-        if node.wal_verdict() == WalVerdict::Rejected {
-            out.send.clear();
-        }
-        let doomed = node.doomed.take_if(|_| writes);
-        if node.disk.append(out.records, out.obsolete) {
-            self.start_sync(id);
-        }
+        let doomed = node.doomed.take_if(|_| !out.records.is_empty());
+        node.append(Time::from_micros(now_us), &mut out);
+        self.start_commit(id);
         if let Some(away_us) = doomed {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));
@@ -177,26 +159,6 @@ impl World {
             self.on_done(number, handle, outcome);
         }
         self.arm(Node::Client(number));
-    }
-
-    /// Ends a sync of a replica's disk, and tells the replica.
-    pub(super) fn on_synced(&mut self, id: ReplicaId) {
-        let Some(node) = self.replicas.get_mut(&id) else {
-            return;
-        };
-        let (durable, again) = node.disk.synced();
-        if again {
-            self.start_sync(id);
-        }
-        if let Some(Lsn(lsn)) = durable {
-            self.drive_replica(id, replica::Input::Synced(Lsn(lsn)));
-        }
-    }
-
-    fn start_sync(&mut self, id: ReplicaId) {
-        let (least, most) = self.setup.sync_us;
-        let at_us = self.now_us() + self.rng.between(least, most);
-        self.plan(at_us, Event::Synced(id));
     }
 
     /// Counts coverage marks that only the counters of correct replicas show. This must be the last step of a run, because it

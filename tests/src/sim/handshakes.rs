@@ -60,7 +60,7 @@ impl World {
         });
         if let (Some(supervisor), Some(presented)) = (&mut self.node(id).supervisor, presented) {
             supervisor.check_peer(peer, presented)?;
-            supervisor.on_handshake(());
+            self.node(id).on_handshake();
             self.run_supervisor(id);
         }
         Ok(())

@@ -283,8 +283,7 @@ impl World {
             node.machine = liar.replica(options);
             self.drop_notices(Node::Replica(id));
         } else {
-            disk.append(numbered(state), Vec::new());
-            disk.lose_unsynced(usize::MAX);
+            disk.append(numbered(state));
             (node.disk, node.lost) = (disk, false);
             self.recover(id, run);
         }

@@ -29,6 +29,7 @@ pub mod world;
 mod change_check;
 mod change_state;
 mod changes;
+mod commits;
 mod contents;
 mod driver;
 mod faults;

@@ -43,20 +43,21 @@ impl World {
         self.end_links_of(Node::Replica(id));
     }
 
-    /// Keeps a random prefix of a replica's unsynced records.
+    /// Keeps a random prefix of a replica's unsynced records. This covers the real store, in which all or nothing of the running
+    /// commit survives (`bts-replica/src/store/tests/crash.rs`).
     pub(super) fn lose_some_unsynced(&mut self, id: ReplicaId) {
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
         };
-        let kept = self.rng.between(0, node.disk.unsynced() as u64) as usize;
-        let lost = &node.disk.unsynced_records()[kept..];
+        let mut surviving = node.take_unsynced();
+        let lost = surviving.split_off(self.rng.between(0, surviving.len() as u64) as usize);
         if node.correct {
-            self.observer.on_lost(id, lost);
+            self.observer.on_lost(id, &lost);
         }
         if !lost.is_empty() {
             self.observer.coverage.mark("crash before a sync");
         }
-        node.disk.lose_unsynced(kept);
+        node.disk.cut_power(surviving);
     }
 
     /// Restarts a crashed replica with what is left of its log.
@@ -194,10 +195,11 @@ impl World {
     }
 
     /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that. All replicas must take part when this is called.
+    /// that. All replicas must take part, and no commit may be running.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {
+            assert!(node.commit.is_none(), "{of} is syncing");
             if *of == id {
                 node.disk = empty.clone();
             } else if let Some(supervisor) = &mut node.supervisor {
@@ -210,7 +212,7 @@ impl World {
     /// Crashes a replica. It loses all unsynced records.
     pub fn cut_power(&mut self, id: ReplicaId) {
         if let Some(node) = self.replicas.get_mut(&id) {
-            node.disk.lose_unsynced(0);
+            node.take_unsynced();
         }
         self.crash_replica(id);
     }
