@@ -27,6 +27,7 @@ impl World {
                 self.plan(at_us, Event::Synced(id));
             }
         }
+        self.node(id).store_acceptance_first();
     }
 
     /// Ends the running commit of a replica.
@@ -81,6 +82,29 @@ impl ReplicaNode {
             self.begin_commit();
         }
         records
+    }
+
+    /// Lets the acceptance of the write-ahead log overtake the running commit. This is rare, because a replica hardly ever logs
+    /// records before its first acceptance. The supervisor runs one job at a time, so it gets the unsynced records again.
+    fn store_acceptance_first(&mut self) {
+        let running = self.commit.as_mut().filter(|_| !self.disk.is_accepted());
+        let (Some(running), Some(supervisor)) = (running, &mut self.supervisor) else {
+            return;
+        };
+        let (mut first, mut again) = (Commit::default(), Outputs::default());
+        let mut waiting = Outputs::default();
+        (first.accepted, again.records) = (running.accepted, running.records.clone());
+        supervisor.on_committed(Time::ZERO, None, Room::Enough);
+        if let Some(Job::Commit(next)) = supervisor.next_job(Time::ZERO) {
+            first.accepted |= next.accepted;
+            running.peers = next.peers.or(running.peers.take());
+            waiting.records = next.records;
+            supervisor.on_committed(Time::ZERO, None, Room::Enough);
+        }
+        self.disk.store(first);
+        supervisor.append(&mut again);
+        supervisor.next_job(Time::ZERO);
+        supervisor.append(&mut waiting);
     }
 
     fn begin_commit(&mut self) -> Option<&Commit> {
