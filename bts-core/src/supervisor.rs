@@ -98,6 +98,7 @@ pub enum DiskState {
 
 #[derive(Debug)]
 struct RunningJob<H> {
+    checks_room: bool,
     stores_acceptance: bool,
     /// The handshakes that wait for this job. `None` unless it stores the states of the peers' WALs.
     handshakes: Option<Vec<H>>,
@@ -161,13 +162,12 @@ impl<H> Supervisor<H> {
     /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no commit.
     pub fn next_job(&mut self, now: Time) -> Option<Job> {
         let checks_room = self.deadline().is_some_and(|at| at <= now);
-        if checks_room {
-            self.check_room_at = now + ROOM_INTERVAL;
-        } else if self.is_busy() || self.disk == DiskState::Full {
+        if !checks_room && (self.is_busy() || self.disk == DiskState::Full) {
             return None;
         }
         if self.disk == DiskState::Full {
             self.running = Some(RunningJob {
+                checks_room,
                 stores_acceptance: false,
                 handshakes: None,
             });
@@ -180,6 +180,7 @@ impl<H> Supervisor<H> {
         }
         let handshakes = std::mem::take(&mut self.handshakes);
         self.running = Some(RunningJob {
+            checks_room,
             stores_acceptance: next.accepted,
             handshakes: next.peers.is_some().then_some(handshakes),
         });
@@ -253,7 +254,7 @@ impl<H> Supervisor<H> {
 
     /// Ends a [`Job::Commit`]. `last` is the last record in the WAL.
     pub fn on_committed(&mut self, now: Time, last: Option<Lsn>, room: Room) {
-        let job = self.running.take().expect("a commit is running");
+        let job = self.end_job(now);
         if let Some(last) = last.filter(|last| *last > self.position) {
             self.position = last;
             self.actions.push_back(Action::Handle(Input::Synced(last)));
@@ -269,7 +270,7 @@ impl<H> Supervisor<H> {
 
     /// Ends a [`Job::FindRoom`]. `room` is `None` if the disk is still full.
     pub fn on_room_found(&mut self, now: Time, room: Option<Room>) {
-        self.running = None;
+        self.end_job(now);
         if let Some(room) = room {
             self.on_room(now, room);
         }
@@ -286,6 +287,15 @@ impl<H> Supervisor<H> {
         if self.wal_verdict() == WalVerdict::Accepted {
             self.announce_peers();
         }
+    }
+
+    fn end_job(&mut self, now: Time) -> RunningJob<H> {
+        let job = self.running.take().expect("a job is running");
+        if job.checks_room {
+            // The interval begins now. Otherwise a slow disk would never be idle, and the replica could not stop.
+            self.check_room_at = now + ROOM_INTERVAL;
+        }
+        job
     }
 
     fn add_peers_to_commit(&mut self) {

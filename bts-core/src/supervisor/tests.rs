@@ -8,6 +8,25 @@ use super::*;
 use crate::crypto::sign::{BatchSignature, SignedBytes};
 use crate::ids::{Incarnation, PublicKey};
 
+/// The driver stops only when no job is due.
+#[test]
+fn supervisor_pauses_between_slow_checks_for_room() {
+    let size = ClusterSize::new(4, 1).expect("a legal size");
+    let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, Lsn(0));
+    let (reserve, mut now) = (Room::Reserve("full".into()), Time::ZERO);
+    supervisor.on_restored(now, Lsn(0), "full".into());
+    for _ in 0..3 {
+        now = supervisor.deadline().expect("the disk lacks room");
+        let job = supervisor.next_job(now).expect("a check is due");
+        now = now + ROOM_INTERVAL + ROOM_INTERVAL;
+        match job {
+            Job::FindRoom => supervisor.on_room_found(now, Some(reserve.clone())),
+            Job::Commit(_) => supervisor.on_committed(now, None, reserve.clone()),
+        }
+        assert!(supervisor.next_job(now).is_none());
+    }
+}
+
 proptest! {
     /// A8: the assertions of [`World`] hold after each step. When the faults end, all work completes.
     #[test]
