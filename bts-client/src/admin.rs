@@ -130,7 +130,7 @@ impl Operator {
             without_room: Vec::new(),
         };
         loop {
-            let needed = operator.size().promise_quorum();
+            let needed = operator.size().all_but_f();
             let is_known =
                 |reply: &Reply| matches!(reply, Reply::Serving { .. } | Reply::Stopped(_));
             match operator
@@ -191,7 +191,7 @@ impl Operator {
             Some(ended) => Polled::Ended(ended),
             None => {
                 let is_pending = |reply: &Reply| matches!(reply, Reply::Serving { .. });
-                let enough = (self.size().promise_quorum(), is_pending);
+                let enough = (self.size().all_but_f(), is_pending);
                 self.poll_all(
                     Request::Approve(Box::new(approved)),
                     self.change_timeout,
@@ -229,7 +229,7 @@ impl Operator {
         let is_new = |member: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *member);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
         let identity = self.identity.clone().also_trusting(&next);
-        let all = next.configuration().size().promise_quorum();
+        let all = next.configuration().size().all_but_f();
         for (members, needed) in [(&new, new.len()), (&change.replicas, all)] {
             let answers = |reply: &Reply| !matches!(reply, Reply::Refused(_));
             let to = (&identity, members.as_slice());
@@ -247,7 +247,7 @@ impl Operator {
 
     async fn wait_until_serving(&mut self) -> Result<ApprovalOutcome, AdminError> {
         let is_serving = |reply: &Reply| matches!(reply, Reply::Serving { .. });
-        let enough = (self.size().promise_quorum(), is_serving);
+        let enough = (self.size().all_but_f(), is_serving);
         match self
             .poll_all(self.status(), self.change_timeout, enough)
             .await?

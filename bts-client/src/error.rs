@@ -43,8 +43,8 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// Enough replicas answered, but the operation was not done in time. Either nothing matched, or other clients competed for the
-    /// tuple, or the client reached a limit. `answers` names such a limit.
+    /// Enough replicas answered, but the operation was not done in time. Either nothing matched, or the replicas had not
+    /// decided yet, or the client reached a limit. `answers` names such a limit.
     #[error("not done within {after:?}; {answers}; {effect}")]
     Timeout {
         after: Duration,
@@ -102,12 +102,12 @@ pub enum Error {
     /// The timeout passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
     #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
     WaitedTooLong { name: String, after: Duration },
-    /// Other clients won every attempt to take or replace a tuple, or to write a key or log. The operation had no effect.
+    /// The replicas answered each attempt in time, but other clients won all of them. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
     /// A [`Lease`](crate::Lease) was not renewed in time, so another client may hold it now.
     #[error(
-        "the lease is lost: it was not renewed in time, or a process with the same certificate replaced it"
+        "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
     LeaseLost,
     /// The client was closed before the operation had ended.
@@ -122,8 +122,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// Returns whether the failed operation may still take effect. An operation on many tuples may have handled some of them
-    /// even if this returns [`Effect::None`].
+    /// Returns whether the failed operation may still take effect.
     pub fn effect(&self) -> Effect {
         match self {
             Self::NoQuorum { effect, .. }
@@ -203,7 +202,8 @@ pub struct Forked {
 /// Whether an operation that failed may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The operation had no effect, and will have none.
+    /// The step that failed had no effect, and will have none. Earlier steps stay done: `out_all` may have written other tuples,
+    /// and `take_and_consume` may have taken the tuple that it could not put back.
     None,
     /// An `out` or a swap may still take effect. A take may still win a tuple, which the client then puts back.
     Possible,
@@ -329,7 +329,7 @@ mod tests {
             needed: 3,
             answered: vec![ReplicaId(0), ReplicaId(3)],
             silent: vec![
-                silent(1, LinkState::Unreachable("the peer does not answer".into())),
+                silent(1, LinkState::Unreachable("no answer".into())),
                 silent(2, LinkState::Connected),
             ],
             refused: [("no room".into(), vec![ReplicaId(0), ReplicaId(3)])].into(),
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(
             error.to_string(),
             "no quorum: 3 replicas are required, 2 answered (s0, s3); \
-             s1 (10.0.0.1:7400): unreachable: the peer does not answer; \
+             s1 (10.0.0.1:7400): unreachable: no answer; \
              s2 (10.0.0.2:7400): connected, but silent; \
              refused for now by s0, s3: no room; it may still take effect"
         );

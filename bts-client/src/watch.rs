@@ -27,8 +27,8 @@ pub struct WatchOptions {
 
 /// An event of a [`Watch`].
 pub(crate) enum Observed {
-    Change(JournalEvent),
-    /// The watch may have missed changes.
+    Event(JournalEvent),
+    /// The watch may have missed events.
     Missed,
 }
 
@@ -67,7 +67,7 @@ impl Watch {
         debug_assert_eq!(
             first,
             WatchEvent::Started,
-            "a watch starts before it reports changes"
+            "a watch starts before it reports events"
         );
         Ok(watch)
     }
@@ -76,7 +76,7 @@ impl Watch {
     /// again after an error.
     pub(crate) async fn next(&mut self) -> Result<Observed, Error> {
         match self.next_event().await? {
-            WatchEvent::Changed(change) => Ok(Observed::Change(change)),
+            WatchEvent::Journal(event) => Ok(Observed::Event(event)),
             WatchEvent::Missed => Ok(Observed::Missed),
             WatchEvent::Started => unreachable!("a watch starts once"),
         }

@@ -39,7 +39,7 @@ pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
 /// Maximum number of bytes of these contents.
 pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of events that a watch remembers while it waits for the reports of slower replicas.
-pub const WATCH_CHANGES_MAX: usize = 128 * 1024;
+pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
 /// Maximum number of entries in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 

@@ -186,7 +186,7 @@ impl WalAcceptance {
     }
 
     /// Returns the conclusion so far.
-    pub(crate) fn state(&self) -> WalVerdict {
+    pub(crate) fn verdict(&self) -> WalVerdict {
         self.state
     }
 
@@ -227,7 +227,7 @@ impl WalAcceptance {
     }
 
     fn has_quorum(&self) -> bool {
-        self.accepted_by.len() + 1 >= self.size.promise_quorum()
+        self.accepted_by.len() + 1 >= self.size.all_but_f()
     }
 }
 
@@ -301,12 +301,12 @@ mod tests {
                 .take(n - 1 - remember)
                 .for_each(|peer| acceptance.on_accepted(peer));
             if f > 0 {
-                assert_eq!(acceptance.state(), WalVerdict::Pending, "n = {n}");
+                assert_eq!(acceptance.verdict(), WalVerdict::Pending, "n = {n}");
             }
             let mut acceptance = WalAcceptance::new(size, true);
             let faulty = (1..).map(ReplicaId).take(f);
             faulty.for_each(|peer| acceptance.on_rejected(peer));
-            assert_eq!(acceptance.state(), WalVerdict::Pending, "n = {n}");
+            assert_eq!(acceptance.verdict(), WalVerdict::Pending, "n = {n}");
         }
     }
 
@@ -315,26 +315,26 @@ mod tests {
         let size = ClusterSize::new(4, 1).expect("a legal size");
         let accept = |acceptance: &mut WalAcceptance| {
             acceptance.on_accepted(ReplicaId(1));
-            assert_eq!(acceptance.state(), WalVerdict::Pending);
+            assert_eq!(acceptance.verdict(), WalVerdict::Pending);
             assert!(!acceptance.must_store());
             acceptance.on_accepted(ReplicaId(2));
         };
         let mut new = WalAcceptance::new(size, false);
         accept(&mut new);
-        assert_eq!(new.state(), WalVerdict::Pending);
+        assert_eq!(new.verdict(), WalVerdict::Pending);
         assert!(new.must_store());
         new.on_stored();
-        assert_eq!(new.state(), WalVerdict::Accepted);
+        assert_eq!(new.verdict(), WalVerdict::Accepted);
         let mut old = WalAcceptance::new(size, true);
         accept(&mut old);
-        assert_eq!(old.state(), WalVerdict::Accepted);
+        assert_eq!(old.verdict(), WalVerdict::Accepted);
         assert!(!old.must_store());
         old.on_rejected(ReplicaId(1));
         old.on_rejected(ReplicaId(2));
-        assert_eq!(old.state(), WalVerdict::Rejected);
+        assert_eq!(old.verdict(), WalVerdict::Rejected);
         old.on_accepted(ReplicaId(1));
         old.on_accepted(ReplicaId(2));
         old.on_stored();
-        assert_eq!(old.state(), WalVerdict::Rejected, "this is final");
+        assert_eq!(old.verdict(), WalVerdict::Rejected, "this is final");
     }
 }

@@ -64,8 +64,9 @@ impl ClusterSize {
         (self.n + 3 * self.f) / 2 + 1
     }
 
-    /// Returns `P`, the number of promises behind a proposal. A proposer cannot wait for more, because `f` replicas may be silent.
-    pub fn promise_quorum(self) -> usize {
+    /// Returns `n-f`. Nobody can wait for more replicas, because `f` may be silent. This is `P`, the number of promises behind a
+    /// proposal.
+    pub fn all_but_f(self) -> usize {
         self.n - self.f
     }
 
@@ -120,7 +121,7 @@ mod tests {
     fn quorum_sizes_table() {
         let row = |n, f| {
             let c = ClusterSize::new(n, f).expect("a legal cluster");
-            (c.quorum(), c.fast_quorum(), c.promise_quorum())
+            (c.quorum(), c.fast_quorum(), c.all_but_f())
         };
         assert_eq!(row(4, 1), (3, 4, 3));
         assert_eq!(row(6, 1), (4, 5, 5));
@@ -134,7 +135,7 @@ mod tests {
         for n in 1..=REPLICAS_MAX {
             for f in 0..=(n - 1) / 3 {
                 let c = ClusterSize::new(n, f).expect("a legal cluster");
-                let (q, fast, p) = (c.quorum(), c.fast_quorum(), c.promise_quorum());
+                let (q, fast, p) = (c.quorum(), c.fast_quorum(), c.all_but_f());
                 let may_be = |votes, heard| c.may_be_decided(votes, heard);
                 assert!(q <= n - f && 2 * q > n + f, "q of {n},{f}");
                 assert!(q <= fast && fast <= n, "F of {n},{f}");

@@ -51,7 +51,7 @@ pub struct Supervisor<H> {
 #[expect(clippy::large_enum_variant, reason = "few actions exist at a time")]
 pub enum Action<H> {
     /// Pass this input to the replica.
-    Handle(Input),
+    Deliver(Input),
     /// Continue this handshake. The WAL is durable up to this record.
     Answer(H, Lsn),
     /// The peers have accepted the WAL: admit clients.
@@ -60,7 +60,8 @@ pub enum Action<H> {
     Refuse,
 }
 
-/// Work for the disk. If the disk is too full for a commit, the driver calls [`Supervisor::on_restored`].
+/// Work for the disk. If a commit does not fit, the driver rebuilds the replica from the WAL, and then calls
+/// [`Supervisor::on_restored`].
 #[derive(Debug)]
 pub enum Job {
     /// Make this durable, and call [`Supervisor::on_committed`].
@@ -127,7 +128,7 @@ impl<H> Supervisor<H> {
 
     /// Returns whether the peers accept the WAL.
     pub fn wal_verdict(&self) -> WalVerdict {
-        self.acceptance.state()
+        self.acceptance.verdict()
     }
 
     pub fn disk_state(&self) -> DiskState {
@@ -203,7 +204,7 @@ impl<H> Supervisor<H> {
             _ => {}
         }
         if is_admitted {
-            self.actions.push_back(Action::Handle(input));
+            self.actions.push_back(Action::Deliver(input));
         }
     }
 
@@ -257,7 +258,7 @@ impl<H> Supervisor<H> {
         let job = self.end_job(now);
         if let Some(last) = last.filter(|last| *last > self.position) {
             self.position = last;
-            self.actions.push_back(Action::Handle(Input::Synced(last)));
+            self.actions.push_back(Action::Deliver(Input::Synced(last)));
         }
         if job.stores_acceptance {
             self.update_acceptance(WalAcceptance::on_stored);
@@ -327,7 +328,7 @@ impl<H> Supervisor<H> {
     fn announce_peers(&mut self) {
         for (peer, stream_next) in &self.connected {
             let connected = Input::PeerConnected(*peer, *stream_next);
-            self.actions.push_back(Action::Handle(connected));
+            self.actions.push_back(Action::Deliver(connected));
         }
     }
 
@@ -344,7 +345,7 @@ impl<H> Supervisor<H> {
 
     fn set_disk(&mut self, now: Time, disk: DiskState, room: Room) {
         (self.disk, self.check_room_at) = (disk, now + ROOM_INTERVAL);
-        self.actions.push_back(Action::Handle(Input::Room(room)));
+        self.actions.push_back(Action::Deliver(Input::Room(room)));
     }
 }
 

@@ -250,7 +250,7 @@ where
     fn execute_actions(&mut self) {
         while let Some(action) = self.supervisor.next_action() {
             match action {
-                Action::Handle(input) => {
+                Action::Deliver(input) => {
                     if let Input::Room(room) = &input {
                         self.observed.on_room(room);
                     }

@@ -30,7 +30,7 @@ pub(crate) struct SessionRegistry {
 pub(crate) enum TooMany {
     #[error("too many connections have not sent a Hello yet; try again later")]
     Handshakes,
-    #[error("too many connections of your public key have not sent a Hello yet")]
+    #[error("too many connections of your client key have not sent a Hello yet")]
     HandshakesOfKey,
     #[error("{0} client sessions are connected, which is the limit; try again later")]
     Sessions(usize),

@@ -259,7 +259,7 @@ fn shell_status_shows_unreachable_replicas() {
     let json: serde_json::Value = serde_json::from_str(&stdout(&degraded)).expect("JSON");
     assert_eq!(json["health"], "degraded");
     assert_eq!(json["replicas"][2]["connected"], false);
-    let reason = "unreachable: the peer does not answer";
+    let reason = "unreachable: no answer";
     assert_eq!(json["replicas"][2]["reason"], reason);
     assert!(json["replicas"][2]["data"].is_null());
     assert_eq!(json["replicas"][1]["data"]["state"], "up to date", "{json}");

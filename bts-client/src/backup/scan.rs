@@ -151,7 +151,7 @@ async fn while_watching(
     loop {
         tokio::select! {
             done = &mut listing => return done,
-            event = watch.next() => if let Observed::Change(change) = event? {
+            event = watch.next() => if let Observed::Event(change) = event? {
                 note(change);
             },
         }

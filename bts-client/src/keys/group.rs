@@ -222,7 +222,7 @@ impl Changes {
                 other => other,
             });
             has_changed |= match change? {
-                Observed::Change(change) => {
+                Observed::Event(change) => {
                     let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
                     matters(change.id.seq().0, has_value)
                 }

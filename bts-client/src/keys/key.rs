@@ -229,7 +229,7 @@ impl Versions {
 
     async fn on_event(&mut self, event: Observed) -> Result<(), Error> {
         let (id, value) = match event {
-            Observed::Change(change) => (
+            Observed::Event(change) => (
                 change.id,
                 key::parse(&change.tuple).and_then(|(_, it)| it.cloned()),
             ),

@@ -57,21 +57,21 @@ impl<M: Mode> Space<M> {
         watch: &mut Watch,
         template: &Template,
     ) -> Result<Event<Q::Found>, Error> {
-        let Observed::Change(change) = watch.next().await? else {
+        let Observed::Event(event) = watch.next().await? else {
             return Ok(Event::Missed);
         };
         // The pieces of a large tuple are gone if the program reads the event late.
         let Some(tuple) = self
-            .decode_tuple(change.tuple, change.author, template)
+            .decode_tuple(event.tuple, event.author, template)
             .await?
         else {
             return Ok(Event::Missed);
         };
-        let event = if change.is_taken {
+        let kind = if event.is_taken {
             Event::Taken
         } else {
             Event::Written
         };
-        read_tuple::<Q>(&tuple, change.author).map(event)
+        read_tuple::<Q>(&tuple, event.author).map(kind)
     }
 }

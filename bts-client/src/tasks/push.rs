@@ -59,7 +59,7 @@ impl Push {
 impl<T: Serialize, R> Tasks<T, R> {
     /// Adds a task. Returns its id. Once this returns, the task is executed as soon as there is a worker.
     ///
-    /// After an error whose [`effect`](Error::effect) is `Possible`, the task may be in the queue.
+    /// After a [`TaskError::Space`] whose [`effect`](Error::effect) is `Possible`, the task may be in the queue.
     pub async fn push(&self, task: T) -> Result<String, TaskError> {
         self.push_with(task, Push::default()).await
     }

@@ -224,7 +224,8 @@ impl KeyVersion {
 pub enum WatchEvent {
     /// The first event. The watch reports the effects of all operations that begin from now on.
     Started,
-    Changed(JournalEvent),
+    /// A tuple was written or removed.
+    Journal(JournalEvent),
     /// The watch may have missed writes or removals before this event.
     Missed,
 }

@@ -92,7 +92,7 @@ pub fn choose<V: Value>(
         .first()
         .ok_or(BadPromises::WrongNumber(0))?
         .payload();
-    if promises.len() != size.promise_quorum() {
+    if promises.len() != size.all_but_f() {
         return Err(BadPromises::WrongNumber(promises.len()));
     }
     if !are_alike(promises, (&first.id, first.ballot)) {

@@ -70,7 +70,7 @@ pub fn choice_of<V: Value>(
     allows: impl Fn(&V) -> bool,
 ) -> Result<Choice<V>, Unjustified> {
     let size = verifier.configuration().size();
-    if promises.len() != size.promise_quorum() {
+    if promises.len() != size.all_but_f() {
         return Err(InvalidMessage::WrongPromises.into());
     }
     let mut valid = Vec::new();

@@ -197,7 +197,7 @@ impl Agreement {
         } else if self.timeout_at.is_some_and(|at| at <= now) {
             self.enter(Ballot(self.ballot().0 + 1));
         }
-        if self.ballot_of(self.size().promise_quorum()) >= self.ballot() {
+        if self.ballot_of(self.size().all_but_f()) >= self.ballot() {
             let timeout = first_timeout.times(1 << self.doublings());
             self.timeout_at.get_or_insert(now + timeout);
         }
@@ -227,7 +227,7 @@ impl Agreement {
             .clone()
             .filter(|(it, _)| it.payload().ballot == self.ballot());
         let promises = of_ballot.map(|(it, _)| it.signed().clone());
-        let promises: Vec<_> = promises.take(self.size().promise_quorum()).collect();
+        let promises: Vec<_> = promises.take(self.size().all_but_f()).collect();
         let mut prepared = all.filter_map(|(_, value)| value.as_ref());
         let successor = match self.choice(&promises) {
             Some(Choice::Forced(hash)) => prepared.find(|value| value.hash() == hash).cloned(),

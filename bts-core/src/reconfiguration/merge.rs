@@ -90,7 +90,7 @@ impl MergedState {
 /// Merges the snapshots of at least `P` replicas of the configuration that ends.
 pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedState, MergeError> {
     let by_replica: BTreeMap<_, _> = snapshots.iter().map(|it| (it.replica(), *it)).collect();
-    if by_replica.len() != snapshots.len() || snapshots.len() < ending.size().promise_quorum() {
+    if by_replica.len() != snapshots.len() || snapshots.len() < ending.size().all_but_f() {
         return Err(MergeError::TooFew);
     }
     let mut merge = Merge {
@@ -164,7 +164,7 @@ impl Merge<'_> {
     /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above all others. Snapshots are as
     /// binding as promises, because stopped replicas do not vote any more.
     fn recover(&mut self, id: &EntryId) -> Result<(), MergeError> {
-        let asked = self.size.promise_quorum();
+        let asked = self.size.all_but_f();
         let promises = self.snapshots.iter().take(asked);
         let reported: Vec<ReportedVotes> = promises
             .map(|snapshot| snapshot.reported_votes(id))

@@ -1,4 +1,4 @@
-//! The options with which a replica starts.
+//! The identity, limits and timeouts of a replica.
 
 use std::sync::Arc;
 

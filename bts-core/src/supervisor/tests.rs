@@ -234,7 +234,7 @@ impl World {
     fn execute_actions(&mut self) {
         while let Some(action) = self.supervisor.next_action() {
             match action {
-                Action::Handle(input) => self.handle(input),
+                Action::Deliver(input) => self.handle(input),
                 Action::Answer((peer, presented), own) => {
                     assert!(self.wal.peers[&peer].position >= presented);
                     assert_eq!(own, self.wal.position);

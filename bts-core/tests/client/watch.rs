@@ -1,6 +1,6 @@
 //! Tests of watches: how the client reads journals, and which changes it delivers.
 
-use bts_core::client::WatchEvent::{self, Changed, Missed, Started};
+use bts_core::client::WatchEvent::{self, Journal, Missed, Started};
 use bts_core::client::{Handle, Input, Op, Outcome};
 use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session};
 use bts_core::message::{ClientBody, Cursor, JournalEvent, JournalPage, ReplyBody};
@@ -109,7 +109,7 @@ fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
     };
     assert_eq!(fixture.report(3, &[forged, written(2), written(2)]), []);
     assert_eq!(fixture.report(0, &[written(1)]), []);
-    assert_eq!(fixture.report(1, &[written(1)]), [Changed(written(1))]);
+    assert_eq!(fixture.report(1, &[written(1)]), [Journal(written(1))]);
     assert_eq!(fixture.report(3, &[written(1)]), []);
     let page = fixture.send(2, &[written(1)], false);
     fixture.harness.reply(2, fixture.request, page);
@@ -123,8 +123,8 @@ fn watch_r87_faulty_replica_cannot_reverse_or_hold_back_a_removal() {
     assert_eq!(fixture.report(0, &[written(1), taken(1), taken(2)]), []);
     assert_eq!(fixture.report(3, &[taken(1), written(2), taken(2)]), []);
     let events = fixture.report(1, &[written(1)]);
-    assert_eq!(events, [written(1), taken(1)].map(Changed));
-    assert_eq!(fixture.idle(), [Changed(taken(2))]);
+    assert_eq!(events, [written(1), taken(1)].map(Journal));
+    assert_eq!(fixture.idle(), [Journal(taken(2))]);
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn choose_r52_on_random_promises() {
     let strategy = (0..all.len(), prop::collection::vec(told, 8));
     let test = |(index, drawn): (usize, Vec<ReportedVotes>)| {
         let signed = &all[index];
-        let quorum = signed.cluster.configuration.size().promise_quorum();
+        let quorum = signed.cluster.configuration.size().all_but_f();
         let promises: Vec<_> = drawn.into_iter().take(quorum).collect();
         prop_assume!(is_possible(&promises));
         let written = permitted(signed, &promises);

@@ -34,7 +34,7 @@ pub enum LinkError {
     NoAddress(String),
     #[error("cannot connect: {0}")]
     Dial(#[from] ConnectError),
-    #[error("the peer does not answer")]
+    #[error("no answer")]
     TimedOut,
     /// The peer does not know the connection, most likely because it restarted.
     #[error("the peer no longer knows the connection; it may have restarted")]

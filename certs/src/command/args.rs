@@ -60,10 +60,10 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Make a whole deployment: authority, private keys, certificates, and the settings of every member.
+    /// Make a whole deployment: authority, private keys, certificates, and the settings of every replica and client.
     ///
     /// If the replicas run on different hosts, specify --addresses. Each host needs ca.crt, cluster.toml and the three files of
-    /// its member, but not ca.key.
+    /// its replica or client, but not ca.key.
     Cluster {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -101,10 +101,10 @@ pub(crate) enum Command {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Name of the member.
+        /// Name of the replica or client.
         #[arg(long)]
         name: String,
-        /// Replace files that exist, also the private key. A replica with a new private key is a new member.
+        /// Replace files that exist, also the private key. A replica with a new private key is a new replica.
         #[arg(long)]
         force: bool,
     },
@@ -120,7 +120,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Renew the certificates of the authority and of all members in a directory. All keys stay the same.
+    /// Renew the certificates of the authority and of all replicas and clients in a directory. All keys stay the same.
     Renew {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]

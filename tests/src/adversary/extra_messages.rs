@@ -303,7 +303,7 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
             // Another liar may have promised for ballot 0, in which no replica proposes.
             let proposed = (*ballot).max(Ballot(1));
             let is_mine = ballot::proposer(size, id, proposed) == context.me;
-            is_mine && promises.len() + 1 >= size.promise_quorum()
+            is_mine && promises.len() + 1 >= size.all_but_f()
         });
     let mine: Vec<_> = mine.collect();
     let Some(((id, ballot), promises)) = context.rng.pick(&mine) else {
@@ -327,7 +327,7 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
             id: id.clone(),
             ballot: *ballot,
             hash: *hash,
-            promises: all.iter().take(size.promise_quorum()).cloned().collect(),
+            promises: all.iter().take(size.all_but_f()).cloned().collect(),
             takes: takes.clone(),
         };
         sent.push(Outgoing::Peer(to, PeerMessage::Propose(proposal)));

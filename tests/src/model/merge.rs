@@ -139,7 +139,7 @@ impl Fate {
         };
         let needed = match self {
             Self::Fast(_) => size.fast_quorum(),
-            Self::Collectable(_) => size.promise_quorum(),
+            Self::Collectable(_) => size.all_but_f(),
             Self::Acknowledged | Self::Slow(_) | Self::Forbidden | Self::Inherited => size.quorum(),
         };
         correct.iter().filter(counts).count() + size.faults() >= needed

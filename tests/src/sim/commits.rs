@@ -84,8 +84,8 @@ impl ReplicaNode {
         records
     }
 
-    /// Lets the acceptance of the write-ahead log overtake the running commit. This is rare, because a replica hardly ever logs
-    /// records before its first acceptance. The supervisor runs one job at a time, so it gets the unsynced records again.
+    /// Stores the acceptance of the write-ahead log at once, ahead of the running commit. Old seeds depend on this, although a
+    /// real disk does not do it. The supervisor runs one job at a time, so it gets the unsynced records again.
     fn store_acceptance_first(&mut self) {
         let running = self.commit.as_mut().filter(|_| !self.disk.is_accepted());
         let (Some(running), Some(supervisor)) = (running, &mut self.supervisor) else {

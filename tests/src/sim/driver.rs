@@ -33,7 +33,7 @@ impl World {
             self.start_commit(id);
             let supervisor = self.node(id).supervisor.as_mut();
             match supervisor.and_then(Supervisor::next_action) {
-                Some(Action::Handle(input)) => self.drive_machine(id, input),
+                Some(Action::Deliver(input)) => self.drive_machine(id, input),
                 Some(Action::Answer(..)) => {}
                 Some(Action::Serve) => self.on_wal_accepted(id),
                 Some(Action::Refuse) => {

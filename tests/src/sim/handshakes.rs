@@ -89,7 +89,7 @@ impl World {
             **other != id && members.contains(other) && (is_faulty || has_moved_on || known == own)
         };
         let count = self.replicas.iter().filter(remembers).count();
-        let needed = configuration.size().promise_quorum();
+        let needed = configuration.size().all_but_f();
         if count + 1 < needed {
             let what = format!("{id} takes part, and {count} peers remember it");
             self.violation(what);

@@ -115,7 +115,7 @@ impl WatchCheck {
                 Ok("watch resumed")
             }
             _ if self.is_interrupted => Err("does not warn of a change"),
-            (WatchEvent::Changed(change), Some(started_us)) => {
+            (WatchEvent::Journal(change), Some(started_us)) => {
                 let stored_us = self.check_change(change, contents)?;
                 let is_new = stored_us > started_us.max(self.resumed.0);
                 let is_ordered =

@@ -28,7 +28,7 @@ pub(crate) enum Admin {
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
     /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait meanwhile, and
-    /// then continue. Without options, the cluster gets a new configuration with the same members: this gives a replica that has
+    /// then continue. Without options, the cluster gets a new configuration with the same replicas and clients: this gives a replica that has
     /// lost its data a new copy.
     Change(ChangeArgs),
 }

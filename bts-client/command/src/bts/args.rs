@@ -66,8 +66,8 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
-    /// Time limit for each operation, including the wait for a match: seconds, or `none`. Default: the limit in the settings,
-    /// which excludes that wait
+    /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in` and `swap` wait for a match
+    /// indefinitely
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)

@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     fn replica(index: u16, report: Option<StatusReport>) -> ReplicaStatus {
-        let silent = LinkState::Unreachable("the peer does not answer".into());
+        let silent = LinkState::Unreachable("no answer".into());
         let link = report.as_ref().map_or(silent, |_| LinkState::Connected);
         ReplicaStatus {
             replica: ReplicaId(index),
@@ -384,7 +384,7 @@ mod tests {
 REPLICA  NAME       ADDRESS        STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
 s0       replica-0  10.0.0.0:7400  ok           cut off  0.1.0    1m1s  12       0        0         0      0
 s1       replica-1  10.0.0.1:7400  unreachable  -        -        -     -        -        -         -      -
-s1: unreachable: the peer does not answer
+s1: unreachable: no answer
 s1 relayed forged messages: seen by s0 (7)";
         assert_eq!(text, expected);
     }
@@ -464,9 +464,6 @@ s1 relayed forged messages: seen by s0 (7)";
         assert_eq!(json["replicas"][0]["report"]["forged"]["01".repeat(32)], 7);
         assert_eq!(json["replicas"][0]["report"]["entries"], 12);
         assert_eq!(json["replicas"][1]["report"], Value::Null);
-        assert_eq!(
-            json["replicas"][1]["reason"],
-            "unreachable: the peer does not answer"
-        );
+        assert_eq!(json["replicas"][1]["reason"], "unreachable: no answer");
     }
 }

@@ -122,8 +122,8 @@ impl Watch {
         if page.has_gap {
             self.tally.on_gap(from);
         }
-        for change in page.events {
-            self.tally.on_change(from, change, step.now);
+        for event in page.events {
+            self.tally.on_event(from, event, step.now);
         }
     }
 

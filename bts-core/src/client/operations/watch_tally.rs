@@ -1,5 +1,4 @@
-//! Merges the journals of all replicas into the events of one watch. In this file, a *change* is the write or the removal
-//! of a tuple.
+//! Merges the journals of all replicas into the events of one watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,36 +6,36 @@ use crate::client::op::WatchEvent;
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ReplicaId, ReplicaSet};
-use crate::limits::WATCH_CHANGES_MAX;
+use crate::limits::WATCH_EVENTS_MAX;
 use crate::message::JournalEvent;
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
 
-/// How long the client expects further reports of a change after the first one.
+/// How long the client expects further reports of an event after the first one.
 const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies a change: the hash of its id, author and tuple, and whether the tuple was taken.
-type ChangeId = (Digest, bool);
+/// Identifies an event: the hash of its id, author and tuple, and whether the tuple was taken.
+type EventId = (Digest, bool);
 
 #[derive(Debug)]
 pub(super) struct WatchTally {
     size: ClusterSize,
     /// The events that the caller has not received yet.
     pub(super) events: Vec<WatchEvent>,
-    /// For each replica, the changes that it has reported and that were not delivered.
+    /// For each replica, the events that it has reported and that were not delivered.
     unconfirmed: BTreeMap<ReplicaId, Recent<()>>,
-    /// Delivered changes with the replicas that have reported them, until all have.
+    /// Delivered events with the replicas that have reported them, until all have.
     delivered: Recent<ReplicaSet>,
     /// Confirmed removals that wait until the write of their tuple is confirmed. A faulty replica could otherwise reverse the two
     /// events.
     delayed_removals: Recent<JournalEvent>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
-    /// The last `Missed` event covers all changes that were reported before this time.
+    /// The last `Missed` event covers all events that were reported before this time.
     warned_until: Time,
-    /// The value of `read_until` at the last check for overdue changes.
+    /// The value of `read_until` at the last check for overdue events.
     checked_until: Time,
 }
 
@@ -54,15 +53,15 @@ impl WatchTally {
         }
     }
 
-    /// Counts the report of a change.
-    pub(super) fn on_change(&mut self, from: ReplicaId, change: JournalEvent, now: Time) {
-        let written = (&change.id, change.author, &change.tuple);
+    /// Counts the report of an event.
+    pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
+        let written = (&event.id, event.author, &event.tuple);
         let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
-        let id = (hasher.finish(), change.is_taken);
+        let id = (hasher.finish(), event.is_taken);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
             reporters.insert(from);
             self.delivered.remove(&id);
-            // The change keeps its age. Otherwise a faulty replica could choose which change is evicted next.
+            // The event keeps its age. Otherwise a faulty replica could choose which event is evicted next.
             return self.remember(id, reporters, delivered_at);
         }
         let own = self.unconfirmed.entry(from).or_insert_with(Recent::new);
@@ -73,13 +72,10 @@ impl WatchTally {
                 reports.remove(&id);
             }
             self.remember(id, reporters, now);
-            return self.deliver(id, change, now);
+            return self.deliver(id, event, now);
         }
         let own = self.unconfirmed.get_mut(&from);
-        if own
-            .and_then(|own| own.pop_over(WATCH_CHANGES_MAX))
-            .is_some()
-        {
+        if own.and_then(|own| own.pop_over(WATCH_EVENTS_MAX)).is_some() {
             self.on_gap(from);
         }
     }
@@ -92,11 +88,11 @@ impl WatchTally {
         }
     }
 
-    /// Stops waiting for overdue reports. The client expects no more changes from before `read_until`.
+    /// Stops waiting for overdue reports. The client expects no more events from before `read_until`.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
-        while let Some(change) = self.delayed_removals.pop_if(is_overdue) {
-            self.events.push(WatchEvent::Changed(change));
+        while let Some(event) = self.delayed_removals.pop_if(is_overdue) {
+            self.events.push(WatchEvent::Journal(event));
         }
         if self.gaps.is_empty() || !is_overdue(self.checked_until) {
             return;
@@ -112,34 +108,34 @@ impl WatchTally {
         }
     }
 
-    /// Returns whether this replica has reported many changes that the others have not.
+    /// Returns whether this replica has reported many events that the others have not.
     pub(super) fn is_far_ahead(&self, replica: ReplicaId) -> bool {
         self.unconfirmed
             .get(&replica)
-            .is_some_and(|it| it.order.len() > WATCH_CHANGES_MAX / 2)
+            .is_some_and(|it| it.order.len() > WATCH_EVENTS_MAX / 2)
     }
 
-    fn deliver(&mut self, (hash, is_taken): ChangeId, change: JournalEvent, now: Time) {
+    fn deliver(&mut self, (hash, is_taken): EventId, event: JournalEvent, now: Time) {
         let due = match is_taken && !self.reporters(&(hash, false)).is_empty() {
             true => {
-                self.delayed_removals.insert((hash, true), change, now);
+                self.delayed_removals.insert((hash, true), event, now);
                 [self.delayed_removals.pop_over(DELAYED_REMOVALS_MAX), None]
             }
-            false => [Some(change), self.delayed_removals.remove(&(hash, true))],
+            false => [Some(event), self.delayed_removals.remove(&(hash, true))],
         };
         self.events
-            .extend(due.into_iter().flatten().map(WatchEvent::Changed));
+            .extend(due.into_iter().flatten().map(WatchEvent::Journal));
     }
 
-    /// Remembers a delivered change while a correct replica may still report it.
-    fn remember(&mut self, id: ChangeId, reporters: ReplicaSet, delivered_at: Time) {
+    /// Remembers a delivered event while a correct replica may still report it.
+    fn remember(&mut self, id: EventId, reporters: ReplicaSet, delivered_at: Time) {
         if reporters.len() < self.size.replicas() {
             self.delivered.insert(id, reporters, delivered_at);
-            self.delivered.pop_over(WATCH_CHANGES_MAX);
+            self.delivered.pop_over(WATCH_EVENTS_MAX);
         }
     }
 
-    fn reporters(&self, id: &ChangeId) -> ReplicaSet {
+    fn reporters(&self, id: &EventId) -> ReplicaSet {
         let all = self.unconfirmed.iter();
         all.filter(|(_, it)| it.values.contains_key(id))
             .map(|(replica, _)| *replica)
@@ -152,11 +148,11 @@ impl WatchTally {
     }
 }
 
-/// A map from changes to values, which knows when each value was inserted.
+/// A map from events to values, which knows when each value was inserted.
 #[derive(Debug)]
 struct Recent<V> {
-    values: BTreeMap<ChangeId, (Time, V)>,
-    order: BTreeSet<(Time, ChangeId)>,
+    values: BTreeMap<EventId, (Time, V)>,
+    order: BTreeSet<(Time, EventId)>,
 }
 
 impl<V> Recent<V> {
@@ -167,13 +163,13 @@ impl<V> Recent<V> {
         }
     }
 
-    fn insert(&mut self, id: ChangeId, value: V, now: Time) {
+    fn insert(&mut self, id: EventId, value: V, now: Time) {
         self.remove(&id);
         self.values.insert(id, (now, value));
         self.order.insert((now, id));
     }
 
-    fn remove(&mut self, id: &ChangeId) -> Option<V> {
+    fn remove(&mut self, id: &EventId) -> Option<V> {
         let (at, value) = self.values.remove(id)?;
         self.order.remove(&(at, *id));
         Some(value)
@@ -206,16 +202,16 @@ mod tests {
     fn r87_further_reports_do_not_change_the_order_of_eviction() {
         let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
-        let change = JournalEvent {
+        let event = JournalEvent {
             author: crate::ids::PublicKey([1; 32]),
             id,
             tuple: key::tuple("k", None),
             is_taken: false,
         };
         for replica in 0..3 {
-            tally.on_change(
+            tally.on_event(
                 ReplicaId(replica),
-                change.clone(),
+                event.clone(),
                 Time::from_micros(replica.into()),
             );
         }

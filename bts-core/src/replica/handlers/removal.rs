@@ -66,7 +66,7 @@ impl Replica {
             claims.insert(from, until);
         }
         let current = self.ctx.state().current(id);
-        match self.forgotten_from(id).filter(|it| it.has_ended()) {
+        match self.forgotten_from(id).filter(|it| it.is_fully_removed()) {
             Some(forgotten) if *id == current => self.drop_entry(id, &forgotten),
             // Some peers may still keep the decision about the current version, if its winner has not settled it.
             Some(_) => self

@@ -182,7 +182,7 @@ impl Instances {
                 && prepared.is_none_or(|hash| self.known_take(ctx.state(), id, &hash).is_some())
         };
         let promises = pending.promises.values().map(|promised| &promised.promise);
-        let promises = promises.filter(is_usable).take(ctx.size.promise_quorum());
+        let promises = promises.filter(is_usable).take(ctx.size.all_but_f());
         let promises: Vec<_> = promises.cloned().collect();
         let Ok(choice) = choose(ctx.size, &promises) else {
             return;

@@ -211,7 +211,7 @@ impl Instances {
             return;
         };
         if promised > Ballot::ZERO {
-            if pending.ballot_of(ctx.size.promise_quorum()) >= promised {
+            if pending.ballot_of(ctx.size.all_but_f()) >= promised {
                 let proposer = proposer(ctx.size, id, promised);
                 let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
                 // Each proposer is skipped once at most. Otherwise replicas could race through the ballots while no proposer is

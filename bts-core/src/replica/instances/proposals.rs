@@ -60,7 +60,7 @@ impl Instances {
         if ballot < ctx.state().promised(id) {
             return ctx.repeat_promise(id, &[from]);
         }
-        let limit = ctx.size.promise_quorum() * (TAKES_PER_PROMISE_MAX + 1) + 1;
+        let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = ctx.takes_of(by, id, &proposal.takes, limit);
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
         let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);

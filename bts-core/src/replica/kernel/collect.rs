@@ -68,7 +68,7 @@ impl Kernel {
         let has_ended = take.is_expiry() || is_excluded || self.state.has_ended(&winner);
         let is_settled = take.number < settled || has_ended;
         let logged = kept.applied.len() + 1;
-        let is_logged = logged >= size.promise_quorum();
+        let is_logged = logged >= size.all_but_f();
         let by_others = kept.forgot.len() >= size.weak_quorum();
         Some(match by_others || (is_settled && is_logged) {
             true => WaitsFor::Nothing(Collectable {

@@ -10,6 +10,9 @@
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
+//! Three deletions are not logged, because a restart repeats them or can do without them: of forgotten swaps, of unused watermarks,
+//! and of votes about versions that were skipped.
+//!
 //! The kernel trusts its callers in three ways. They report correctly which records the driver has synced. They report correctly
 //! what a peer or a client has said without a signature. They name an expiry in a promise only after `q` replicas have announced
 //! it.
@@ -106,7 +109,7 @@ impl Kernel {
         self.log_observed(mutation, &mut ());
     }
 
-    /// Logs and applies a mutation. While the replica runs, all mutations pass through this function.
+    /// Logs and applies a mutation. While the replica runs, all logged mutations pass through this function.
     fn log_observed(&mut self, mutation: &Mutation, observer: &mut dyn Observer) {
         let lsn = self.outbox.log(mutation);
         self.state.apply(lsn, mutation, observer);

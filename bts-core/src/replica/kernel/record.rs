@@ -28,7 +28,7 @@ pub enum Record {
     PrepareVote(EntryId, Ballot, TakeHash),
     /// A commit vote: the prepared certificate behind it, and the take request.
     CommitVote(QuorumCertificate, SignedBytes),
-    /// An entry was taken. The replacement, if any, became present in the same step.
+    /// A version was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
     /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
     Forgot(CreatorSession, Vec<(u64, u64)>),

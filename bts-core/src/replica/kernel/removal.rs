@@ -25,7 +25,7 @@ pub(crate) struct ForgottenByWeakQuorum {
 
 impl ForgottenByWeakQuorum {
     /// Returns whether the decision that ended the entry is among the forgotten ones.
-    pub(crate) fn has_ended(&self) -> bool {
+    pub(crate) fn is_fully_removed(&self) -> bool {
         self.until == u64::MAX
     }
 

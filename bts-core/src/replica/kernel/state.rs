@@ -38,7 +38,7 @@ pub(crate) use removed::Kept;
 use removed::Removed;
 pub(crate) use replay::VerifiedRecord;
 
-/// The replica's promises and votes in the instance of an entry.
+/// The replica's promises and votes in the instance of a version.
 #[derive(Debug, Default)]
 pub(crate) struct AcceptorState {
     pub(crate) acceptor: Acceptor,
@@ -275,7 +275,7 @@ impl DurableState {
     pub(crate) fn is_removed(&self, id: &EntryId) -> bool {
         match self.present.version_of(id) {
             Some(present) => id.version() < present,
-            None => self.removed.has_ended(id),
+            None => self.removed.is_fully_removed(id),
         }
     }
 

@@ -302,7 +302,7 @@ impl RandomMessages<'_> {
         self.rng.shuffle(&mut promises);
         let count = match self.wide_once_in(4) {
             true => self.rng.index(6),
-            false => self.adversaries.configuration().size().promise_quorum(),
+            false => self.adversaries.configuration().size().all_but_f(),
         };
         promises.truncate(count);
         Some(Proposal {

@@ -27,7 +27,7 @@ impl Choices {
         Self {
             bounds: bounds.clone(),
             material: Rc::clone(material),
-            promises: material.size().promise_quorum(),
+            promises: material.size().all_but_f(),
             by_set: HashMap::default(),
             by_all: HashMap::default(),
         }

@@ -161,7 +161,7 @@ impl Restarted<'_> {
     fn votes_for_proposal(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
         let size = self.material.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
-        let promises = others.take(size.promise_quorum()).map(|replica| {
+        let promises = others.take(size.all_but_f()).map(|replica| {
             let promise = self
                 .material
                 .promise(replica, ballot, ReportedVotes::default());

@@ -48,7 +48,7 @@ pub(super) struct Removed {
 
 impl Removed {
     /// Returns whether an entry has ended. The caller must know that no version of it is present.
-    pub(super) fn has_ended(&self, id: &EntryId) -> bool {
+    pub(super) fn is_fully_removed(&self, id: &EntryId) -> bool {
         self.kept.contains_key(&id.at(0)) || self.forgotten.contains(id)
     }
 
