@@ -2,7 +2,7 @@
 //!
 //! For each [`Attack`] the measurement starts a throw-away cluster of real processes and runs a
 //! correct client beside the attack. It compares the results with those of the same client beside a
-//! busy loop that uses as much CPU, since attacker and victim share the machine. `docs/attacks.md`
+//! busy loop that uses as much CPU, since attacker and victim share the machine. `bin/attacks.rs`
 //! explains how to read the table.
 
 mod absence_checks;

@@ -1,5 +1,8 @@
 //! Measures how much malicious clients slow down correct ones: `cargo run --release -p bts-tests --bin attacks`.
-//! `docs/attacks.md` explains the table that it prints.
+//!
+//! In its table, `a → b` shows the value beside a busy loop with equal CPU use (`a`), and under attack (`b`). If `noise` is above 2,
+//! repeat the measurement. An attack is `ok` if all answers are right, the p99 latency at most doubles, and the throughput at most
+//! halves. Floods of expensive requests are not `ok`, because replicas finish each request that they have begun.
 
 use std::process::ExitCode;
 use std::time::Duration;
