@@ -176,7 +176,6 @@ const HIDDEN: &[&str] = &[
     "streams",
     "order",
     "tries",
-    "run",
 ];
 
 impl Voter {
