@@ -2,7 +2,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use bts_client::evidence::Proof;
+//! use bts_client::evidence::VerifiedEvidence;
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let lab = bts_examples::cluster::Cluster::start(4, &["alice"])?;
@@ -10,7 +10,7 @@
 //! for proof in client.evidence(Duration::from_secs(5)).await? {
 //!     let saved = proof.to_text();
 //!     // Anybody who has the cluster file can check the text, without a connection.
-//!     println!("{}", Proof::check(&saved, &client.cluster())?[0]);
+//!     println!("{}", VerifiedEvidence::check(&saved, &client.cluster())?[0]);
 //! }
 //! # Ok(()) }
 //! ```
