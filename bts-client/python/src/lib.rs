@@ -20,7 +20,7 @@ mod _native {
         call::{Call, Runtime, Stream, Wakeups},
         command,
         keys::{Keys, Lease, Log},
-        space::{Client, Space, SealingKey, connect},
+        space::{Client, SealingKey, Space, connect},
         tasks::{Claim, Queue, Results},
     };
 }
