@@ -48,7 +48,7 @@ struct Wal {
     is_accepted: bool,
 }
 
-/// What the replica has logged and was told since it was restored.
+/// A model of the replica: the records that it has logged, and the inputs that it has received since its last restore.
 #[derive(Default)]
 struct Replica {
     logged: Lsn,
