@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::content::{self, NewTuple};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{EntryId, PublicKey};
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::tuple::Tuple;
 
 /// The clients that may read and take a tuple. `None` allows all clients. Clients also need the rights for the space.
@@ -21,7 +21,7 @@ pub(crate) struct WriteOptions {
     pub(crate) access: Access,
     pub(crate) ttl: Option<Duration>,
     /// The version of an entry whose removal starts the TTL.
-    pub(crate) parent: Option<EntryId>,
+    pub(crate) parent: Option<VersionId>,
 }
 
 impl WriteOptions {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bts_core::client::{KeyVersion, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
-use bts_core::ids::{ContentHash, EntryId, SpaceName};
+use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundEntry;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -68,7 +68,7 @@ impl Entries {
         }
     }
 
-    pub(crate) async fn write(&self, new: NewTuple) -> Result<(EntryId, ContentHash), Error> {
+    pub(crate) async fn write(&self, new: NewTuple) -> Result<(VersionId, ContentHash), Error> {
         let space = self.name.clone();
         match self.run(Op::Out { space, new }).await? {
             Outcome::Written(id, hash) => Ok((id, hash)),
@@ -114,7 +114,7 @@ impl Entries {
     }
 
     /// Reads the current version of a key.
-    pub(crate) async fn get(&self, id: EntryId) -> Result<KeyVersion, Error> {
+    pub(crate) async fn get(&self, id: VersionId) -> Result<KeyVersion, Error> {
         match self.run(Op::Get { id }).await? {
             Outcome::Current(current) => Ok(current),
             other => unexpected(&other),
@@ -124,7 +124,7 @@ impl Entries {
     /// Replaces or removes a known version. Returns the hash of the replacement, or `None` if another client was faster.
     pub(crate) async fn compare_and_swap(
         &self,
-        id: &EntryId,
+        id: &VersionId,
         hash: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<Option<ContentHash>, Error> {

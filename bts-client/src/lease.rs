@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bts_core::content::NewTuple;
 use bts_core::expiry::CLOCK_SKEW_MAX;
-use bts_core::ids::{ContentHash, EntryId};
+use bts_core::ids::{ContentHash, VersionId};
 use bts_core::key;
 use bts_core::tuple::Tuple;
 use tokio::sync::{oneshot, watch};
@@ -92,7 +92,7 @@ impl Lease {
     }
 
     /// Writes a tuple that this client holds. Also returns its id.
-    pub(crate) async fn write(entries: &Entries, tuple: Tuple) -> Result<(EntryId, Self), Error> {
+    pub(crate) async fn write(entries: &Entries, tuple: Tuple) -> Result<(VersionId, Self), Error> {
         let ((entries, ttl), sent_at) = (for_leases(entries), uptime());
         let (id, hash) = entries.write(entries.options.apply(tuple.clone())).await?;
         let closing = entries.shared.closing.subscribe();
@@ -112,7 +112,7 @@ impl Lease {
     /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
     pub(crate) async fn acquire(
         entries: &Entries,
-        id: EntryId,
+        id: VersionId,
         hash: ContentHash,
         tuple: Tuple,
     ) -> Result<Option<Self>, Error> {
@@ -152,7 +152,7 @@ fn for_leases(entries: &Entries) -> (Entries, Duration) {
 struct Held {
     entries: Entries,
     ttl: Duration,
-    id: EntryId,
+    id: VersionId,
     hash: ContentHash,
     tuple: Tuple,
     /// The uptime at which the client began to write this version.

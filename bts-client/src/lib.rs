@@ -56,7 +56,7 @@ mod value;
 mod watch;
 
 pub use access::Access;
-pub use bts_core::ids::{BadSpaceName, EntryId, PublicKey, ReplicaId, SpaceName};
+pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId};
 pub use bts_core::message::{AntiEntropyProgress, Blocked, StatusReport};
 pub use bts_link::Traffic;
 pub use client::{Client, ReplicaStatus};

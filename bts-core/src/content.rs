@@ -14,7 +14,7 @@ use crate::consensus::certificate::{
 use crate::consensus::promise::ValidPromise;
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, Session, TakeHash, TakeNumber};
+use crate::ids::{ClientRef, ContentHash, PublicKey, Session, TakeHash, TakeNumber, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
@@ -62,7 +62,7 @@ impl Policy {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryPayload {
     /// The id. Its version is 0.
-    pub id: EntryId,
+    pub id: VersionId,
     pub tuple: Tuple,
     /// The access lists and the expiry.
     pub attributes: Option<Attributes>,
@@ -133,7 +133,7 @@ pub struct TakePayload {
     pub session: Session,
     /// The number of this take request within its session (E4).
     pub number: TakeNumber,
-    pub id: EntryId,
+    pub id: VersionId,
     /// The hash of the content to take. A faulty creator may have signed several for one entry (A2).
     pub content: ContentHash,
     /// The replacement tuple, if this is a swap. The signature of the request covers it.
@@ -185,7 +185,12 @@ impl TakePayload {
     }
 
     /// Returns the take request that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
-    fn expiry(author: PublicKey, id: EntryId, content: ContentHash, tuple: Option<&Tuple>) -> Self {
+    fn expiry(
+        author: PublicKey,
+        id: VersionId,
+        content: ContentHash,
+        tuple: Option<&Tuple>,
+    ) -> Self {
         let tombstone = tuple.and_then(|tuple| key::tombstone(&id, tuple));
         Self {
             client: author,
@@ -219,7 +224,7 @@ impl Verified<TakePayload> {
 }
 
 impl Value for Verified<TakePayload> {
-    fn instance(&self) -> &EntryId {
+    fn instance(&self) -> &VersionId {
         &self.id
     }
 
@@ -300,7 +305,7 @@ impl DecidedTake {
     }
 
     /// Returns the entry that was taken.
-    pub fn id(&self) -> &EntryId {
+    pub fn id(&self) -> &VersionId {
         &self.take.id
     }
 
@@ -406,7 +411,7 @@ impl Verifier {
     }
 
     /// Verifies a content, and that it belongs to the entry `id`.
-    pub fn content(&self, content: Content, id: &EntryId) -> Result<HeldContent, InvalidMessage> {
+    pub fn content(&self, content: Content, id: &VersionId) -> Result<HeldContent, InvalidMessage> {
         let held = match content {
             Content::Signed(signed) => HeldContent::from_entry(self.entry(signed)?),
             Content::Replacement(decision) => {
@@ -442,7 +447,7 @@ pub enum ContentProof {
 /// A verified content of an entry.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldContent {
-    pub id: EntryId,
+    pub id: VersionId,
     pub hash: ContentHash,
     pub tuple: Tuple,
     /// The access lists and the expiry.

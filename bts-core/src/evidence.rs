@@ -12,7 +12,7 @@ use crate::consensus::promise::PromisePayload;
 use crate::content::EntryPayload;
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
 use crate::hash::Digest;
-use crate::ids::{Ballot, ClusterId, EntryId, PublicKey};
+use crate::ids::{Ballot, ClusterId, PublicKey, VersionId};
 use crate::verified::check_signature;
 
 /// Two signed statements, of which a correct signer makes at most one. They have not been verified.
@@ -30,7 +30,7 @@ pub struct Equivocation {
     /// The public key that signed both statements.
     pub signer: PublicKey,
     /// The entry that both statements are about.
-    pub id: EntryId,
+    pub id: VersionId,
     kind: Kind,
     ballot: Ballot,
 }
@@ -97,7 +97,7 @@ impl Evidence {
     }
 
     /// Returns the entry and the ballot, if the statements differ but are about the same entry and ballot.
-    fn conflict(&self) -> Option<(EntryId, Ballot)> {
+    fn conflict(&self) -> Option<(VersionId, Ballot)> {
         match self.kind {
             Kind::First | Kind::Prepare | Kind::Commit => {
                 self.conflict_of(|vote: Statement| (vote.id, vote.ballot))

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::EntryId;
+use crate::ids::VersionId;
 use crate::time::Span;
 
 /// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length do not depend on wall clocks.
@@ -16,7 +16,7 @@ pub struct Expiry {
     /// The author's wall clock, in milliseconds since 1970.
     pub written_at_ms: u64,
     /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is gone.
-    pub parent: Option<Box<EntryId>>,
+    pub parent: Option<Box<VersionId>>,
 }
 
 impl Expiry {

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::hash::{Digest, write_short_hex};
 use crate::limits::SPACE_NAME_BYTES_MAX;
 
-pub use entry::EntryId;
+pub use entry::VersionId;
 pub(crate) use entry::{EntryKind, IdParts, KeyId};
 pub(crate) use replica_set::ReplicaSet;
 

@@ -3,7 +3,7 @@
 
 use crate::configuration::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{ContentHash, EntryId, EntryKind, KeyId, SpaceName};
+use crate::ids::{ContentHash, EntryKind, KeyId, SpaceName, VersionId};
 use crate::invalid::Malformed;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
@@ -12,8 +12,8 @@ use crate::tuple::{Field, Tuple};
 pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 
 /// Returns the id of version 0 of a key. Keys that belong together, such as the permits of a semaphore, differ only in `index`.
-pub fn id(space: &SpaceName, name: &str, index: u64) -> EntryId {
-    EntryId::of_key(
+pub fn id(space: &SpaceName, name: &str, index: u64) -> VersionId {
+    VersionId::of_key(
         space,
         KeyId {
             name_hash: hash_of(name),
@@ -24,8 +24,8 @@ pub fn id(space: &SpaceName, name: &str, index: u64) -> EntryId {
 }
 
 /// Returns the id of version 0 of the key at this index of a log.
-pub fn log_id(space: &SpaceName, name: &str, index: u64) -> EntryId {
-    EntryId::of_key(
+pub fn log_id(space: &SpaceName, name: &str, index: u64) -> VersionId {
+    VersionId::of_key(
         space,
         KeyId {
             name_hash: hash_of(name),
@@ -51,7 +51,7 @@ pub fn parse(tuple: &Tuple) -> Option<(&str, Option<&Field>)> {
 }
 
 /// Returns the tuple that replaces this one when a key is deleted, or `None` if the entry is not a key.
-pub fn tombstone(id: &EntryId, current: &Tuple) -> Option<Tuple> {
+pub fn tombstone(id: &VersionId, current: &Tuple) -> Option<Tuple> {
     let (name, _) = parse(current).filter(|_| id.is_key())?;
     Some(tuple(name, None))
 }
@@ -66,22 +66,22 @@ pub fn template(name: &str) -> Template {
 }
 
 /// Returns whether this is version 0 of a key.
-pub fn is_unwritten(id: &EntryId) -> bool {
+pub fn is_unwritten(id: &VersionId) -> bool {
     id.version() == 0 && id.is_key()
 }
 
 /// Returns version 0 of the key that is `offset` places after this one in its log, or `None` if there is no such place.
-pub(crate) fn neighbor_in_log(id: &EntryId, offset: i64) -> Option<EntryId> {
+pub(crate) fn neighbor_in_log(id: &VersionId, offset: i64) -> Option<VersionId> {
     let EntryKind::Key(key @ KeyId { is_log: true, .. }) = id.kind() else {
         return None;
     };
     let index = key.index.checked_add_signed(offset)?;
-    Some(EntryId::of_key(id.space(), KeyId { index, ..key }))
+    Some(VersionId::of_key(id.space(), KeyId { index, ..key }))
 }
 
 /// Checks the content that a swap writes, if the entry is a key.
 pub(crate) fn check(
-    id: &EntryId,
+    id: &VersionId,
     tuple: &Tuple,
     attributes: Option<&Attributes>,
 ) -> Result<(), Malformed> {
@@ -89,7 +89,7 @@ pub(crate) fn check(
         return Ok(());
     };
     let (name, value) = parse(tuple).ok_or(Malformed::NotThisKey)?;
-    if hash_of(name) != key.name_hash || EntryId::of_key(id.space(), key) != id.at(0) {
+    if hash_of(name) != key.name_hash || VersionId::of_key(id.space(), key) != id.at(0) {
         return Err(Malformed::NotThisKey);
     }
     // Readers need the decision as the proof of a version, and the decision contains the value.

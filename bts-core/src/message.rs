@@ -18,8 +18,8 @@ use crate::content::{Attributes, Content, Decision};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
-    AbsenceCheckId, Ballot, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, RequestId, Session,
-    SpaceName, TakeHash, TakeNumber,
+    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, Session, SpaceName,
+    TakeHash, TakeNumber, VersionId,
 };
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -58,14 +58,14 @@ pub enum ClientBody {
     },
     /// Writes back an entry that fewer than `q` replicas report. The replica replies `Ack` once it holds the entry and the entry
     /// is not contested.
-    WriteBack { id: EntryId, content: Content },
+    WriteBack { id: VersionId, content: Content },
     /// Takes an entry. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the entry is gone.
     Take(TakeMessage),
     /// Requests a content of an entry. The replica replies `FetchReply` or `NotHeld`.
-    Fetch { id: EntryId, hash: ContentHash },
+    Fetch { id: VersionId, hash: ContentHash },
     /// Tells a replica that one of its reported entries is gone. The replica asks its peers for the decision (E5). There is no
     /// reply.
-    RemovalHint { id: EntryId },
+    RemovalHint { id: VersionId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
     Cancel {
         /// The request that began it.
@@ -85,7 +85,7 @@ pub enum ClientBody {
     /// Requests the sessions of the client key. The replica replies `Sessions`.
     Sessions,
     /// Requests the current version of a key. The replica replies `Current`.
-    Get { id: EntryId },
+    Get { id: VersionId },
     /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
     /// when there is more.
     Watch(WatchRequest),
@@ -184,16 +184,16 @@ pub struct TakeMessage {
 /// Identifies an item that a replica fetches from its peers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum FetchTarget {
-    Content(EntryId, ContentHash),
-    Take(EntryId, TakeHash),
+    Content(VersionId, ContentHash),
+    Take(VersionId, TakeHash),
     /// The decision that removed an entry.
-    Decision(EntryId),
+    Decision(VersionId),
 }
 
 /// The reply to a [`FetchTarget`]. Decisions are sent as [`PeerMessage::Decide`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchReply {
-    Content(EntryId, Content),
+    Content(VersionId, Content),
     Take(SignedBytes),
 }
 
@@ -231,16 +231,16 @@ pub enum ReplyBody {
     NewMatch(Box<Candidate>),
     /// The entry is gone, and this client's take request did not take it.
     Removed {
-        id: EntryId,
+        id: VersionId,
     },
     /// The requested content.
     FetchReply {
-        id: EntryId,
+        id: VersionId,
         content: Disclosed<Content>,
     },
     /// The replica does not hold the content that the request names, or the client may not read it.
     NotHeld {
-        id: EntryId,
+        id: VersionId,
         hash: ContentHash,
     },
     Refused(Refused),
@@ -296,7 +296,7 @@ impl ReplyBody {
 /// An entry in a read reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
-    pub id: EntryId,
+    pub id: VersionId,
     /// Hash of the content that matches.
     pub hash: ContentHash,
     /// The content, if the client asked this replica for whole tuples.
@@ -391,7 +391,7 @@ pub enum PeerMessage {
         /// The record after which this part begins. The sender keeps no decision between this record and the first item.
         after: u64,
         /// The record number, entry and take request of each decision, in the order of the sender's write-ahead log.
-        items: Vec<(u64, EntryId, TakeHash)>,
+        items: Vec<(u64, VersionId, TakeHash)>,
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
     },
@@ -408,7 +408,7 @@ pub enum PeerMessage {
     /// The sender has forgotten the decisions about the versions from `id` up to, but not including, `until`.
     Forgotten {
         /// The first of these versions.
-        id: EntryId,
+        id: VersionId,
         /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if the entry is
         /// gone.
         until: u64,
@@ -424,7 +424,7 @@ pub enum PeerMessage {
     RangeContents(RangeContents),
     EndSession(SignedBytes),
     /// The sender considers this content expired.
-    Expired(EntryId, ContentHash),
+    Expired(VersionId, ContentHash),
 }
 
 impl PeerMessage {
@@ -451,7 +451,7 @@ impl PeerMessage {
 /// A proposal with the promises that justify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Proposal {
-    pub id: EntryId,
+    pub id: VersionId,
     /// The ballot. The sender is its proposer.
     pub ballot: Ballot,
     pub hash: TakeHash,
@@ -464,7 +464,7 @@ pub struct Proposal {
 /// One version of an entry, as operations return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FoundEntry {
-    pub id: EntryId,
+    pub id: VersionId,
     pub hash: ContentHash,
     /// The client key that wrote this version, by `out` or by a swap.
     pub author: PublicKey,

@@ -9,7 +9,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakePayload};
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, SpaceName, TakeHash};
+use bts_core::ids::{Ballot, ReplicaId, Seq, Session, SpaceName, TakeHash, VersionId};
 use bts_core::message::{
     ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, StatusReport,
 };
@@ -139,7 +139,7 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
         creator: public(&setup.client_key(0)),
         session: Session(1),
     };
-    let entry = EntryId::written(
+    let entry = VersionId::written(
         session.space.clone(),
         session.creator,
         session.session,

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::history::{Argument, Entry, HistoryLine, Op, OperationLine, Outcome, PossibleEffect};
-use bts_client::{EntryId, PublicKey, SpaceName, Tuple};
+use bts_client::{PublicKey, SpaceName, Tuple, VersionId};
 use bts_core::ids::{Seq, Session};
 
 use crate::tuples::number_of;
@@ -35,7 +35,7 @@ pub(crate) struct Note {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Answered {
-    Written(EntryId),
+    Written(VersionId),
     Found(Tuple),
     /// The tuple that was taken, and its replacement.
     Swapped(Tuple, Tuple),
@@ -116,7 +116,7 @@ impl HistoryRecorder {
 /// The ids of entries by the numbers of their tuples, and the remaining tuples.
 struct Index<'a> {
     space: &'a SpaceName,
-    ids: HashMap<u64, EntryId>,
+    ids: HashMap<u64, VersionId>,
     /// Tuples that may still be present: no client reported that it took them.
     left: Vec<&'a Tuple>,
 }
@@ -173,18 +173,18 @@ impl<'a> Index<'a> {
         }
     }
 
-    fn id_of(&self, tuple: &Tuple) -> EntryId {
+    fn id_of(&self, tuple: &Tuple) -> VersionId {
         self.id_of_number(number(tuple))
     }
 
-    fn id_of_number(&self, number: u64) -> EntryId {
+    fn id_of_number(&self, number: u64) -> VersionId {
         let known = self.ids.get(&number).cloned();
         known.unwrap_or_else(|| self.placeholder_id(number))
     }
 
     /// Returns an invented id for an entry whose `out` has failed, so that its real id is unknown.
-    fn placeholder_id(&self, number: u64) -> EntryId {
-        EntryId::written(
+    fn placeholder_id(&self, number: u64) -> VersionId {
+        VersionId::written(
             self.space.clone(),
             PublicKey([0; 32]),
             Session(0),
@@ -243,7 +243,7 @@ mod tests {
         let recorder = HistoryRecorder::new(space.clone());
         let job = |number| tuple(Tag::Job, 0, number, 64);
         let jobs = || Argument::Template(any_of(Tag::Job, 0));
-        let id = EntryId::written(space, PublicKey([1; 32]), Session(5), Seq(9));
+        let id = VersionId::written(space, PublicKey([1; 32]), Session(5), Seq(9));
         // A read may be recorded before the `out` of its tuple, and a swap before an earlier one of the same entry.
         recorder.note(note(Op::Rdp, jobs(), Answered::Found(job(7))));
         recorder.note(note(Op::Swap, jobs(), Answered::Swapped(job(8), job(9))));

@@ -3,7 +3,7 @@
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{EntryId, PublicKey, Session, SpaceName};
+use bts_core::ids::{PublicKey, Session, SpaceName, VersionId};
 use bts_core::key;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -47,7 +47,7 @@ pub(super) enum EntryKind {
 }
 
 impl EntryKind {
-    pub(super) fn of(id: &EntryId) -> Self {
+    pub(super) fn of(id: &VersionId) -> Self {
         match (id.is_key(), id.session()) {
             (false, _) => Self::Tuple,
             (true, Session(0)) => Self::Key(id.seq().0),
@@ -57,7 +57,7 @@ impl EntryKind {
 }
 
 impl Entry {
-    pub(super) fn new(id: &EntryId, author: PublicKey, content: NewTuple) -> Self {
+    pub(super) fn new(id: &VersionId, author: PublicKey, content: NewTuple) -> Self {
         let Attributes { read, take, expiry } = content.attributes.unwrap_or_default();
         let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
         let is_lease = expiry.as_ref().is_some_and(is_short) && take == Some(vec![author]);
@@ -91,7 +91,7 @@ impl Entry {
     }
 
     /// Returns the id of version 0, if the entry is a key or a value of a log.
-    pub(super) fn key_id(&self) -> Option<EntryId> {
+    pub(super) fn key_id(&self) -> Option<VersionId> {
         let (name, _) = self.key()?;
         match self.kind {
             EntryKind::Tuple => None,

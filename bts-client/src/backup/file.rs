@@ -221,7 +221,7 @@ fn folder_of(path: &Path) -> &Path {
 
 #[cfg(test)]
 mod tests {
-    use bts_core::ids::{EntryId, Seq, Session, SpaceName};
+    use bts_core::ids::{Seq, Session, SpaceName, VersionId};
 
     use super::*;
     use crate::tuple::Tuple;
@@ -244,7 +244,7 @@ mod tests {
 
     fn write(path: &Path) -> Vec<u8> {
         let space = SpaceName::new("jobs").expect("a name");
-        let id = EntryId::written(space, MAKER, Session(1), Seq(1));
+        let id = VersionId::written(space, MAKER, Session(1), Seq(1));
         let mut entry = Entry::new(&id, MAKER, tuple().into());
         entry.large = vec![1];
         let mut writer = begin(path).expect("a new file");

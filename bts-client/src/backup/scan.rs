@@ -10,7 +10,7 @@ use std::time::Duration;
 use bts_core::client::KeyVersion;
 use bts_core::codec;
 use bts_core::content::NewTuple;
-use bts_core::ids::{EntryId, PublicKey};
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{FoundEntry, JournalEvent};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -116,10 +116,10 @@ async fn scan_keys(
 }
 
 /// Removes the values of each log that follow a missing one. They were appended during the listing.
-fn without_gaps(ids: BTreeSet<EntryId>) -> Vec<EntryId> {
-    let mut kept: Vec<EntryId> = Vec::new();
+fn without_gaps(ids: BTreeSet<VersionId>) -> Vec<VersionId> {
+    let mut kept: Vec<VersionId> = Vec::new();
     for id in ids {
-        let follows = |last: &EntryId, index: u64| {
+        let follows = |last: &VersionId, index: u64| {
             last.origin() == id.origin() && EntryKind::of(last) == EntryKind::Log(index - 1)
         };
         match EntryKind::of(&id) {
@@ -215,7 +215,7 @@ fn any(length: usize) -> Template {
     Template(vec![Pattern::Any; length])
 }
 
-fn short_hash(id: &EntryId) -> [u8; 16] {
+fn short_hash(id: &VersionId) -> [u8; 16] {
     let hash: [u8; 32] = Sha256::digest(codec::encode(id)).into();
     *hash.first_chunk().expect("a hash is longer")
 }

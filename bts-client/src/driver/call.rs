@@ -200,7 +200,7 @@ impl Drop for Call {
 mod tests {
     use bts_core::client::TakeCallback;
     use bts_core::content::Attributes;
-    use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+    use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
     use bts_core::message::FoundEntry;
     use bts_core::template::Template;
     use bts_core::tuple::Tuple;
@@ -226,7 +226,7 @@ mod tests {
 
     fn found() -> Ended {
         let space = SpaceName::new("jobs").expect("a good name");
-        let id = EntryId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
+        let id = VersionId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
         Ended::Outcome(Outcome::Taken(FoundEntry {
             id,

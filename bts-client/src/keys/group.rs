@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bts_core::client::KeyVersion;
 use bts_core::content::NewTuple;
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::key;
 use bts_core::tuple::{Field, Tuple};
 use serde::Serialize;
@@ -40,11 +40,11 @@ impl KeyGroup {
         }
     }
 
-    pub(super) fn id(&self, index: u64) -> EntryId {
+    pub(super) fn id(&self, index: u64) -> VersionId {
         key::id(&self.entries.name, &self.name, index)
     }
 
-    pub(super) fn log_id(&self, index: u64) -> EntryId {
+    pub(super) fn log_id(&self, index: u64) -> VersionId {
         key::log_id(&self.entries.name, &self.name, index)
     }
 
@@ -52,7 +52,7 @@ impl KeyGroup {
         key::tuple(&self.name, value)
     }
 
-    pub(super) async fn get(&self, id: EntryId) -> Result<KeyVersion, Error> {
+    pub(super) async fn get(&self, id: VersionId) -> Result<KeyVersion, Error> {
         self.entries.get(id).await
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
-use bts_core::ids::{ContentHash, EntryId, PublicKey};
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
@@ -133,7 +133,7 @@ pub(crate) async fn write(
     entries: &Entries,
     new: NewTuple,
     uploads: Vec<Upload>,
-) -> Result<EntryId, Error> {
+) -> Result<VersionId, Error> {
     if uploads.is_empty() {
         return Ok(entries.write(new).await?.0);
     }
@@ -146,7 +146,7 @@ pub(crate) async fn write_by_swap(
     entries: &Entries,
     new: NewTuple,
     uploads: Vec<Upload>,
-) -> Result<EntryId, Error> {
+) -> Result<VersionId, Error> {
     let me = Some(vec![entries.shared.public_key()]);
     let options = WriteOptions {
         access: Access {
@@ -167,10 +167,10 @@ pub(crate) async fn write_by_swap(
 /// Returns false if another client was faster.
 pub(crate) async fn swap(
     entries: &Entries,
-    (id, hash): (&EntryId, ContentHash),
+    (id, hash): (&VersionId, ContentHash),
     new: NewTuple,
     uploads: Vec<Upload>,
-    parent: EntryId,
+    parent: VersionId,
 ) -> Result<bool, Error> {
     let mut attached = Vec::new();
     for upload in uploads {
@@ -237,7 +237,7 @@ async fn piece(
 
 impl Upload {
     /// Keeps the pieces until this version of an entry is gone. Success proves that no piece has expired.
-    pub(crate) async fn attach(self, parent: EntryId) -> Result<Attached, Error> {
+    pub(crate) async fn attach(self, parent: VersionId) -> Result<Attached, Error> {
         let Self {
             space,
             anchor,

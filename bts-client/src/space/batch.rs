@@ -4,7 +4,7 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::message::FoundEntry;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryStreamExt};
@@ -42,7 +42,7 @@ impl<M: Mode> Space<M> {
     pub async fn out_all<T: Serialize>(
         &self,
         tuples: impl IntoIterator<Item = T>,
-    ) -> Result<Vec<EntryId>, Error> {
+    ) -> Result<Vec<VersionId>, Error> {
         let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
         for tuple in tuples {
             writing.push_back(self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?)));

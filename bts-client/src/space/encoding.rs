@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bts_core::content::NewTuple;
-use bts_core::ids::{EntryId, PublicKey};
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundEntry;
 
 use super::{Mode, Space};
@@ -41,7 +41,7 @@ impl Encoding {
 }
 
 impl<M: Mode> Space<M> {
-    pub(super) async fn encode_and_write(&self, new: NewTuple) -> Result<EntryId, Error> {
+    pub(super) async fn encode_and_write(&self, new: NewTuple) -> Result<VersionId, Error> {
         let (new, uploads) = self.encode(new).await?;
         large::write(&self.entries, new, uploads).await
     }

@@ -12,7 +12,7 @@ use std::fmt::Debug;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use bts_core::ids::{BadSpaceName, EntryId, SpaceName};
+use bts_core::ids::{BadSpaceName, SpaceName, VersionId};
 use serde::Serialize;
 
 pub use watch::Event;
@@ -191,7 +191,7 @@ impl<M: Mode> Space<M> {
     /// jobs.out(("task", 17u64, b"payload")).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn out<T: Serialize>(&self, tuple: T) -> Result<EntryId, Error> {
+    pub async fn out<T: Serialize>(&self, tuple: T) -> Result<VersionId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
         self.encode_and_write(new).await
     }

@@ -9,7 +9,7 @@ use super::step::Step;
 use super::timer::Wake;
 use crate::codec;
 use crate::hash::{Digest, id_hash};
-use crate::ids::{EntryId, ReplicaSet, RequestId, SpaceName};
+use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
@@ -25,10 +25,10 @@ pub(super) struct Candidates {
     pub(super) template: Template,
     /// Whether the operation looks for entries to take.
     pub(super) is_take: bool,
-    pub(super) views: BTreeMap<EntryId, EntryView>,
-    pub(super) dropped: BTreeMap<EntryId, Dropped>,
+    pub(super) views: BTreeMap<VersionId, EntryView>,
+    pub(super) dropped: BTreeMap<VersionId, Dropped>,
     /// The ids in `dropped`, the oldest first.
-    dropped_order: VecDeque<EntryId>,
+    dropped_order: VecDeque<VersionId>,
     /// The hash from which the operation searches.
     start: u64,
 }
@@ -132,7 +132,7 @@ impl Candidates {
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
-        refused: &BTreeMap<EntryId, Refused>,
+        refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Option<FoundEntry> {
         self.drop_taken(step);
@@ -224,12 +224,12 @@ impl Candidates {
         })
     }
 
-    pub(super) fn view(&mut self, id: &EntryId) -> Option<&mut EntryView> {
+    pub(super) fn view(&mut self, id: &VersionId) -> Option<&mut EntryView> {
         self.views.get_mut(id)
     }
 
     /// Drops an entry that was removed, and tells the replicas that still report it (E5).
-    pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &EntryId) {
+    pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             let removed = ClientBody::RemovalHint { id: id.clone() };
             step.tell(view.reports.keys().copied(), removed);
@@ -239,14 +239,14 @@ impl Candidates {
     }
 
     /// Drops an entry that `f+1` replicas refuse to store (E6).
-    pub(super) fn drop_refused(&mut self, step: &mut Step<'_>, id: &EntryId) {
+    pub(super) fn drop_refused(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             view.close_requests(step);
         }
         self.remember(id, Dropped::Refused);
     }
 
-    fn remember(&mut self, id: &EntryId, why: Dropped) {
+    fn remember(&mut self, id: &VersionId, why: Dropped) {
         if self.dropped.insert(id.clone(), why).is_none() {
             self.dropped_order.push_back(id.clone());
         }
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn candidates_oldest_dropped_entry_is_forgotten_first() {
         let space = SpaceName::new("jobs").expect("a name");
-        let id = |seq| EntryId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
+        let id = |seq| VersionId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
         let mut candidates = Candidates::new(space.clone(), Template(Vec::new()), true);
         let last = DROPPED_MAX as u64;
         for seq in (0..=last).rev() {

@@ -8,7 +8,7 @@ use crate::content::{
     Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload,
 };
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::tuple::Tuple;
 use crate::verified::Verifier;
@@ -33,7 +33,7 @@ impl UnverifiedContent {
     /// Decodes a content of this entry and computes its hash.
     pub(super) fn new(
         context: &SigningContext,
-        id: &EntryId,
+        id: &VersionId,
         from: ReplicaId,
         content: Content,
     ) -> Option<(ContentHash, Self)> {
@@ -91,7 +91,7 @@ impl UnverifiedContent {
     pub(super) fn verified(
         &mut self,
         verifier: &Verifier,
-        id: &EntryId,
+        id: &VersionId,
     ) -> Option<Result<&HeldContent, InvalidMessage>> {
         let held = match self.held.take() {
             Some(held) => held,
@@ -106,7 +106,7 @@ impl UnverifiedContent {
 
 type Parts = (ContentHash, PublicKey, Tuple, Option<Attributes>);
 
-fn entry(context: &SigningContext, id: &EntryId, signed: &SignedBytes) -> Option<Parts> {
+fn entry(context: &SigningContext, id: &VersionId, signed: &SignedBytes) -> Option<Parts> {
     let leaf = context.leaf(Kind::Entry, &signed.signer, &signed.payload);
     let payload: EntryPayload = codec::decode_payload(&signed.payload).ok()?;
     (payload.id == *id).then_some((
@@ -117,7 +117,7 @@ fn entry(context: &SigningContext, id: &EntryId, signed: &SignedBytes) -> Option
     ))
 }
 
-fn replacement(context: &SigningContext, id: &EntryId, decision: &Decision) -> Option<Parts> {
+fn replacement(context: &SigningContext, id: &VersionId, decision: &Decision) -> Option<Parts> {
     let signed = &decision.take;
     let hash = context.leaf(Kind::Take, &signed.signer, &signed.payload);
     let take: TakePayload = codec::decode_payload(&signed.payload).ok()?;

@@ -6,7 +6,7 @@ use super::entry_view::EntryView;
 use super::replies::EntryReport;
 use super::step::Step;
 use crate::content::Content;
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId};
+use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, Disclosed, Refused, Reply, ReplyBody};
 use crate::template::Template;
@@ -17,7 +17,7 @@ const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// A well-formed report of one entry.
 struct WellFormedReport {
-    id: EntryId,
+    id: VersionId,
     hash: ContentHash,
     full: Option<Disclosed<Content>>,
     report: EntryReport,
@@ -181,7 +181,7 @@ impl Candidates {
         view.reports.insert(from, report);
     }
 
-    fn on_removed(&mut self, step: &mut Step<'_>, from: ReplicaId, id: &EntryId) {
+    fn on_removed(&mut self, step: &mut Step<'_>, from: ReplicaId, id: &VersionId) {
         let Some(view) = self.views.get_mut(id) else {
             return;
         };
@@ -214,7 +214,7 @@ impl Candidates {
         step: &mut Step<'_>,
         from: ReplicaId,
         request: RequestId,
-        id: &EntryId,
+        id: &VersionId,
         content: Content,
     ) {
         let view = self.views.get_mut(id);

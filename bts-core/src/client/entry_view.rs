@@ -12,14 +12,14 @@ use super::step::Step;
 use super::timer::Wake;
 use super::writeback::WriteBack;
 use crate::content::HeldContent;
-use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, RequestId};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
 /// An entry that some replica reports.
 #[derive(Debug)]
 pub(super) struct EntryView {
-    pub(super) id: EntryId,
+    pub(super) id: VersionId,
     pub(super) reports: BTreeMap<ReplicaId, EntryReport>,
     pub(super) contents: BTreeMap<ContentHash, UnverifiedContent>,
     /// Contents that do not match, or that the client has no right to.
@@ -37,7 +37,7 @@ pub(super) struct EntryView {
 }
 
 impl EntryView {
-    pub(super) fn new(id: EntryId, now: Time, resolve_at: Time) -> Self {
+    pub(super) fn new(id: VersionId, now: Time, resolve_at: Time) -> Self {
         Self {
             id,
             reports: BTreeMap::new(),

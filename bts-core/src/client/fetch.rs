@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::step::Step;
 use super::timer::{Backoff, Wake};
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId};
+use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
@@ -62,7 +62,7 @@ impl Fetch {
     pub(super) fn ask(
         &mut self,
         step: &mut Step<'_>,
-        id: &EntryId,
+        id: &VersionId,
         hash: ContentHash,
         mut holders: Vec<ReplicaId>,
         wake: &mut Wake,

@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::key;
 use crate::message::{FoundEntry, JournalEvent, Refused, StatusReport};
 use crate::template::Template;
@@ -73,10 +73,10 @@ pub enum Op {
         own: bool,
     },
     /// Reads the current version of a key.
-    Get { id: EntryId },
+    Get { id: VersionId },
     /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is gone.
     CompareAndSwap {
-        id: EntryId,
+        id: VersionId,
         hash: ContentHash,
         replacement: Option<NewTuple>,
     },
@@ -152,7 +152,7 @@ impl fmt::Debug for Op {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// `q` replicas have stored the entry.
-    Written(EntryId, ContentHash),
+    Written(VersionId, ContentHash),
     /// The tuple that was read.
     Found(FoundEntry),
     /// The tuple that `in` or `inp` has taken.
@@ -188,7 +188,7 @@ pub enum Outcome {
 /// One version of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyVersion {
-    pub id: EntryId,
+    pub id: VersionId,
     pub hash: ContentHash,
     /// The author of this version, or `None` for version 0.
     pub author: Option<PublicKey>,
@@ -198,7 +198,7 @@ pub struct KeyVersion {
 
 impl KeyVersion {
     /// Returns version 0 of a key.
-    pub fn unwritten(id: &EntryId) -> Self {
+    pub fn unwritten(id: &VersionId) -> Self {
         Self {
             id: id.at(0),
             hash: key::UNWRITTEN,

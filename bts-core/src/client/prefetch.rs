@@ -12,7 +12,7 @@ use super::contents::UnverifiedContent;
 use super::replies::EntryReport;
 use super::taken_entries::TakenEntries;
 use crate::content::NewTuple;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, SpaceName};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
 use crate::template::Template;
 use crate::time::{Span, Time};
@@ -40,7 +40,7 @@ pub(super) enum Origin {
 /// An entry that a take can use at once, because `q` replicas hold its content and have given no vote.
 #[derive(Debug)]
 pub(super) struct ReadyEntry {
-    pub(super) id: EntryId,
+    pub(super) id: VersionId,
     pub(super) hash: ContentHash,
     pub(super) content: UnverifiedContent,
     pub(super) reports: BTreeMap<ReplicaId, EntryReport>,
@@ -71,7 +71,7 @@ impl ReadyEntry {
     pub(super) fn of_replacement(
         author: PublicKey,
         replacement: &NewTuple,
-        id: EntryId,
+        id: VersionId,
         hash: ContentHash,
         replicas: impl Iterator<Item = ReplicaId>,
     ) -> Self {

@@ -16,7 +16,9 @@ use crate::codec;
 use crate::configuration::Configuration;
 use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
+use crate::ids::{
+    ClientRef, ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId,
+};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
@@ -293,10 +295,10 @@ impl Step<'_> {
         &mut self,
         space: SpaceName,
         new: NewTuple,
-    ) -> Result<EntryId, Malformed> {
+    ) -> Result<VersionId, Malformed> {
         let me = self.shared.me;
         let payload = EntryPayload {
-            id: EntryId::written(space, me.key, me.session, Seq(self.shared.written)),
+            id: VersionId::written(space, me.key, me.session, Seq(self.shared.written)),
             tuple: new.tuple,
             attributes: new.attributes,
         };
@@ -310,7 +312,7 @@ impl Step<'_> {
     /// [`Step::end_take`].
     pub(super) fn begin_take(
         &mut self,
-        id: EntryId,
+        id: VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<TakePayload, Malformed> {

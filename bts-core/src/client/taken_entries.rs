@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::requests::OperationId;
-use crate::ids::EntryId;
+use crate::ids::VersionId;
 
 /// Maximum number of taken entries that the client remembers.
 const TAKEN_MAX: usize = 1024;
@@ -11,28 +11,28 @@ const TAKEN_MAX: usize = 1024;
 /// The entries that the operations of one client are taking or have taken.
 #[derive(Debug, Default)]
 pub(super) struct TakenEntries {
-    in_flight: BTreeMap<EntryId, OperationId>,
+    in_flight: BTreeMap<VersionId, OperationId>,
     /// Operations that wait until the attempt of another operation has ended.
-    waiting: BTreeMap<EntryId, BTreeSet<OperationId>>,
+    waiting: BTreeMap<VersionId, BTreeSet<OperationId>>,
     /// Operations whose wait is over.
     freed: BTreeSet<OperationId>,
-    taken: BTreeSet<EntryId>,
-    order: VecDeque<EntryId>,
+    taken: BTreeSet<VersionId>,
+    order: VecDeque<VersionId>,
 }
 
 impl TakenEntries {
-    pub(super) fn begin_attempt(&mut self, id: &EntryId, by: OperationId) {
+    pub(super) fn begin_attempt(&mut self, id: &VersionId, by: OperationId) {
         self.in_flight.insert(id.clone(), by);
     }
 
     /// Notes that the attempt to take an entry has ended.
-    pub(super) fn end_attempt(&mut self, id: &EntryId) {
+    pub(super) fn end_attempt(&mut self, id: &VersionId) {
         self.in_flight.remove(id);
         self.freed
             .extend(self.waiting.remove(id).into_iter().flatten());
     }
 
-    pub(super) fn on_taken(&mut self, id: &EntryId) {
+    pub(super) fn on_taken(&mut self, id: &VersionId) {
         if self.taken.insert(id.clone()) {
             self.order.push_back(id.clone());
         }
@@ -44,7 +44,7 @@ impl TakenEntries {
     }
 
     /// Returns whether another operation is taking the entry. If so, `asker` is woken when that attempt has ended.
-    pub(super) fn leave_to_other(&mut self, id: &EntryId, asker: OperationId) -> bool {
+    pub(super) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
         let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {
             self.waiting.entry(id.clone()).or_default().insert(asker);
@@ -53,12 +53,12 @@ impl TakenEntries {
     }
 
     /// Returns whether an operation of this client is taking the entry, or has taken it.
-    pub(super) fn is_used(&self, id: &EntryId) -> bool {
+    pub(super) fn is_used(&self, id: &VersionId) -> bool {
         self.in_flight.contains_key(id) || self.taken.contains(id)
     }
 
     /// Returns whether an operation of this client has taken the entry.
-    pub(super) fn has_taken(&self, id: &EntryId) -> bool {
+    pub(super) fn has_taken(&self, id: &VersionId) -> bool {
         self.taken.contains(id)
     }
 

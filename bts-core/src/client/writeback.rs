@@ -5,7 +5,7 @@
 use super::step::Step;
 use super::timer::{Backoff, Wake};
 use crate::content::Content;
-use crate::ids::{ContentHash, EntryId, ReplicaSet, RequestId};
+use crate::ids::{ContentHash, ReplicaSet, RequestId, VersionId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
@@ -74,7 +74,7 @@ impl WriteBack {
     pub(super) fn send(
         &mut self,
         step: &mut Step<'_>,
-        id: EntryId,
+        id: VersionId,
         hash: ContentHash,
         content: Content,
         to: ReplicaSet,

@@ -9,7 +9,7 @@
 //! - Only a prepared certificate of a higher ballot replaces `prepared`.
 
 use crate::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
-use crate::ids::{Ballot, EntryId, TakeHash};
+use crate::ids::{Ballot, TakeHash, VersionId};
 
 /// The state of an acceptor. Every mutation is durable before a message reveals it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Acceptor {
     }
 
     /// Returns the latest vote of each kind. `id` names the instance of this acceptor.
-    pub fn votes(&self, id: &EntryId) -> impl Iterator<Item = (VoteKind, Statement)> {
+    pub fn votes(&self, id: &VersionId) -> impl Iterator<Item = (VoteKind, Statement)> {
         let first = self.first.map(|hash| (VoteKind::First, Ballot::ZERO, hash));
         let prepare = self
             .voted

@@ -3,11 +3,11 @@
 
 use crate::codec;
 use crate::hash::{Domain, Hasher};
-use crate::ids::{Ballot, EntryId, ReplicaId};
+use crate::ids::{Ballot, ReplicaId, VersionId};
 use crate::quorum::ClusterSize;
 
 /// Returns the replica that may propose in this ballot of the entry's instance. The ballot must be at least 1.
-pub fn proposer(size: ClusterSize, id: &EntryId, ballot: Ballot) -> ReplicaId {
+pub fn proposer(size: ClusterSize, id: &VersionId, ballot: Ballot) -> ReplicaId {
     debug_assert!(ballot > Ballot::ZERO, "only clients propose in ballot 0");
     let n = size.replicas() as u64;
     let hasher = Hasher::new(Domain::Proposer).part(&codec::encode(id));
@@ -25,7 +25,7 @@ mod tests {
         let size = ClusterSize::new(7, 2).expect("legal");
         let space = SpaceName::new("s").expect("legal");
         for seq in 0..50 {
-            let id = EntryId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
+            let id = VersionId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
             let at = |b| proposer(size, &id, Ballot(b));
             assert_eq!(at(1), at(4));
             assert_eq!(at(2), at(5));

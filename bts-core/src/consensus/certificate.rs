@@ -12,7 +12,7 @@ use crate::codec;
 use crate::codec::DecodeError;
 use crate::crypto::batch::{self, PathStep};
 use crate::crypto::sign::{BatchSignature, Kind, Signer};
-use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::MERKLE_PATH_MAX;
 use crate::quorum::ClusterSize;
@@ -21,7 +21,7 @@ use crate::verified::Verifier;
 /// The content of a vote: the value that it supports in a ballot of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Statement {
-    pub id: EntryId,
+    pub id: VersionId,
     pub ballot: Ballot,
     pub hash: TakeHash,
 }

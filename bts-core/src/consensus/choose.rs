@@ -11,7 +11,7 @@ use super::promise::ValidPromise;
 use super::value::Value;
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::ids::{Ballot, EntryId, PublicKey, TakeHash};
+use crate::ids::{Ballot, PublicKey, TakeHash, VersionId};
 use crate::quorum::ClusterSize;
 
 /// The values that may be proposed in a ballot.
@@ -119,12 +119,12 @@ pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHas
 }
 
 /// Returns a hash that breaks ties between equally good values of an instance.
-pub fn order(id: &EntryId, signer: &PublicKey, hash: TakeHash) -> (u64, Digest) {
+pub fn order(id: &VersionId, signer: &PublicKey, hash: TakeHash) -> (u64, Digest) {
     let hasher = Hasher::new(Domain::TakeOrder).part(&codec::encode(id));
     (hasher.part(&signer.0).finish().head(), hash.0)
 }
 
-fn are_alike<V: Value>(promises: &[ValidPromise<V>], instance: (&EntryId, Ballot)) -> bool {
+fn are_alike<V: Value>(promises: &[ValidPromise<V>], instance: (&VersionId, Ballot)) -> bool {
     let mut replicas = BTreeSet::new();
     promises.iter().all(|promise| {
         let payload = promise.payload();
@@ -152,7 +152,7 @@ fn enough_first_votes(size: ClusterSize, reported: &[ReportedVotes]) -> Option<T
 }
 
 /// Returns all allowed values (R-5.2 c).
-fn free<V: Value>(id: &EntryId, promises: &[ValidPromise<V>]) -> Choice<V> {
+fn free<V: Value>(id: &VersionId, promises: &[ValidPromise<V>]) -> Choice<V> {
     let all = promises.iter().flat_map(|promise| promise.allowed());
     let in_order = all.map(|(hash, value)| (order(id, value.signer(), *hash), value));
     let in_order: BTreeMap<_, _> = in_order.collect();

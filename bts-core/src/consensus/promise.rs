@@ -9,7 +9,7 @@ use super::certificate::{QuorumCertificate, ValidQuorumCertificate, VoteKind};
 use super::value::Value;
 use crate::codec;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::verified::{Verified, Verifier};
@@ -18,7 +18,7 @@ use crate::verified::{Verified, Verifier};
 /// vote and its highest prepared certificate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PromisePayload {
-    pub id: EntryId,
+    pub id: VersionId,
     /// The ballot entered, at least 1.
     pub ballot: Ballot,
     pub first: Option<TakeHash>,
@@ -31,7 +31,7 @@ pub struct PromisePayload {
 
 impl PromisePayload {
     /// Returns the promise with which this acceptor enters a ballot (R-5.1b).
-    pub fn of(id: &EntryId, own: &Acceptor, ballot: Ballot, takes: Vec<TakeHash>) -> Self {
+    pub fn of(id: &VersionId, own: &Acceptor, ballot: Ballot, takes: Vec<TakeHash>) -> Self {
         Self {
             id: id.clone(),
             ballot,
@@ -159,7 +159,7 @@ impl Verifier {
     pub fn prepared_certificate(
         &self,
         certificate: QuorumCertificate,
-        id: &EntryId,
+        id: &VersionId,
     ) -> Result<ValidQuorumCertificate, InvalidMessage> {
         let valid = self.certificate(certificate)?;
         if valid.kind() == VoteKind::Commit {

@@ -7,7 +7,7 @@ use super::choose::{Choice, choose};
 use super::promise::{PromiseFault, ValidPromise};
 use super::value::Value;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{Ballot, EntryId, TakeHash};
+use crate::ids::{Ballot, TakeHash, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::verified::Verifier;
 
@@ -64,7 +64,7 @@ pub fn justify<V: Value>(
 /// Verifies the promises in a proposal for this ballot of an instance. Returns the choice that they leave to the proposer.
 pub fn choice_of<V: Value>(
     verifier: &Verifier,
-    instance: (&EntryId, Ballot),
+    instance: (&VersionId, Ballot),
     promises: &[SignedBytes],
     values: &BTreeMap<TakeHash, V>,
     allows: impl Fn(&V) -> bool,

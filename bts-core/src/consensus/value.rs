@@ -1,11 +1,11 @@
 //! The values that instances decide.
 
-use crate::ids::{EntryId, PublicKey, TakeHash};
+use crate::ids::{PublicKey, TakeHash, VersionId};
 
 /// A value that was proposed and signed. Each instance decides one value.
 pub trait Value: Clone {
     /// Returns the instance for which it was proposed.
-    fn instance(&self) -> &EntryId;
+    fn instance(&self) -> &VersionId;
 
     /// Returns its hash. Votes, prepared certificates and promises name a value by its hash.
     fn hash(&self) -> TakeHash;

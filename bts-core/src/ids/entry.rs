@@ -13,7 +13,7 @@ use crate::hash::Digest;
 ///
 /// Ids are ordered by entry, and then by version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct EntryId {
+pub struct VersionId {
     /// The space. Votes name the id, so a vote for an entry of one space does not count in another (E1).
     space: SpaceName,
     /// The client key that wrote version 0. The id of a key has no creator. It stores its [`EntryKind`] in this field and the next
@@ -44,7 +44,7 @@ pub(crate) struct KeyId {
 /// The multiplier of Fibonacci hashing: 2^64 divided by the golden ratio.
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
-impl EntryId {
+impl VersionId {
     /// Returns the id of an entry that `creator` writes with `out`.
     pub fn written(space: SpaceName, creator: PublicKey, session: Session, seq: Seq) -> Self {
         Self {
@@ -149,13 +149,13 @@ impl EntryId {
     }
 }
 
-impl Ord for EntryId {
+impl Ord for VersionId {
     fn cmp(&self, other: &Self) -> Ordering {
         self.parts().cmp(&other.parts())
     }
 }
 
-impl PartialOrd for EntryId {
+impl PartialOrd for VersionId {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -191,7 +191,7 @@ impl PartialOrd for IdParts<'_> {
     }
 }
 
-impl fmt::Display for EntryId {
+impl fmt::Display for VersionId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             space,
@@ -212,9 +212,9 @@ impl fmt::Display for EntryId {
 mod tests {
     use super::*;
 
-    fn written() -> EntryId {
+    fn written() -> VersionId {
         let space = SpaceName::new("jobs").expect("a good name");
-        EntryId::written(space, PublicKey([7; 32]), Session(5), Seq(1))
+        VersionId::written(space, PublicKey([7; 32]), Session(5), Seq(1))
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn id_order_is_by_entry_and_then_by_version() {
-        let other = EntryId {
+        let other = VersionId {
             seq: Seq(2),
             ..written()
         };

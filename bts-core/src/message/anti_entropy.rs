@@ -4,16 +4,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, ReplicaId, VersionId};
 use crate::limits::RANGE_CONTENTS_MAX;
 
 /// The digest of the contents that the sender holds in a range of ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeDigest {
     /// The last id before the range, or `None` if the range begins with the first id.
-    pub from: Option<EntryId>,
+    pub from: Option<VersionId>,
     /// The last id of the range, or `None` if the range has no end.
-    pub to: Option<EntryId>,
+    pub to: Option<VersionId>,
     pub count: u64,
     /// Hash of all ids and contents in the range.
     pub digest: Digest,
@@ -23,12 +23,12 @@ pub struct RangeDigest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeContents {
     /// The last id before the range, as in the request.
-    pub from: Option<EntryId>,
+    pub from: Option<VersionId>,
     /// The last id that the reply covers. The reply covers only a part of the range if there are too many contents.
-    pub upto: Option<EntryId>,
+    pub upto: Option<VersionId>,
     /// The contents that the sender holds, ordered by id and hash. `None` if their digest equals that of the request.
     #[serde(deserialize_with = "codec::at_most_if_any::<RANGE_CONTENTS_MAX, _, _>")]
-    pub items: Option<Vec<(EntryId, ContentHash)>>,
+    pub items: Option<Vec<(VersionId, ContentHash)>>,
 }
 
 /// The progress of anti-entropy with one connected peer, for operators.

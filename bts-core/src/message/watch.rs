@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
-use crate::ids::{EntryId, Lsn, PublicKey, SpaceName};
+use crate::ids::{Lsn, PublicKey, SpaceName, VersionId};
 use crate::limits::PAGE_ENTRIES_MAX;
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -83,7 +83,7 @@ pub struct JournalPage {
 /// A tuple that was written or taken. It has no proof, because the client waits for `f+1` equal reports.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalEvent {
-    pub id: EntryId,
+    pub id: VersionId,
     /// The client key that wrote the tuple.
     pub author: PublicKey,
     pub tuple: Tuple,

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use crate::consensus::value::Value;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
-use crate::ids::{EntryId, PublicKey, SpaceName, TakeHash};
+use crate::ids::{PublicKey, SpaceName, TakeHash, VersionId};
 use crate::key;
 
 /// Returns the id that the votes name. No such entry needs to exist. The votes cannot pass for votes about an entry, because they
 /// are signed for [`Configuration::for_agreement`](crate::configuration::Configuration::for_agreement).
-pub(super) fn instance() -> EntryId {
+pub(super) fn instance() -> VersionId {
     let space = SpaceName::new("cluster").expect("a legal name");
     key::id(&space, "successor", 0)
 }
@@ -19,7 +19,7 @@ pub(super) fn instance() -> EntryId {
 /// The value that each promise names. It stands for every successor that replicas accept. A promise cannot name a particular one,
 /// because it is signed before the snapshots arrive.
 #[derive(Clone, Debug)]
-pub(super) struct AnySuccessor(EntryId);
+pub(super) struct AnySuccessor(VersionId);
 
 impl AnySuccessor {
     /// No real successor has this hash.
@@ -32,7 +32,7 @@ impl AnySuccessor {
 }
 
 impl Value for AnySuccessor {
-    fn instance(&self) -> &EntryId {
+    fn instance(&self) -> &VersionId {
         &self.0
     }
 

@@ -10,7 +10,7 @@ use crate::configuration::{Configuration, Policy};
 use crate::consensus::choose::{ReportedVotes, forced};
 use crate::content::{ContentProof, DecidedTake, HeldContent, TakePayload};
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ClientRef, ContentHash, EntryId, TakeNumber};
+use crate::ids::{ClientRef, ContentHash, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 use crate::verified::Verified;
@@ -23,13 +23,13 @@ pub enum MergeError {
     TooFew,
     /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
     #[error("too few snapshots show whether entry {0} was removed")]
-    UnconfirmedRemoval(EntryId),
+    UnconfirmedRemoval(VersionId),
     /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
     /// replicas are faulty.
     #[error(
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
     )]
-    TooManyFaults(EntryId),
+    TooManyFaults(VersionId),
 }
 
 /// The state with which the next configuration begins.
@@ -38,13 +38,13 @@ pub struct MergedState {
     /// Entries that were removed and whose decisions are deleted, as ranges of counters.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Decisions with their votes.
-    pub decided: BTreeMap<EntryId, Arc<DecidedTake>>,
+    pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
     /// Take requests that win because the votes in the snapshots determine them. They have no certificate.
-    pub recovered: BTreeMap<EntryId, Verified<TakePayload>>,
+    pub recovered: BTreeMap<VersionId, Verified<TakePayload>>,
     /// The present contents of version 0.
-    pub written: BTreeMap<(EntryId, ContentHash), HeldContent>,
+    pub written: BTreeMap<(VersionId, ContentHash), HeldContent>,
     /// The later versions that are present. Each is the replacement of a swap among these take requests.
-    pub swapped: BTreeSet<EntryId>,
+    pub swapped: BTreeSet<VersionId>,
     /// The settled watermark of each session that won one of these requests.
     pub settled: BTreeMap<ClientRef, TakeNumber>,
     /// The signed ends of sessions.
@@ -53,7 +53,7 @@ pub struct MergedState {
 
 impl MergedState {
     /// Returns whether this version of an entry is present.
-    pub fn is_present(&self, id: &EntryId) -> bool {
+    pub fn is_present(&self, id: &VersionId) -> bool {
         let first = (id.clone(), ContentHash(crate::hash::Digest([0; 32])));
         let written = self.written.range(first..).next();
         self.swapped.contains(id) || written.is_some_and(|((present, _), _)| present == id)
@@ -65,7 +65,7 @@ impl MergedState {
     }
 
     /// Returns all known take requests that won an entry.
-    pub fn takes(&self) -> impl Iterator<Item = (&EntryId, &Verified<TakePayload>)> {
+    pub fn takes(&self) -> impl Iterator<Item = (&VersionId, &Verified<TakePayload>)> {
         let decided = self
             .decided
             .iter()
@@ -74,7 +74,7 @@ impl MergedState {
     }
 
     /// Returns the take request that won the latest taken version of an entry, if it is known.
-    pub fn last_take(&self, id: &EntryId) -> Option<&Verified<TakePayload>> {
+    pub fn last_take(&self, id: &VersionId) -> Option<&Verified<TakePayload>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone()).next_back();
         let decided = decided.map(|(_, decided)| decided.take());
@@ -117,7 +117,7 @@ struct Merge<'a> {
 
 impl Merge<'_> {
     /// Returns whether `f+1` replicas claim that the entry was removed, without the decision. Up to `f` claims may all be lies.
-    fn is_removed(&self, id: &EntryId) -> bool {
+    fn is_removed(&self, id: &VersionId) -> bool {
         let claims = self
             .snapshots
             .iter()
@@ -163,7 +163,7 @@ impl Merge<'_> {
 
     /// Applies to exactly `P` of the snapshots, as if they were promises for a ballot above all others. Snapshots are as
     /// binding as promises, because stopped replicas do not vote any more.
-    fn recover(&mut self, id: &EntryId) -> Result<(), MergeError> {
+    fn recover(&mut self, id: &VersionId) -> Result<(), MergeError> {
         let asked = self.size.all_but_f();
         let promises = self.snapshots.iter().take(asked);
         let reported: Vec<ReportedVotes> = promises

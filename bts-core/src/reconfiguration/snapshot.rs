@@ -14,7 +14,7 @@ use crate::consensus::choose::ReportedVotes;
 use crate::content::{DecidedTake, HeldContent, TakePayload};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
-use crate::ids::{ClientRef, ContentHash, EntryId, Lsn, ReplicaId, TakeHash, TakeNumber};
+use crate::ids::{ClientRef, ContentHash, Lsn, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::{DurableState, VerifiedRecord};
 use crate::replica::ranges::RemovedRanges;
@@ -101,12 +101,12 @@ impl Snapshot {
         self.replica
     }
 
-    pub(super) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(super) fn holds(&self, id: &VersionId, hash: &ContentHash) -> bool {
         self.state.holds(id, hash)
     }
 
     /// Returns whether the replica claims that the entry was removed, without a decision about this version.
-    pub(super) fn claims_removed(&self, id: &EntryId) -> bool {
+    pub(super) fn claims_removed(&self, id: &VersionId) -> bool {
         self.state.forgotten().contains(id) && self.state.kept(id).is_none()
     }
 
@@ -129,12 +129,12 @@ impl Snapshot {
     }
 
     /// Returns the entries in whose instances the replica voted or promised something.
-    pub(super) fn instances(&self) -> impl Iterator<Item = &EntryId> {
+    pub(super) fn instances(&self) -> impl Iterator<Item = &VersionId> {
         self.state.instances()
     }
 
     /// Returns how the replica voted in the instance of an entry.
-    pub(super) fn reported_votes(&self, id: &EntryId) -> ReportedVotes {
+    pub(super) fn reported_votes(&self, id: &VersionId) -> ReportedVotes {
         ReportedVotes::of(self.state.acceptor(id))
     }
 
@@ -144,7 +144,7 @@ impl Snapshot {
     }
 
     /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
-    pub(super) fn take(&self, id: &EntryId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
+    pub(super) fn take(&self, id: &VersionId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
         self.state.acceptor_state(id)?.take(&hash)
     }
 }

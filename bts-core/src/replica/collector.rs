@@ -9,7 +9,7 @@ use super::id_map::{HashedId, IdMap};
 use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::counters;
-use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
+use crate::ids::{ClientRef, ReplicaId, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
@@ -77,13 +77,13 @@ impl Collector {
     }
 
     /// Checks a decision after `FORGET_AFTER`, together with others.
-    pub(super) fn check_soon(&mut self, ctx: &mut Context, id: EntryId) {
+    pub(super) fn check_soon(&mut self, ctx: &mut Context, id: VersionId) {
         self.changed.insert(id.into());
         ctx.effects.arm(Timer::Forget, ctx.now + FORGET_AFTER);
     }
 
     /// Checks a decision after its state or its replacement has changed.
-    pub(super) fn check(&mut self, ctx: &mut Context, id: EntryId) {
+    pub(super) fn check(&mut self, ctx: &mut Context, id: VersionId) {
         match self.waits_for(ctx, &id) {
             Some(WaitsFor::Nothing(_) | WaitsFor::Disk) => self.check_soon(ctx, id),
             Some(WaitsFor::Peers) => {
@@ -130,12 +130,12 @@ impl Collector {
     }
 
     /// Notes that a peer has logged a decision.
-    pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &EntryId, from: ReplicaId) {
+    pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &VersionId, from: ReplicaId) {
         ctx.kernel.note_applied_by(id, [from]);
         self.check(ctx, id.clone());
     }
 
-    fn waits_for(&self, ctx: &Context, id: &EntryId) -> Option<WaitsFor> {
+    fn waits_for(&self, ctx: &Context, id: &VersionId) -> Option<WaitsFor> {
         ctx.kernel.waits_for(id, |winner| self.settled_by(winner))
     }
 
@@ -167,7 +167,7 @@ impl Collector {
         ctx.effects.arm(Timer::Forget, at);
     }
 
-    fn ask_no_more(&mut self, id: &EntryId) {
+    fn ask_no_more(&mut self, id: &VersionId) {
         if let Some((at, _)) = self.asked.remove(id) {
             self.due.remove(&(at, id.clone().into()));
         }

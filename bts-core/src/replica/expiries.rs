@@ -10,7 +10,7 @@ use super::timers::Timer;
 use crate::content::HeldContent;
 use crate::counters;
 use crate::expiry::Expiry;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 use crate::message::PeerMessage;
 use crate::time::{Span, Time};
 
@@ -26,11 +26,11 @@ const BATCH_PAUSE: Span = Span::from_millis(20);
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// An entry has several contents only if its creator is faulty.
-    of_entry: BTreeMap<EntryId, Vec<ExpiryState>>,
+    of_entry: BTreeMap<VersionId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
-    queues: BTreeMap<PublicKey, BTreeSet<(Time, EntryId, ContentHash)>>,
+    queues: BTreeMap<PublicKey, BTreeSet<(Time, VersionId, ContentHash)>>,
     /// The contents whose timers have not started, by their parents.
-    children: BTreeMap<EntryId, BTreeSet<(EntryId, ContentHash)>>,
+    children: BTreeMap<VersionId, BTreeSet<(VersionId, ContentHash)>>,
 }
 
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Expiries {
     }
 
     /// Drops the contents of a version that is gone, and starts the timers of its children.
-    pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &VersionId) {
         for state in self.of_entry.remove(id).unwrap_or_default() {
             if let Some(due) = state.due {
                 let queued = (due, id.clone(), state.hash);
@@ -123,7 +123,7 @@ impl Expiries {
         ctx: &mut Context,
         instances: &mut Instances,
         from: ReplicaId,
-        id: &EntryId,
+        id: &VersionId,
         hash: ContentHash,
     ) {
         let (me, size) = (ctx.options.id, ctx.size);
@@ -143,7 +143,7 @@ impl Expiries {
         &mut self,
         ctx: &mut Context,
         instances: &mut Instances,
-        id: &EntryId,
+        id: &VersionId,
         hash: ContentHash,
     ) {
         ctx.kernel.announce_expiry(id, hash);
@@ -153,7 +153,7 @@ impl Expiries {
     }
 
     /// Starts the timers of the contents whose parents are removed versions of this entry.
-    fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &EntryId) {
+    fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &VersionId) {
         // The versions of an entry are removed in ascending order.
         while let Some((parent, _)) = self.children.range(of.at(0)..=of.at(u64::MAX)).next()
             && ctx.state().is_removed(parent)
@@ -166,7 +166,7 @@ impl Expiries {
     }
 
     /// Starts the timer of a content, unless the timer is running.
-    fn start_timer(&mut self, ctx: &mut Context, id: &EntryId, hash: ContentHash) {
+    fn start_timer(&mut self, ctx: &mut Context, id: &VersionId, hash: ContentHash) {
         let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
         if let Some(state) = self.get_mut(id, hash).filter(|it| it.due.is_none()) {
             let due = ctx.now + state.expiry.remaining(wall_clock);
@@ -175,7 +175,7 @@ impl Expiries {
     }
 
     /// Sets when the replica next announces that a content has expired.
-    fn schedule(&mut self, ctx: &mut Context, id: &EntryId, hash: ContentHash, due: Time) {
+    fn schedule(&mut self, ctx: &mut Context, id: &VersionId, hash: ContentHash, due: Time) {
         let Some(state) = self.get_mut(id, hash) else {
             return;
         };
@@ -188,19 +188,19 @@ impl Expiries {
         ctx.effects.arm(Timer::Expiry(author), due);
     }
 
-    fn get_mut(&mut self, id: &EntryId, hash: ContentHash) -> Option<&mut ExpiryState> {
+    fn get_mut(&mut self, id: &VersionId, hash: ContentHash) -> Option<&mut ExpiryState> {
         let contents = self.of_entry.get_mut(id)?;
         contents.iter_mut().find(|it| it.hash == hash)
     }
 
     /// Returns the content of this author that is due first.
-    fn next_of(&self, author: &PublicKey) -> Option<(Time, EntryId, ContentHash)> {
+    fn next_of(&self, author: &PublicKey) -> Option<(Time, VersionId, ContentHash)> {
         self.queues.get(author)?.first().cloned()
     }
 }
 
 /// Gives a first vote to the take request that removes an expired content.
-fn vote(ctx: &mut Context, instances: &mut Instances, id: &EntryId, hash: ContentHash) {
+fn vote(ctx: &mut Context, instances: &mut Instances, id: &VersionId, hash: ContentHash) {
     let content = ctx.state().content(id, &hash);
     let Some(take) = content.and_then(|it| ctx.kernel.allowed(&ctx.verifier.expiry_take(&it)))
     else {

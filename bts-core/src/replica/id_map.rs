@@ -5,7 +5,7 @@ use std::borrow::Borrow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use crate::ids::EntryId;
+use crate::ids::VersionId;
 
 #[derive(Debug)]
 pub(super) struct IdMap<V>(BTreeMap<HashedId, V>);
@@ -14,23 +14,23 @@ pub(super) struct IdMap<V>(BTreeMap<HashedId, V>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HashedId {
     short_hash: u64,
-    id: EntryId,
+    id: VersionId,
 }
 
 impl HashedId {
-    pub(super) fn id(&self) -> &EntryId {
+    pub(super) fn id(&self) -> &VersionId {
         &self.id
     }
 }
 
-impl From<HashedId> for EntryId {
+impl From<HashedId> for VersionId {
     fn from(hashed: HashedId) -> Self {
         hashed.id
     }
 }
 
-impl From<EntryId> for HashedId {
-    fn from(id: EntryId) -> Self {
+impl From<VersionId> for HashedId {
+    fn from(id: VersionId) -> Self {
         Self {
             short_hash: id.short_hash(),
             id,
@@ -40,7 +40,7 @@ impl From<EntryId> for HashedId {
 
 trait Hashed {
     fn short_hash(&self) -> u64;
-    fn id(&self) -> &EntryId;
+    fn id(&self) -> &VersionId;
 }
 
 impl Hashed for HashedId {
@@ -48,20 +48,20 @@ impl Hashed for HashedId {
         self.short_hash
     }
 
-    fn id(&self) -> &EntryId {
+    fn id(&self) -> &VersionId {
         &self.id
     }
 }
 
 /// A borrowed key, to look up an entry.
-struct At<'a>(u64, &'a EntryId);
+struct At<'a>(u64, &'a VersionId);
 
 impl Hashed for At<'_> {
     fn short_hash(&self) -> u64 {
         self.0
     }
 
-    fn id(&self) -> &EntryId {
+    fn id(&self) -> &VersionId {
         self.1
     }
 }
@@ -113,34 +113,34 @@ impl<V> Default for IdMap<V> {
 }
 
 impl<V> IdMap<V> {
-    pub(super) fn get(&self, id: &EntryId) -> Option<&V> {
+    pub(super) fn get(&self, id: &VersionId) -> Option<&V> {
         let at = At(id.short_hash(), id);
         self.0.get::<dyn Hashed>(&at)
     }
 
-    pub(super) fn get_mut(&mut self, id: &EntryId) -> Option<&mut V> {
+    pub(super) fn get_mut(&mut self, id: &VersionId) -> Option<&mut V> {
         let at = At(id.short_hash(), id);
         self.0.get_mut::<dyn Hashed>(&at)
     }
 
-    pub(super) fn contains_key(&self, id: &EntryId) -> bool {
+    pub(super) fn contains_key(&self, id: &VersionId) -> bool {
         self.get(id).is_some()
     }
 
-    pub(super) fn insert(&mut self, id: EntryId, value: V) -> Option<V> {
+    pub(super) fn insert(&mut self, id: VersionId, value: V) -> Option<V> {
         self.0.insert(id.into(), value)
     }
 
-    pub(super) fn get_or_insert_with(&mut self, id: &EntryId, new: impl FnOnce() -> V) -> &mut V {
+    pub(super) fn get_or_insert_with(&mut self, id: &VersionId, new: impl FnOnce() -> V) -> &mut V {
         self.0.entry(id.clone().into()).or_insert_with(new)
     }
 
-    pub(super) fn remove(&mut self, id: &EntryId) -> Option<V> {
+    pub(super) fn remove(&mut self, id: &VersionId) -> Option<V> {
         let at = At(id.short_hash(), id);
         self.0.remove::<dyn Hashed>(&at)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &EntryId> {
+    pub(super) fn keys(&self) -> impl Iterator<Item = &VersionId> {
         self.0.keys().map(HashedId::id)
     }
 }
@@ -150,12 +150,12 @@ mod tests {
     use super::*;
     use crate::ids::{PublicKey, Seq, Session, SpaceName};
 
-    fn ids() -> Vec<EntryId> {
+    fn ids() -> Vec<VersionId> {
         let space = SpaceName::new("s").expect("legal");
         let mut ids = Vec::new();
         for (session, seq) in (0..4).flat_map(|session| (0..40).map(move |seq| (session, seq))) {
             let key = PublicKey([(session % 2) as u8; 32]);
-            let written = EntryId::written(space.clone(), key, Session(session), Seq(seq));
+            let written = VersionId::written(space.clone(), key, Session(session), Seq(seq));
             let swapped = written.at(1 + seq % 3);
             ids.extend([written, swapped]);
         }

@@ -1,12 +1,12 @@
 //! Messages that tell a peer how the instance of a removed version ended.
 
 use super::context::Context;
-use crate::ids::{EntryId, ReplicaId};
+use crate::ids::{ReplicaId, VersionId};
 use crate::message::PeerMessage;
 
 /// Tells a peer how a version was removed (R-5.1d). If that decision is forgotten, sends `Forgotten` and the next kept decision.
 /// If the entry ended before this version, sends the decision that ended it.
-pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &EntryId) {
+pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &VersionId) {
     if to == ctx.options.id {
         return;
     }

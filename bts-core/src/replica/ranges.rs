@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{EntryId, IdParts, PublicKey, Seq, Session, SpaceName};
+use crate::ids::{IdParts, PublicKey, Seq, Session, SpaceName, VersionId};
 
 /// A session of a creator in one space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ pub struct CreatorSession {
 
 impl CreatorSession {
     /// Returns the session that wrote an entry, and the entry's counter.
-    pub(crate) fn of(id: &EntryId) -> (Self, Seq) {
+    pub(crate) fn of(id: &VersionId) -> (Self, Seq) {
         let session = Self {
             space: id.space().clone(),
             creator: *id.origin(),
@@ -27,7 +27,7 @@ impl CreatorSession {
     }
 
     /// Returns the counter of an entry, or `None` if another session wrote it.
-    pub(crate) fn seq_of(&self, id: &EntryId) -> Option<Seq> {
+    pub(crate) fn seq_of(&self, id: &VersionId) -> Option<Seq> {
         let is_ours =
             (id.space(), id.origin(), id.session()) == (&self.space, &self.creator, self.session);
         is_ours.then_some(id.seq())
@@ -45,8 +45,8 @@ impl CreatorSession {
     }
 
     /// Returns the id of an entry, for version 0.
-    pub(crate) fn id(&self, seq: u64) -> EntryId {
-        EntryId::written(self.space.clone(), self.creator, self.session, Seq(seq))
+    pub(crate) fn id(&self, seq: u64) -> VersionId {
+        VersionId::written(self.space.clone(), self.creator, self.session, Seq(seq))
     }
 }
 
@@ -102,7 +102,7 @@ impl RemovedRanges {
         gaps
     }
 
-    pub(crate) fn contains(&self, id: &EntryId) -> bool {
+    pub(crate) fn contains(&self, id: &VersionId) -> bool {
         let (session, seq) = CreatorSession::of(id);
         let ranges = self.sessions.get(&session);
         let below = ranges.and_then(|ranges| ranges.range(..=seq.0).next_back());

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
-use crate::ids::{ClientRef, ContentHash, EntryId, Lsn, PublicKey};
+use crate::ids::{ClientRef, ContentHash, Lsn, PublicKey, VersionId};
 use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::StatusReport;
 
 impl Replica {
     /// Returns all present contents, in the order of their ids.
-    pub fn live(&self) -> impl Iterator<Item = (EntryId, ContentHash)> {
+    pub fn live(&self) -> impl Iterator<Item = (VersionId, ContentHash)> {
         let contents = self
             .ctx
             .state()
@@ -19,7 +19,7 @@ impl Replica {
     }
 
     /// Returns the entries whose decisions are kept, and their winners.
-    pub fn kept(&self) -> impl Iterator<Item = (EntryId, ClientRef)> {
+    pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientRef)> {
         let kept = self.ctx.state().numbered(Lsn(0));
         kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
     }

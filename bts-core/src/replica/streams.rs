@@ -11,7 +11,7 @@ use super::kernel::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
 use crate::counters;
-use crate::ids::{EntryId, Lsn, ReplicaId, TakeHash};
+use crate::ids::{Lsn, ReplicaId, TakeHash, VersionId};
 use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::Span;
@@ -35,7 +35,7 @@ pub(super) struct Streams {
     /// Number after the last decision that was received from each peer.
     received: BTreeMap<ReplicaId, u64>,
     /// The announcements of peers for decisions that this replica has not applied yet.
-    early: BTreeMap<EntryId, BTreeMap<ReplicaId, TakeHash>>,
+    early: BTreeMap<VersionId, BTreeMap<ReplicaId, TakeHash>>,
     /// The number of early announcements from each peer.
     early_of: BTreeMap<ReplicaId, usize>,
     /// How many more times the replica announces the end of its stream.
@@ -48,7 +48,7 @@ impl Streams {
         self.received.get(&peer).copied().unwrap_or(0)
     }
 
-    fn take_early(&mut self, id: &EntryId) -> BTreeMap<ReplicaId, TakeHash> {
+    fn take_early(&mut self, id: &VersionId) -> BTreeMap<ReplicaId, TakeHash> {
         let early = self.early.remove(id).unwrap_or_default();
         for peer in early.keys() {
             if let Some(count) = self.early_of.get_mut(peer) {
@@ -58,7 +58,7 @@ impl Streams {
         early
     }
 
-    fn note_early(&mut self, peer: ReplicaId, id: &EntryId, hash: TakeHash) {
+    fn note_early(&mut self, peer: ReplicaId, id: &VersionId, hash: TakeHash) {
         let count = self.early_of.entry(peer).or_default();
         if *count < EARLY_MAX
             && self
@@ -90,7 +90,7 @@ impl Streams {
     }
 
     /// Notes that this replica will not apply decisions about these versions of an entry.
-    pub(super) fn expect_no_more(&mut self, from: &EntryId, until: u64) {
+    pub(super) fn expect_no_more(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));
         let early: Vec<_> = early.map(|(id, _)| id.clone()).collect();
         for id in early {
@@ -105,7 +105,7 @@ impl Streams {
         collector: &mut Collector,
         from: ReplicaId,
         after: u64,
-        items: Vec<(u64, EntryId, TakeHash)>,
+        items: Vec<(u64, VersionId, TakeHash)>,
     ) {
         let mut next = self.expected_next(from);
         if after >= next.max(1) {
@@ -149,7 +149,7 @@ impl Streams {
         ctx: &mut Context,
         collector: &mut Collector,
         from: ReplicaId,
-        id: &EntryId,
+        id: &VersionId,
         hash: TakeHash,
     ) -> bool {
         if self.note_if_kept(ctx, collector, from, id, hash) {
@@ -172,7 +172,7 @@ impl Streams {
         ctx: &mut Context,
         collector: &mut Collector,
         from: ReplicaId,
-        id: &EntryId,
+        id: &VersionId,
         hash: TakeHash,
     ) -> bool {
         let known = ctx.state().decision(id).map(|decided| decided.hash());
@@ -247,7 +247,7 @@ impl Streams {
 pub(super) fn applied_message(
     ctx: &Context,
     after: u64,
-    items: Vec<(u64, EntryId, TakeHash)>,
+    items: Vec<(u64, VersionId, TakeHash)>,
 ) -> PeerMessage {
     let durable = ctx.kernel.last_lsn();
     PeerMessage::Applied {

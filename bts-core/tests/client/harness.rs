@@ -11,7 +11,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Content, Decision, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ContentHash, EntryId, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber,
+    ContentHash, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{
     ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeMessage,
@@ -49,7 +49,7 @@ pub(crate) struct Harness {
 /// An entry that another client wrote, as replicas hold it.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
-    pub(crate) id: EntryId,
+    pub(crate) id: VersionId,
     pub(crate) hash: ContentHash,
     pub(crate) content: Content,
     pub(crate) tuple: Tuple,

@@ -6,7 +6,7 @@ use bts_core::client::{Op, Outcome};
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::hash::{Digest, Domain, Hasher};
-use bts_core::ids::{ContentHash, EntryId, RequestId};
+use bts_core::ids::{ContentHash, RequestId, VersionId};
 use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
 
 use crate::harness::{Harness, any, space, tuple};
@@ -38,7 +38,7 @@ fn page(candidates: Vec<Candidate>, next: Option<u8>) -> ReplyBody {
     }
 }
 
-fn listed(outcome: Outcome) -> Vec<EntryId> {
+fn listed(outcome: Outcome) -> Vec<VersionId> {
     match outcome {
         Outcome::Listed(found, _) => found.into_iter().map(|found| found.id).collect(),
         other => panic!("{other:?}"),

@@ -2,7 +2,7 @@
 
 use bts_core::client::Outcome;
 use bts_core::content::Content;
-use bts_core::ids::{ContentHash, EntryId, ReplicaId, RequestId, Seq, Session, SpaceName};
+use bts_core::ids::{ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId};
 use bts_core::limits::CONTENTS_PER_STATUS_MAX;
 use bts_core::message::{ClientBody, Disclosed};
 
@@ -13,7 +13,7 @@ fn found(outcome: &Outcome, entry: &Entry) -> bool {
     matches!(outcome, Outcome::Found(found) if found.id == entry.id && found.tuple == entry.tuple)
 }
 
-fn fetches(harness: &mut Harness) -> Vec<(u16, RequestId, (EntryId, ContentHash))> {
+fn fetches(harness: &mut Harness) -> Vec<(u16, RequestId, (VersionId, ContentHash))> {
     harness.sent_of(|body| match body {
         ClientBody::Fetch { id, hash } => Some((id.clone(), *hash)),
         _ => None,
@@ -182,7 +182,7 @@ fn read_reply_with_entries_of_other_spaces_is_invalid() {
     let (mut harness, request) = Harness::reading();
     let space = SpaceName::new("other").expect("a good name");
     let mut foreign = by_hash(&harness.entry(1));
-    foreign.id = EntryId::written(space, harness.me, Session(1), Seq(1));
+    foreign.id = VersionId::written(space, harness.me, Session(1), Seq(1));
     harness.reply(3, request, named(vec![foreign]));
     assert_eq!(harness.events.len(), 1);
 }

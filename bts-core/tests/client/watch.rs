@@ -2,7 +2,7 @@
 
 use bts_core::client::WatchEvent::{self, Journal, Missed, Started};
 use bts_core::client::{Handle, Input, Op, Outcome};
-use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session};
+use bts_core::ids::{Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, VersionId};
 use bts_core::message::{ClientBody, Cursor, JournalEvent, JournalPage, ReplyBody};
 
 use crate::harness::{Harness, any, space, tuple};
@@ -87,7 +87,7 @@ impl Fixture {
 fn written(number: u64) -> JournalEvent {
     JournalEvent {
         author: PublicKey([5; 32]),
-        id: EntryId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
+        id: VersionId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
         is_taken: false,
     }

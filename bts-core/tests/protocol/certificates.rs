@@ -4,7 +4,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, QuorumCertificate, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
 use bts_core::crypto::sign::Kind;
-use bts_core::ids::{EntryId, PublicKey, ReplicaId};
+use bts_core::ids::{PublicKey, ReplicaId, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_test_signing::{Keys, statement};
 
@@ -13,7 +13,7 @@ use crate::votes::{altered, statements};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
 
-fn entry() -> EntryId {
+fn entry() -> VersionId {
     id_in("jobs", WRITER, 1)
 }
 
@@ -117,7 +117,7 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
 fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() {
     let cluster = Keys::of_four();
     let said = statement(&entry(), 2, some_hash(1));
-    let prepared = |kind, id: &EntryId| {
+    let prepared = |kind, id: &VersionId| {
         let certificate = cluster.certificate(kind, &said, 0..3);
         cluster
             .verifier
@@ -149,7 +149,7 @@ fn decision_with_another_take_is_refused() {
     let take = take_payload(&client, &entry());
     let bytes = signed(&client, Kind::Take, &take);
     let hash = cluster.verifier.take(bytes.clone()).unwrap().hash();
-    let decide = |id: &EntryId, hash, take| {
+    let decide = |id: &VersionId, hash, take| {
         let said = statement(id, 1, hash);
         let certificate = cluster.certificate(VoteKind::Commit, &said, 1..4);
         cluster.verifier.decision(Decision { certificate, take })

@@ -4,7 +4,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::ids::{EntryId, Seq, Session, SpaceName};
+use bts_core::ids::{Seq, Session, SpaceName, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
 use bts_core::tuple::{Tuple, TupleError};
@@ -245,7 +245,7 @@ fn content_for_another_id_is_refused() {
     let client = cluster.client(40);
     let entry = entry_payload(&client, 1);
     let content = Content::Signed(signed(&client, Kind::Entry, &entry));
-    let check = |content: &Content, id: &EntryId| cluster.verifier.content(content.clone(), id);
+    let check = |content: &Content, id: &VersionId| cluster.verifier.content(content.clone(), id);
     let wrong = Err(InvalidMessage::WrongInstance);
     assert_eq!(check(&content, &entry.id).unwrap().tuple, entry.tuple);
     assert_eq!(check(&content, &id_in("jobs", client.public(), 2)), wrong);
@@ -312,7 +312,7 @@ fn payload_is_hashed_as_received() {
     let writer = cluster.client(40);
     let space = SpaceName::new("a").unwrap();
     let entry = EntryPayload {
-        id: EntryId::written(space, writer.public(), Session(3), Seq(1)),
+        id: VersionId::written(space, writer.public(), Session(3), Seq(1)),
         ..entry_payload(&writer, 1)
     };
     let canonical = codec::encode(&entry);

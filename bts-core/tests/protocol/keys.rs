@@ -4,7 +4,7 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{EntryId, Lsn, Session, SpaceName, TakeNumber};
+use bts_core::ids::{Lsn, Session, SpaceName, TakeNumber, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
@@ -109,7 +109,7 @@ fn value(attributes: Option<Attributes>) -> Option<NewTuple> {
 /// Signs and verifies the first write of a key.
 fn write(
     cluster: &Keys,
-    id: &EntryId,
+    id: &VersionId,
     replacement: Option<NewTuple>,
 ) -> Result<Verified<TakePayload>, InvalidMessage> {
     let client = cluster.client(41);

@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement,
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{EntryId, ReplicaId};
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, FIELDS_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply};
 use bts_core::template::Template;
@@ -315,12 +315,12 @@ fn parts() -> Vec<Vec<u8>> {
 /// The statements that a verifier has accepted, as text.
 struct Believed {
     /// The entry that the samples are about.
-    id: EntryId,
+    id: VersionId,
     said: BTreeSet<String>,
 }
 
 impl Believed {
-    fn about(id: EntryId) -> Self {
+    fn about(id: VersionId) -> Self {
         let said = BTreeSet::new();
         Self { id, said }
     }

@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload, ValidPromise};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Kind;
-use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
+use bts_core::ids::{Ballot, PublicKey, TakeHash, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
@@ -25,7 +25,7 @@ impl Fixture {
     fn new() -> Self {
         let cluster = Keys::of_four();
         let client = cluster.client(40);
-        let take = |id: &EntryId| {
+        let take = |id: &VersionId| {
             let bytes = signed(&client, Kind::Take, &take_payload(&client, id));
             cluster.verifier.take(bytes).unwrap()
         };
@@ -69,7 +69,7 @@ impl Fixture {
     }
 }
 
-fn entry() -> EntryId {
+fn entry() -> VersionId {
     id_in("jobs", WRITER, 1)
 }
 

@@ -8,8 +8,8 @@ use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakePayload
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    AbsenceCheckId, Ballot, ContentHash, EntryId, Incarnation, Lsn, ReplicaId, RequestId, Session,
-    SpaceName, TakeHash, TakeNumber,
+    AbsenceCheckId, Ballot, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
+    SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget, Hello,
@@ -98,12 +98,12 @@ impl Samples {
     }
 
     /// Returns the id of the entry that all samples are about.
-    pub(crate) fn id(&self) -> EntryId {
+    pub(crate) fn id(&self) -> VersionId {
         self.entry.id.clone()
     }
 
     /// Returns the id of the tuple that the take request puts in place.
-    fn next_id(&self) -> EntryId {
+    fn next_id(&self) -> VersionId {
         self.id().next()
     }
 

@@ -9,7 +9,7 @@ use bts_core::consensus::choose::{Choice, choose};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload};
 use bts_core::content::{TakePayload, TakePromise};
 use bts_core::crypto::sign::Kind;
-use bts_core::ids::{Ballot, EntryId, PublicKey, TakeHash};
+use bts_core::ids::{Ballot, PublicKey, TakeHash, VersionId};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
@@ -31,7 +31,7 @@ pub(crate) struct ReportedVotes {
 
 pub(crate) struct Statements {
     pub(crate) cluster: Keys,
-    pub(crate) id: EntryId,
+    pub(crate) id: VersionId,
     takes: Vec<Verified<TakePayload>>,
     allowed: Vec<bool>,
     certificates: RefCell<BTreeMap<(u32, Pick), ValidQuorumCertificate>>,

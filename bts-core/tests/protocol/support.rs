@@ -6,7 +6,7 @@ use bts_core::content::{EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    ClusterId, ContentHash, EntryId, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber,
+    ClusterId, ContentHash, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::tuple::Tuple;
 use bts_test_signing::Keys;
@@ -24,9 +24,9 @@ pub(crate) fn keys_of(n: u8, faults: usize, number: u64, cluster: [u8; 32]) -> K
     )
 }
 
-pub(crate) fn id_in(space: &str, writer: PublicKey, seq: u64) -> EntryId {
+pub(crate) fn id_in(space: &str, writer: PublicKey, seq: u64) -> VersionId {
     let space = SpaceName::new(space).unwrap();
-    EntryId::written(space, writer, Session(3), Seq(seq))
+    VersionId::written(space, writer, Session(3), Seq(seq))
 }
 
 pub(crate) fn entry_payload(writer: &Signer, seq: u64) -> EntryPayload {
@@ -37,7 +37,7 @@ pub(crate) fn entry_payload(writer: &Signer, seq: u64) -> EntryPayload {
     }
 }
 
-pub(crate) fn take_payload(client: &Signer, id: &EntryId) -> TakePayload {
+pub(crate) fn take_payload(client: &Signer, id: &VersionId) -> TakePayload {
     TakePayload {
         client: client.public(),
         session: Session(5),

@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::crypto::sign::Kind;
 use bts_core::hash::Digest;
-use bts_core::ids::{EntryId, PublicKey, ReplicaId};
+use bts_core::ids::{PublicKey, ReplicaId, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
@@ -14,7 +14,7 @@ use crate::support::{id_in, keys_of, some_hash};
 
 const WRITER: PublicKey = PublicKey([7; 32]);
 
-fn entry() -> EntryId {
+fn entry() -> VersionId {
     id_in("jobs", WRITER, 1)
 }
 

@@ -4,7 +4,7 @@
 use bts_core::content::{Content, Decision};
 use bts_core::counters;
 use bts_core::hash::Digest;
-use bts_core::ids::{ContentHash, EntryId, ReplicaId};
+use bts_core::ids::{ContentHash, ReplicaId, VersionId};
 use bts_core::limits::RANGE_CONTENTS_MAX;
 use bts_core::message::{
     FetchReply, FetchTarget, PeerMessage, RangeContents, RangeDigest, ReplyBody,
@@ -45,7 +45,7 @@ pub(crate) fn is_fetch_of_content(message: &PeerMessage) -> bool {
 }
 
 /// Returns the answer of a peer that lists everything it holds.
-pub(crate) fn list_of_all(items: Vec<(EntryId, ContentHash)>) -> PeerMessage {
+pub(crate) fn list_of_all(items: Vec<(VersionId, ContentHash)>) -> PeerMessage {
     PeerMessage::RangeContents(RangeContents {
         from: None,
         upto: None,
@@ -216,7 +216,7 @@ fn anti_entropy_r66_only_differences_are_transferred() {
     assert_eq!(traffic(&world, is_fetch_of_content).0, missed.len());
 }
 
-fn invented(id: &EntryId, count: u64) -> Vec<(EntryId, ContentHash)> {
+fn invented(id: &VersionId, count: u64) -> Vec<(VersionId, ContentHash)> {
     let lie = |version: u64| (id.at(version), ContentHash(Digest([9; 32])));
     (1..=count).map(lie).collect()
 }

@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use bts_core::time::Span;
 use bts_core::{codec, key};
@@ -95,7 +95,7 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
 }
 
 /// Writes an entry to replica 0 that expires 500 ms after its parent is gone.
-fn write_child(world: &mut World, client: &Client, parent: EntryId) {
+fn write_child(world: &mut World, client: &Client, parent: VersionId) {
     let mut attributes = ttl(500).expect("a TTL");
     attributes.expiry.as_mut().expect("a TTL").parent = Some(Box::new(parent));
     let child = client

@@ -7,7 +7,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
-use bts_core::ids::{EntryId, SpaceName, TakeNumber};
+use bts_core::ids::{SpaceName, TakeNumber, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody};
@@ -25,8 +25,8 @@ use crate::support::{Plan, World};
 /// The contents of a merged state, without the proofs.
 #[derive(Debug, PartialEq)]
 struct Seen {
-    present: BTreeSet<EntryId>,
-    taken: Vec<(EntryId, bts_core::ids::TakeHash)>,
+    present: BTreeSet<VersionId>,
+    taken: Vec<(VersionId, bts_core::ids::TakeHash)>,
     removed: String,
 }
 
@@ -103,7 +103,7 @@ fn initial_state_c7_contains_the_same_after_a_second_reconfiguration() {
 }
 
 /// Returns a present entry, the replacement of a swap, and the entry that this swap removed. A further entry was taken.
-fn scene() -> (World, Client, [EntryId; 3], Decision) {
+fn scene() -> (World, Client, [VersionId; 3], Decision) {
     let mut world = World::of_four();
     let client = world.client(1);
     let [entry, swapped] = [1, 2].map(|n| world.out(&client, n, task(n), &[0, 1, 2]));

@@ -3,7 +3,7 @@
 use bts_core::configuration::Allow;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ContentHash, EntryId, SpaceName};
+use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::key;
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 
@@ -14,7 +14,7 @@ use crate::signed_messages::{Client, bare};
 use crate::support::{Plan, World};
 
 /// A version of a key, as a take request names it.
-pub(crate) type Version = (EntryId, ContentHash);
+pub(crate) type Version = (VersionId, ContentHash);
 
 pub(crate) fn jobs() -> SpaceName {
     SpaceName::new("jobs").expect("a good name")

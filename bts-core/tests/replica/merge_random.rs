@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::ids::{EntryId, Seq};
+use bts_core::ids::{Seq, VersionId};
 use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::CreatorSession;
@@ -67,7 +67,7 @@ fn legal(world: &World, faulty: u16, mut lie: Vec<Record>) -> Vec<Record> {
     }
 }
 
-fn present_version(merged: &MergedState, id: &EntryId) -> Option<u64> {
+fn present_version(merged: &MergedState, id: &VersionId) -> Option<u64> {
     let written = merged.written.keys().map(|(id, _)| id);
     let all: BTreeSet<_> = written.chain(&merged.swapped).collect();
     let mut versions = all.range(id.at(0)..=id.at(u64::MAX));
@@ -80,7 +80,7 @@ fn present_version(merged: &MergedState, id: &EntryId) -> Option<u64> {
 fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
     let takes: BTreeMap<_, _> = merged.takes().collect();
     // The first version that is not known to be taken; `None` if the entry has ended.
-    let next_of = |id: &EntryId| {
+    let next_of = |id: &VersionId| {
         let present = present_version(merged, id);
         let last = merged.last_take(id);
         let next = last.map(|take| take.replacement.as_ref().map(|_| take.id.next().version()));
@@ -112,7 +112,7 @@ fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
     for (session, ranges) in &merged.removed {
         for seq in ranges.iter().flat_map(|(first, last)| *first..=*last) {
             let (space, writer) = (session.space.clone(), session.creator);
-            let id = EntryId::written(space, writer, session.session, Seq(seq));
+            let id = VersionId::written(space, writer, session.session, Seq(seq));
             assert_eq!(next_of(&id), None, "{whose}: {id} was removed");
             let last = merged.last_take(&id);
             assert!(

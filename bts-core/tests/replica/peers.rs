@@ -3,7 +3,7 @@
 
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::limits::{DEFERRED_PER_SENDER_MAX, FETCHES_PER_SENDER_MAX};
 use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::time::Span;
@@ -12,7 +12,7 @@ use crate::anti_entropy::{is_held, line};
 use crate::signed_messages::{any, applied, bare, promise_of, read, task};
 use crate::support::{BALLOT_TIMEOUT, World};
 
-fn id_of(world: &World, decision: &Decision) -> EntryId {
+fn id_of(world: &World, decision: &Decision) -> VersionId {
     let take: SignedBytes = decision.take.clone();
     world
         .keys

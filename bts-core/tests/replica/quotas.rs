@@ -3,7 +3,7 @@
 
 use bts_core::content::Attributes;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::limits::FORGOTTEN_RANGE_BYTES;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use bts_core::replica::Limits;
@@ -45,7 +45,7 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
         &client,
         client.entry(1, text(3800))
     )));
-    let id = EntryId::written(
+    let id = VersionId::written(
         SpaceName::new("jobs").expect("a good name"),
         client.at.key,
         client.at.session,

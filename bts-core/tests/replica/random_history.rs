@@ -7,7 +7,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, EntryId, TakeHash};
+use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::message::{ClientBody, TakeMessage};
 use bts_core::replica::{Input, Record};
 use bts_core::time::Span;
@@ -231,11 +231,11 @@ pub(crate) fn said(certificate: &QuorumCertificate) -> Statement {
 #[derive(Debug, Default)]
 pub(crate) struct Truth {
     /// Take requests that clients may believe to have won.
-    pub(crate) won: BTreeSet<(EntryId, TakeHash)>,
+    pub(crate) won: BTreeSet<(VersionId, TakeHash)>,
     /// Entries that may have been acknowledged.
-    pub(crate) acknowledged: BTreeSet<EntryId>,
+    pub(crate) acknowledged: BTreeSet<VersionId>,
     /// Entries whose last version was removed, by the id of their first version.
-    pub(crate) ended: BTreeSet<EntryId>,
+    pub(crate) ended: BTreeSet<VersionId>,
 }
 
 impl Truth {
@@ -243,9 +243,9 @@ impl Truth {
     pub(crate) fn of(world: &World, correct: &[u16], liars: usize) -> Self {
         let size = world.keys.configuration.size();
         let mut truth = Self::default();
-        let mut firsts = BTreeMap::<(EntryId, TakeHash), BTreeSet<u16>>::new();
+        let mut firsts = BTreeMap::<(VersionId, TakeHash), BTreeSet<u16>>::new();
         let mut commits = BTreeMap::<Statement, BTreeSet<u16>>::new();
-        let mut holders = BTreeMap::<EntryId, BTreeSet<u16>>::new();
+        let mut holders = BTreeMap::<VersionId, BTreeSet<u16>>::new();
         for i in correct {
             for (_, record) in world.log_of(*i) {
                 match record {

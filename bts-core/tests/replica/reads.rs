@@ -2,7 +2,7 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, EntryId, RequestId};
+use bts_core::ids::{AbsenceCheckId, RequestId, VersionId};
 use bts_core::limits::ABSENCE_CHECKS_PER_SESSION_MAX;
 use bts_core::message::{Candidate, ClientBody, PeerMessage, ReadMode, ReplyBody, Since};
 use bts_core::replica::{Input, Limits};
@@ -30,7 +30,7 @@ fn found(
     }
 }
 
-fn named(world: &mut World, client: &Client, mode: ReadMode) -> Vec<(EntryId, bool)> {
+fn named(world: &mut World, client: &Client, mode: ReadMode) -> Vec<(VersionId, bool)> {
     let (candidates, _) = found(world, client, 0, read(any("task"), mode));
     let pair = |c: Candidate| (c.id, c.status.is_reserved);
     candidates.into_iter().map(pair).collect()

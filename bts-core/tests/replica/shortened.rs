@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::ids::{EntryId, Lsn};
+use bts_core::ids::{Lsn, VersionId};
 use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Span;
@@ -90,7 +90,7 @@ fn live(seed: u64) -> (World, Client, Vec<Target>) {
 /// Returns whether the answers before and after a restart agree. A forgotten swap may be known again, because no record says that
 /// it was forgotten.
 fn is_same(before: &[Said], after: &[Said], all: &[Target]) -> bool {
-    let is_swapped = |id: &EntryId| all.iter().any(|target| target.id == id.next());
+    let is_swapped = |id: &VersionId| all.iter().any(|target| target.id == id.next());
     let mut pairs = all.iter().zip(before.iter().zip(after));
     pairs.all(|(target, said)| match said {
         (Said::Forgotten, Said::Decided) => is_swapped(&target.id),

@@ -8,7 +8,7 @@ use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, Seq, SpaceName, TakeHash,
+    Ballot, ClientRef, ContentHash, Lsn, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
 };
 use bts_core::message::{
     ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, StatusReport, TakeMessage,
@@ -25,7 +25,7 @@ use crate::support::{Plan, World};
 /// An entry that can be taken.
 #[derive(Clone)]
 pub(crate) struct Target {
-    pub(crate) id: EntryId,
+    pub(crate) id: VersionId,
     pub(crate) hash: ContentHash,
     pub(crate) content: Content,
 }
@@ -63,9 +63,9 @@ impl Client {
     }
 
     /// Returns the id of an entry that this client writes.
-    pub(crate) fn id_in(&self, space: &str, seq: u64) -> EntryId {
+    pub(crate) fn id_in(&self, space: &str, seq: u64) -> VersionId {
         let space = SpaceName::new(space).expect("a good name");
-        EntryId::written(space, self.at.key, self.at.session, Seq(seq))
+        VersionId::written(space, self.at.key, self.at.session, Seq(seq))
     }
 
     pub(crate) fn entry_in(&self, space: &str, seq: u64, tuple: Tuple) -> SignedBytes {
@@ -107,7 +107,7 @@ pub(crate) fn any(kind: &str) -> Template {
 }
 
 /// Returns the message of a peer that has forgotten all versions of an entry.
-pub(crate) fn forgotten(id: &EntryId) -> PeerMessage {
+pub(crate) fn forgotten(id: &VersionId) -> PeerMessage {
     PeerMessage::Forgotten {
         id: id.clone(),
         until: u64::MAX,
@@ -115,7 +115,7 @@ pub(crate) fn forgotten(id: &EntryId) -> PeerMessage {
 }
 
 /// Returns a part of a peer's stream of decisions.
-pub(crate) fn applied(after: u64, items: Vec<(u64, EntryId, TakeHash)>) -> PeerMessage {
+pub(crate) fn applied(after: u64, items: Vec<(u64, VersionId, TakeHash)>) -> PeerMessage {
     PeerMessage::Applied {
         after,
         items,
@@ -143,7 +143,7 @@ pub(crate) fn bare(take: &SignedBytes) -> TakeMessage {
 }
 
 /// Returns a promise without first vote and prepared certificate.
-pub(crate) fn promise_of(id: &EntryId, ballot: u32, takes: &[TakeHash]) -> PromisePayload {
+pub(crate) fn promise_of(id: &VersionId, ballot: u32, takes: &[TakeHash]) -> PromisePayload {
     PromisePayload {
         id: id.clone(),
         ballot: Ballot(ballot),
@@ -174,7 +174,7 @@ pub(crate) fn with_proposer(
 /// Returns a valid proposal of this take request. The promises behind it contain no votes or prepared certificates.
 pub(crate) fn proposal(
     world: &World,
-    id: &EntryId,
+    id: &VersionId,
     ballot: u32,
     take: &SignedBytes,
     by: &[u16],
@@ -280,7 +280,7 @@ impl World {
     }
 
     /// Returns the highest ballot of an entry that a replica has entered, according to its log.
-    pub(crate) fn ballot(&self, at: u16, id: &EntryId) -> Ballot {
+    pub(crate) fn ballot(&self, at: u16, id: &VersionId) -> Ballot {
         let promises = self.log_of(at).iter().filter_map(|(_, record)| {
             let Record::Entered(promise, _) = record else {
                 return None;
@@ -294,7 +294,7 @@ impl World {
     }
 
     /// Returns the decision about an entry that a replica has applied, according to its log.
-    pub(crate) fn decided(&self, at: u16, id: &EntryId) -> Option<Decision> {
+    pub(crate) fn decided(&self, at: u16, id: &VersionId) -> Option<Decision> {
         self.log_of(at).iter().find_map(|(_, record)| match record {
             Record::Decided(decision) if said(&decision.certificate).id == *id => {
                 Some(decision.clone())
@@ -304,7 +304,7 @@ impl World {
     }
 
     /// Returns whether the replica reports the entry as removed.
-    pub(crate) fn is_removed(&mut self, client: &Client, at: u16, id: &EntryId) -> bool {
+    pub(crate) fn is_removed(&mut self, client: &Client, at: u16, id: &VersionId) -> bool {
         let fetch = ClientBody::Fetch {
             id: id.clone(),
             hash: ContentHash(Digest([0; 32])),

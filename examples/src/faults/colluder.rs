@@ -7,7 +7,7 @@ use bts_client::Tuple;
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, ReplicaId, Seq, Session};
+use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, ReplicaId, Seq, Session, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, ReadRequest, Reply,
     ReplyBody, Since,
@@ -121,7 +121,7 @@ impl Colluder {
         let Collusion { wrong, context, .. } = &self.collusion;
         let forge = |(seq, tuple): (u64, &Tuple)| {
             let writer = SignedBytes::NOBODY;
-            let id = EntryId::written(read.space.clone(), writer, Session(0), Seq(seq));
+            let id = VersionId::written(read.space.clone(), writer, Session(0), Seq(seq));
             let payload = codec::encode(&EntryPayload {
                 id: id.clone(),
                 tuple: tuple.clone(),

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_client::Space;
-use bts_core::ids::{EntryId, ReplicaId, SpaceName};
+use bts_core::ids::{ReplicaId, SpaceName, VersionId};
 use bts_core::key;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
 
 /// The versions of the entries that each replica holds.
-type Held = BTreeMap<u32, Vec<EntryId>>;
+type Held = BTreeMap<u32, Vec<VersionId>>;
 
 /// Observes replicas. It copies all their ids after each change, so it suits only small clusters. Clones share the observations.
 #[derive(Clone, Debug, Default)]
@@ -39,9 +39,9 @@ impl Probe {
     pub fn versions(&self, space: &Space, name: &str) -> Vec<(u32, u64)> {
         let space = SpaceName::new(space.name()).expect("the space exists");
         let key = key::id(&space, &format!("key/{name}"), 0);
-        let version = |ids: &[EntryId]| {
+        let version = |ids: &[VersionId]| {
             let present = ids.iter().find(|id| id.at(0) == key);
-            present.map_or(0, EntryId::version)
+            present.map_or(0, VersionId::version)
         };
         let held = self.held();
         held.iter().map(|(at, ids)| (*at, version(ids))).collect()

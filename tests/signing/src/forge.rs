@@ -11,8 +11,8 @@ use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple,
 use bts_core::crypto::batch;
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
 use bts_core::ids::{
-    ClusterId, ContentHash, EntryId, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash,
-    TakeNumber,
+    ClusterId, ContentHash, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash, TakeNumber,
+    VersionId,
 };
 use bts_core::message::ClientBody;
 use bts_core::tuple::Tuple;
@@ -126,19 +126,19 @@ impl ClientForge {
     }
 
     /// Returns the id of an entry with this counter.
-    pub fn id(&self, space: &SpaceName, seq: u64) -> EntryId {
-        EntryId::written(space.clone(), self.public(), self.session, Seq(seq))
+    pub fn id(&self, space: &SpaceName, seq: u64) -> VersionId {
+        VersionId::written(space.clone(), self.public(), self.session, Seq(seq))
     }
 
     /// Signs an entry. Several entries may have the same id.
-    pub fn entry(&self, id: EntryId, tuple: Tuple) -> SignedBytes {
+    pub fn entry(&self, id: VersionId, tuple: Tuple) -> SignedBytes {
         self.entry_with(id, tuple, None)
     }
 
     /// Signs an entry with access lists or an expiry.
     pub fn entry_with(
         &self,
-        id: EntryId,
+        id: VersionId,
         tuple: Tuple,
         attributes: Option<Attributes>,
     ) -> SignedBytes {
@@ -160,7 +160,7 @@ impl ClientForge {
     pub fn take(
         &self,
         number: u64,
-        id: EntryId,
+        id: VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> SignedBytes {

@@ -13,7 +13,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{
-    Ballot, ClusterId, EntryId, Incarnation, PublicKey, ReplicaId, Session, TakeHash,
+    Ballot, ClusterId, Incarnation, PublicKey, ReplicaId, Session, TakeHash, VersionId,
 };
 use bts_core::time::Span;
 use bts_core::verified::{VerifiedRoots, Verifier};
@@ -169,7 +169,7 @@ pub fn signer(configuration: &Configuration, key: SigningKey) -> Signer {
     Signer::new(key, *configuration.signing_context())
 }
 
-pub fn statement(id: &EntryId, ballot: u32, hash: TakeHash) -> Statement {
+pub fn statement(id: &VersionId, ballot: u32, hash: TakeHash) -> Statement {
     Statement {
         id: id.clone(),
         ballot: Ballot(ballot),

@@ -10,7 +10,7 @@ use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    AbsenceCheckId, ContentHash, EntryId, ReplicaId, RequestId, Session, TakeNumber,
+    AbsenceCheckId, ContentHash, ReplicaId, RequestId, Session, TakeNumber, VersionId,
 };
 use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeMessage};
 use bts_core::time::{Span, Time};
@@ -199,7 +199,7 @@ impl MaliciousClient {
     }
 
     /// Claims that this decision put an entry in the place of another one. Then writes the replacement back, or takes it.
-    fn show_replacement(&mut self, taken: EntryId, decision: Decision) -> Sent {
+    fn show_replacement(&mut self, taken: VersionId, decision: Decision) -> Sent {
         let id = taken.next();
         let hash = forge::take_hash_of(self.adversaries.configuration(), &decision.take);
         let content = Content::Replacement(Box::new(decision));
@@ -340,14 +340,14 @@ impl MaliciousClient {
         )
     }
 
-    fn take(&mut self, id: &EntryId, hash: ContentHash) -> SignedBytes {
+    fn take(&mut self, id: &VersionId, hash: ContentHash) -> SignedBytes {
         self.counter += 1;
         let is_swap = self.rng.chance(600);
         let replacement = is_swap.then(|| NewTuple::from(self.tuple()));
         self.forge.take(self.counter, id.clone(), hash, replacement)
     }
 
-    fn some_entry(&mut self) -> Option<(EntryId, ContentHash, Content)> {
+    fn some_entry(&mut self) -> Option<(VersionId, ContentHash, Content)> {
         let knowledge = self.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.iter().collect();
         let (id, contents) = self.rng.pick(&ids)?;
@@ -355,7 +355,7 @@ impl MaliciousClient {
         Some(((*id).clone(), *hash, content.clone()))
     }
 
-    fn new_id(&mut self) -> EntryId {
+    fn new_id(&mut self) -> VersionId {
         self.counter += 1;
         self.forge.id(&shared(), self.counter)
     }

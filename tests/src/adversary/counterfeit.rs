@@ -5,7 +5,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, EntryPayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{EntryId, Seq};
+use bts_core::ids::{Seq, VersionId};
 use bts_core::message::{Candidate, ClientBody, Disclosed, EntryStatus, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing};
 
@@ -114,7 +114,7 @@ fn spoil(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCer
 }
 
 /// Forges an entry: a copy of a known one, with another counter of the same writer.
-fn invent(context: &mut LiarContext) -> Option<(EntryId, SignedBytes)> {
+fn invent(context: &mut LiarContext) -> Option<(VersionId, SignedBytes)> {
     let model = {
         let knowledge = context.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.values().flatten().collect();
@@ -126,7 +126,7 @@ fn invent(context: &mut LiarContext) -> Option<(EntryId, SignedBytes)> {
     let model: EntryPayload = codec::decode_payload(&model.payload).ok()?;
     let seq = Seq(context.rng.between(1, 200));
     let (space, session) = (model.id.space().clone(), model.id.session());
-    let id = EntryId::written(space, *model.id.origin(), session, seq);
+    let id = VersionId::written(space, *model.id.origin(), session, seq);
     let payload = EntryPayload {
         id: id.clone(),
         ..model.clone()

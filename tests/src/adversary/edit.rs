@@ -3,7 +3,7 @@
 
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload};
-use bts_core::ids::{AbsenceCheckId, ContentHash, EntryId, TakeHash};
+use bts_core::ids::{AbsenceCheckId, ContentHash, TakeHash, VersionId};
 use bts_core::message::{Candidate, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::Outgoing;
 
@@ -119,7 +119,7 @@ pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
     })
 }
 
-fn falsify(context: &mut LiarContext, id: &EntryId, status: &mut EntryStatus) {
+fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut EntryStatus) {
     match context.rng.below(4) {
         0 => status.is_reserved = !status.is_reserved,
         1 => {

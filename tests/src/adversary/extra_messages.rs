@@ -4,7 +4,7 @@ use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
-use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, EntryId, Lsn, ReplicaId};
+use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, Lsn, ReplicaId, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Proposal, ReplyBody,
     Since,
@@ -275,7 +275,7 @@ fn perjure(context: &mut LiarContext) -> Vec<Outgoing> {
 /// Returns a real certificate for this entry, of any ballot, or none.
 fn false_prepared_certificate(
     context: &mut LiarContext,
-    id: &EntryId,
+    id: &VersionId,
 ) -> Option<QuorumCertificate> {
     if !context.rng.chance(300) {
         return None;

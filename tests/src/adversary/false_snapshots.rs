@@ -5,7 +5,7 @@ use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::Statement;
 use bts_core::content::{EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{EntryId, Session, TakeNumber};
+use bts_core::ids::{Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::encode_records;
 use bts_core::replica::Record;
 use bts_core::replica::ranges::CreatorSession;
@@ -171,7 +171,7 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
 }
 
 /// Returns the entry that a record names, if there is one.
-fn entry_of(record: &Record) -> Option<EntryId> {
+fn entry_of(record: &Record) -> Option<VersionId> {
     match record {
         Record::Entry(entry, _) => {
             let entry = codec::decode_payload::<EntryPayload>(&entry.payload).ok()?;
@@ -193,7 +193,7 @@ fn entry_of(record: &Record) -> Option<EntryId> {
 }
 
 /// Returns a record that says that an entry is gone and its decision forgotten.
-fn forgotten(id: &EntryId) -> Record {
+fn forgotten(id: &VersionId) -> Record {
     let session = CreatorSession {
         space: id.space().clone(),
         creator: *id.origin(),

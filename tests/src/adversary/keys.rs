@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, Decision, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ContentHash, EntryId, Lsn, Session, TakeNumber};
+use bts_core::ids::{Ballot, ContentHash, Lsn, Session, TakeNumber, VersionId};
 use bts_core::key;
 use bts_core::message::{
     ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeMessage, WatchRequest,
@@ -65,7 +65,7 @@ pub(super) fn requests(
 /// Returns an answer to `Get` with no version, any earlier version, or a version whose decision is forged.
 pub(super) fn false_version(
     context: &mut LiarContext,
-    id: &EntryId,
+    id: &VersionId,
 ) -> Option<(u64, Disclosed<Content>)> {
     let (latest, _, take) = latest_write(&context.adversaries, id)?;
     if context.rng.chance(600) {
@@ -180,8 +180,8 @@ pub(super) fn unsigned(take: &TakePayload) -> SignedBytes {
 /// Returns the highest version of a key that a known take request would write, with its hash and the take request.
 fn latest_write(
     adversaries: &Adversaries,
-    id: &EntryId,
-) -> Option<(EntryId, ContentHash, SignedBytes)> {
+    id: &VersionId,
+) -> Option<(VersionId, ContentHash, SignedBytes)> {
     let knowledge = adversaries.knowledge();
     let takes = knowledge
         .takes

@@ -10,7 +10,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement,
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ContentHash, EntryId, ReplicaId, TakeHash};
+use bts_core::ids::{Ballot, ContentHash, ReplicaId, TakeHash, VersionId};
 use bts_core::message::PeerMessage;
 use bts_core::replica::Input;
 
@@ -44,13 +44,13 @@ pub struct Knowledge {
     pub clients: Vec<ClientForge>,
     /// Take requests, by hash.
     pub takes: BTreeMap<TakeHash, (SignedBytes, TakePayload)>,
-    pub contents: BTreeMap<EntryId, Vec<(ContentHash, Content)>>,
+    pub contents: BTreeMap<VersionId, Vec<(ContentHash, Content)>>,
     /// Votes, by statement.
     pub votes: BTreeMap<Statement, BTreeMap<(ReplicaId, VoteKind), SignedVote>>,
     pub certificates: Vec<(QuorumCertificate, Statement)>,
     pub decisions: Vec<Decision>,
     /// Promises, by instance and ballot.
-    pub promises: BTreeMap<(EntryId, Ballot), BTreeMap<ReplicaId, SignedBytes>>,
+    pub promises: BTreeMap<(VersionId, Ballot), BTreeMap<ReplicaId, SignedBytes>>,
     pub messages: Vec<Message>,
     /// Signatures seen, so that nothing is learnt twice.
     seen: BTreeSet<Mark>,
@@ -136,7 +136,7 @@ impl Adversaries {
     pub fn some_take(
         &self,
         rng: &mut Rng,
-        id: Option<&EntryId>,
+        id: Option<&VersionId>,
     ) -> Option<(TakeHash, SignedBytes)> {
         let knowledge = self.knowledge();
         let fits = |payload: &TakePayload| id.is_none_or(|id| payload.id == *id);

@@ -5,7 +5,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, Statement, VoteBatch, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, ClientRef, EntryId, Seq, TakeHash};
+use bts_core::ids::{Ballot, ClientRef, Seq, TakeHash, VersionId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use bts_core::replica::Outgoing;
 
@@ -87,7 +87,7 @@ pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option
 }
 
 /// Returns a known take request of the entry, or one that does not exist.
-fn any_take(context: &mut LiarContext, id: &EntryId) -> TakeHash {
+fn any_take(context: &mut LiarContext, id: &VersionId) -> TakeHash {
     let known = context.adversaries.some_take(&mut context.rng, Some(id));
     let known = known.filter(|_| context.rng.chance(700));
     known.map_or_else(|| TakeHash(Digest(context.rng.bytes())), |(hash, _)| hash)
@@ -110,7 +110,7 @@ pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage>
     let votes = (0..UNKNOWN).map(|_| {
         let seq = Seq(context.rng.number());
         let said = Statement {
-            id: EntryId::written(like.space().clone(), *like.origin(), like.session(), seq),
+            id: VersionId::written(like.space().clone(), *like.origin(), like.session(), seq),
             ballot: Ballot::ZERO,
             hash: TakeHash(Digest(context.rng.bytes())),
         };

@@ -22,7 +22,7 @@ mod evidence;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 
 use super::history::{Answer, DisplayEntry, Moment, Operation, TupleVersion};
 use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
@@ -87,7 +87,7 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
         .takings
         .iter()
         .filter(|(_, taking)| !taking.is_possible);
-    let tell = |id: &EntryId| {
+    let tell = |id: &VersionId| {
         let takes = |operation: &&Operation| {
             let sure = operation.taken().is_some_and(|taken| taken.id == *id);
             let puts = |replacement: &TupleVersion| replacement.id.previous().as_ref() == Some(id);

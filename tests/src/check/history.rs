@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use bts_core::ids::{EntryId, SpaceName};
+use bts_core::ids::{SpaceName, VersionId};
 
 use bts_core::message::FoundEntry;
 use bts_core::template::Template;
@@ -12,7 +12,7 @@ use bts_core::tuple::{Field, Tuple};
 /// One version of an entry, as histories record it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TupleVersion {
-    pub id: EntryId,
+    pub id: VersionId,
     pub tuple: Tuple,
 }
 
@@ -64,7 +64,7 @@ pub enum Call {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The entry of an `out` is written.
-    Written(EntryId),
+    Written(VersionId),
     /// A read or a take found this.
     Found(TupleVersion),
     /// A swap took one entry and put others in its place.
@@ -140,7 +140,7 @@ impl Operation {
 
     /// Returns whether the operation saw this entry, with any content. If a faulty writer signed several contents, a listing
     /// contains only one of them.
-    pub fn saw(&self, id: &EntryId) -> bool {
+    pub fn saw(&self, id: &VersionId) -> bool {
         self.seen().iter().any(|seen| seen.id == *id)
     }
 

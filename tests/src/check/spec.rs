@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::tuple::Tuple;
 
 use super::bits::Bits;
@@ -58,8 +58,8 @@ pub(super) struct AllowedSteps {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     all: Vec<TupleVersion>,
-    numbers: BTreeMap<(EntryId, Tuple), usize>,
-    taken_marks: BTreeMap<EntryId, usize>,
+    numbers: BTreeMap<(VersionId, Tuple), usize>,
+    taken_marks: BTreeMap<VersionId, usize>,
 }
 
 impl Contents {
@@ -137,8 +137,8 @@ impl Contents {
     /// Adds a number to `taken_marks` for each id that several operations may write. A replacement needs none, because the entry
     /// before it cannot be taken again.
     fn add_taken_marks(&mut self, operations: &[Operation]) {
-        let mut writers = BTreeMap::<&EntryId, usize>::new();
-        let mut contents = BTreeMap::<&EntryId, usize>::new();
+        let mut writers = BTreeMap::<&VersionId, usize>::new();
+        let mut contents = BTreeMap::<&VersionId, usize>::new();
         for content in &self.all {
             *contents.entry(&content.id).or_default() += 1;
         }

@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, RequestId, TakeNumber};
+use bts_core::ids::{Ballot, ClientRef, ContentHash, RequestId, TakeNumber, VersionId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeMessage};
 use bts_core::time::{Span, Time};
 
@@ -26,7 +26,7 @@ pub const FAULTY: u16 = 3;
 /// An entry that a malicious client has signed.
 #[derive(Clone, Debug)]
 pub struct Item {
-    pub id: EntryId,
+    pub id: VersionId,
     pub content: ContentHash,
     signed: SignedBytes,
 }

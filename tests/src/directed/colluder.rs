@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, ContentHash, EntryId, ReplicaId};
+use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, VersionId};
 use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, Reply, ReplyBody, Since};
 use bts_core::replica::{Outgoing, Outputs};
 use bts_core::template::Template;
@@ -65,7 +65,7 @@ struct Colluder {
     forge: ReplicaForge,
     is_empty: Arc<AtomicBool>,
     forgets: Arc<AtomicBool>,
-    known: Vec<(EntryId, ContentHash, Tuple)>,
+    known: Vec<(VersionId, ContentHash, Tuple)>,
 }
 
 impl Colluder {

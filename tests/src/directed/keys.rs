@@ -3,7 +3,7 @@
 use bts_core::client::{Op, Outcome};
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{EntryId, ReplicaId};
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::key;
 
 use super::Schedule;
@@ -140,7 +140,7 @@ fn r87_late_replica() {
 }
 
 /// Returns the first write of a key with the name `a`.
-fn write(id: EntryId) -> Op {
+fn write(id: VersionId) -> Op {
     let new = NewTuple {
         tuple: key::tuple("a", Some(true.into())),
         attributes: Some(Attributes::PERMANENT),

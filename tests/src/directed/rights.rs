@@ -5,7 +5,7 @@ use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::consensus::ballot::proposer;
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, EntryId, ReplicaId, Seq, Session, TakeNumber};
+use bts_core::ids::{Ballot, ReplicaId, Seq, Session, TakeNumber, VersionId};
 
 use super::Schedule;
 use super::attackers::{FAULTY, Item, overhear, send_promise};
@@ -88,7 +88,7 @@ fn a4_entry_not_held() {
             let writer = loop {
                 let client = s.c.client();
                 let key = public(&s.c.world.setup.client_key(client));
-                item.id = EntryId::written(space(), key, Session(client as u64 + 1), Seq(0));
+                item.id = VersionId::written(space(), key, Session(client as u64 + 1), Seq(0));
                 if proposer(size, &item.id, Ballot(1)) == ReplicaId(ballot_of) {
                     break client;
                 }

@@ -7,7 +7,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakePayload};
-use bts_core::ids::{EntryId, PublicKey};
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::{Hello, HelloReply};
 use bts_core::replica::Record;
 use bts_core::template::Template;
@@ -144,7 +144,7 @@ fn of_statement(bytes: &[u8]) {
 }
 
 /// Asserts that the next version and the previous one are inverse.
-fn descend(id: &EntryId) {
+fn descend(id: &VersionId) {
     if id.version() < u64::MAX {
         assert_eq!(id.next().previous().as_ref(), Some(id));
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::FileId;
-use bts_core::ids::{ClientRef, EntryId, Lsn, ReplicaId, Session, TakeNumber};
+use bts_core::ids::{ClientRef, Lsn, ReplicaId, Session, TakeNumber, VersionId};
 use bts_core::message::ClientBody;
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
@@ -59,7 +59,7 @@ struct Fixture {
     /// The merged state without the snapshot of the faulty replica.
     truth: MergedState,
     /// Entries on which some replica has voted.
-    contested: BTreeSet<EntryId>,
+    contested: BTreeSet<VersionId>,
 }
 
 impl Fixture {
@@ -162,7 +162,7 @@ impl Fixture {
     }
 
     /// Returns whether this version follows from a swap that was not decided. Then another take request may win instead.
-    fn is_open_before(&self, id: &EntryId) -> bool {
+    fn is_open_before(&self, id: &VersionId) -> bool {
         let mut before = self.truth.recovered.range(id.at(0)..id.clone());
         before.next().is_some()
     }
@@ -216,7 +216,7 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
 }
 
 /// Returns a record of forgotten entries. The counters are close to those in use, or to the maximum.
-fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
+fn forgotten(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
     let session = CreatorSession {
         space: id.space().clone(),
         creator: *id.origin(),
@@ -227,7 +227,7 @@ fn forgotten(random: &mut RandomMessages<'_>, id: &EntryId) -> Record {
 }
 
 /// Returns the entry on which a replica votes by this record.
-fn bound_in(record: &Record) -> Option<EntryId> {
+fn bound_in(record: &Record) -> Option<VersionId> {
     match record {
         Record::FirstVote(take) => {
             let take = codec::decode_payload::<bts_core::content::TakePayload>(&take.payload);
@@ -245,7 +245,7 @@ fn bound_in(record: &Record) -> Option<EntryId> {
     }
 }
 
-fn present(merged: &MergedState) -> impl Iterator<Item = &EntryId> {
+fn present(merged: &MergedState) -> impl Iterator<Item = &VersionId> {
     let written = merged.written.keys().map(|(id, _)| id);
     written.chain(&merged.swapped)
 }

@@ -10,7 +10,7 @@ use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, HeldContent, TakePromise};
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer};
-use bts_core::ids::{EntryId, ReplicaId};
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::verified::Verifier;
 
 use crate::kit::rng::Rng;
@@ -237,13 +237,14 @@ impl Claim<'_> {
     }
 
     fn content(&self, bytes: &[u8]) {
-        let content = self.read(
-            bytes,
-            |keys, rng, found: &mut (EntryId, Content)| match &mut found.1 {
-                Content::Signed(entry) => keys.sign(rng, Kind::Entry, entry),
-                Content::Replacement(decision) => keys.decide(rng, decision),
-            },
-        );
+        let content =
+            self.read(
+                bytes,
+                |keys, rng, found: &mut (VersionId, Content)| match &mut found.1 {
+                    Content::Signed(entry) => keys.sign(rng, Kind::Entry, entry),
+                    Content::Replacement(decision) => keys.decide(rng, decision),
+                },
+            );
         let Some((id, content)) = content else {
             return;
         };

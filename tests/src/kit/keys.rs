@@ -1,7 +1,7 @@
 //! The keys and TTLs of random runs.
 
 use bts_core::expiry::Expiry;
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::key;
 
 use super::constants::shared;
@@ -18,7 +18,7 @@ pub const LONG_TTL_MS: u64 = 3_600_000;
 pub const WALL_CLOCK_MAX_MS: u64 = 3 * LONG_TTL_MS;
 
 /// Returns version 0 of a key. Only the log uses `index`.
-pub fn id(name: &str, index: u64) -> EntryId {
+pub fn id(name: &str, index: u64) -> VersionId {
     match name {
         LOG => key::log_id(&shared(), name, index),
         _ => key::id(&shared(), name, 0),
@@ -35,6 +35,6 @@ pub fn draw_expiry(rng: &mut Rng) -> Expiry {
 }
 
 /// Draws an early version of a key, which the workload may replace.
-fn draw_parent(rng: &mut Rng) -> EntryId {
+fn draw_parent(rng: &mut Rng) -> VersionId {
     id(NAMES[rng.index(NAMES.len())], 0).at(rng.below(3))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientRef, ContentHash, EntryId, ReplicaId};
+use bts_core::ids::{ClientRef, ContentHash, ReplicaId, VersionId};
 use bts_core::replica::Replica;
 use bts_core::time::Time;
 use bts_replica::StateMachine;
@@ -13,22 +13,22 @@ use bts_replica::StateMachine;
 /// A state machine that a server can run, and whose contents the simulator can examine.
 pub trait ReplicaMachine: StateMachine + Debug + Send {
     /// Returns the contents that the replica holds. Faulty replicas return nothing.
-    fn live(&self) -> Vec<(EntryId, ContentHash)> {
+    fn live(&self) -> Vec<(VersionId, ContentHash)> {
         Vec::new()
     }
     /// Returns the entries whose decisions the replica keeps, and the clients that won them.
-    fn kept(&self) -> Vec<(EntryId, ClientRef)> {
+    fn kept(&self) -> Vec<(VersionId, ClientRef)> {
         Vec::new()
     }
 }
 
 impl ReplicaMachine for Replica {
-    fn live(&self) -> Vec<(EntryId, ContentHash)> {
+    fn live(&self) -> Vec<(VersionId, ContentHash)> {
         let live = Self::live(self);
         live.collect()
     }
 
-    fn kept(&self) -> Vec<(EntryId, ClientRef)> {
+    fn kept(&self) -> Vec<(VersionId, ClientRef)> {
         let kept = Self::kept(self);
         kept.collect()
     }

@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::ids::{
-    ClientRef, EntryId, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, SpaceName, TakeNumber,
+    ClientRef, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{ClientBody, ClientRequest};
 use bts_core::replica::{Input, Outputs, Replica};
@@ -78,7 +78,7 @@ impl Iterator for Share {
         self.written += 1;
         let space = SpaceName::new(SPACE).expect("a good name");
         let payload = EntryPayload {
-            id: EntryId::written(space, self.key, self.session, Seq(self.written)),
+            id: VersionId::written(space, self.key, self.session, Seq(self.written)),
             tuple: tuple(self.written),
             attributes: None,
         };

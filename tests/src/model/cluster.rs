@@ -2,7 +2,7 @@
 
 use bts_core::client::{self, Client};
 use bts_core::ids::{
-    ClientRef, EntryId, Incarnation, ReplicaId, RequestId, Session, SpaceName, TakeNumber,
+    ClientRef, Incarnation, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{ClientBody, ClientRequest};
 use bts_core::replica::{Input, Options, Outputs, Replica};
@@ -28,7 +28,7 @@ pub(super) struct Cluster {
     pub(super) space: SpaceName,
     pub(super) writer: ClientForge,
     /// The id of the entry.
-    pub(super) id: EntryId,
+    pub(super) id: VersionId,
     roots: VerifiedRoots,
 }
 

@@ -8,7 +8,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ContentHash, EntryId, ReplicaId, Session};
+use bts_core::ids::{Ballot, ContentHash, ReplicaId, Session, VersionId};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{
     MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
@@ -75,9 +75,9 @@ enum Fate {
 /// The signed records from which all logs are made.
 struct Material {
     keys: Keys,
-    id: EntryId,
+    id: VersionId,
     entry: SignedBytes,
-    forbidden: (EntryId, SignedBytes),
+    forbidden: (VersionId, SignedBytes),
     takes: [SignedBytes; 3],
 }
 

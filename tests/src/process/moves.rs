@@ -2,7 +2,7 @@
 
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{EntryId, ReplicaId};
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody, TakeMessage};
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
@@ -14,7 +14,7 @@ use crate::adversary::forge::content_hash;
 /// An entry that is written, and can be taken.
 #[derive(Clone, Debug)]
 pub struct Target {
-    pub id: EntryId,
+    pub id: VersionId,
     pub entry: SignedBytes,
 }
 

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 use std::{env, fs, process};
 
-use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::tuple::{Field, Tuple};
 
 use crate::check::history::{Answer, Call, Effect, Moment, Operation, TupleVersion};
@@ -196,11 +196,11 @@ impl HistoryRecorder {
         operations.collect()
     }
 
-    fn id_of(&self, lines: &Lines, number: u64) -> EntryId {
+    fn id_of(&self, lines: &Lines, number: u64) -> VersionId {
         let nobody = PublicKey([0; 32]);
         match lines.replaced.get(&number) {
             Some(taken) => self.id_of(lines, *taken).next(),
-            None => EntryId::written(self.space.clone(), nobody, Session(0), Seq(number)),
+            None => VersionId::written(self.space.clone(), nobody, Session(0), Seq(number)),
         }
     }
 

@@ -10,7 +10,7 @@ use bts_core::configuration::Configuration;
 use bts_core::content::NewTuple;
 use bts_core::crypto::sign::{PROTOCOL_VERSION, SignedBytes, Signer};
 use bts_core::ids::{
-    ClientRef, ContentHash, EntryId, ReplicaId, RequestId, Session, SpaceName, TakeNumber,
+    ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{
@@ -229,7 +229,7 @@ impl ScriptedClient {
     }
 
     /// Returns the id for its next entry.
-    pub fn new_id(&mut self, space: &SpaceName) -> EntryId {
+    pub fn new_id(&mut self, space: &SpaceName) -> VersionId {
         self.entries += 1;
         self.forge.id(space, self.entries)
     }
@@ -241,14 +241,14 @@ impl ScriptedClient {
     }
 
     /// Signs an entry. A test may sign several entries with one id.
-    pub fn entry(&self, id: EntryId, tuple: Tuple) -> SignedBytes {
+    pub fn entry(&self, id: VersionId, tuple: Tuple) -> SignedBytes {
         self.forge.entry(id, tuple)
     }
 
     /// Signs a take request with a new number.
     pub fn take(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> SignedBytes {

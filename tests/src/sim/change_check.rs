@@ -14,7 +14,7 @@ use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::EntryPayload;
-use bts_core::ids::{EntryId, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
 use bts_core::reconfiguration::{FileName, Reply, Transition};
 use bts_core::replica::Record;
@@ -135,7 +135,7 @@ impl World {
     }
 
     /// Returns how many replicas of a configuration may have acknowledged an entry.
-    fn may_hold(&self, within: &Configuration, id: &EntryId) -> usize {
+    fn may_hold(&self, within: &Configuration, id: &VersionId) -> usize {
         let is_taken = self.observer.decided_on(id).is_some();
         let may_hold = |member: &&ReplicaId| {
             let node = &self.replicas[member];
@@ -170,7 +170,7 @@ impl World {
 }
 
 /// Returns the writer and the id of the entry in a record.
-fn entry_in(record: &Record) -> Option<(PublicKey, EntryId)> {
+fn entry_in(record: &Record) -> Option<(PublicKey, VersionId)> {
     let Record::Entry(signed, _) = record else {
         return None;
     };

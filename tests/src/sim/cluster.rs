@@ -29,7 +29,7 @@
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
-use bts_core::ids::{EntryId, ReplicaId, Session, SpaceName};
+use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::message::FoundEntry;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
@@ -182,7 +182,7 @@ impl Cluster {
         self.world.outcome(handle).is_none()
     }
 
-    pub fn out(&mut self, client: usize, tuple: Tuple) -> EntryId {
+    pub fn out(&mut self, client: usize, tuple: Tuple) -> VersionId {
         let handle = self.start(client, out(tuple));
         match self.finish(handle) {
             Outcome::Written(id, _) => id,

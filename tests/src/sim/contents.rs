@@ -6,16 +6,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::codec;
 use bts_core::content::{EntryPayload, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{ContentHash, EntryId, PublicKey};
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::replica::Record;
 
 #[derive(Debug)]
 pub(super) struct Contents {
     pub(super) stored: BTreeMap<ContentHash, Stored>,
     /// For each removed version: the content that the take request names, and when the first replica applied the decision.
-    pub(super) removed: BTreeMap<EntryId, (ContentHash, u64)>,
+    pub(super) removed: BTreeMap<VersionId, (ContentHash, u64)>,
     /// The removed versions that have no replacement.
-    ended: BTreeSet<EntryId>,
+    ended: BTreeSet<VersionId>,
     context: SigningContext,
     /// How much clocks may run fast, in thousandths.
     skew_per_mille: u64,
@@ -23,7 +23,7 @@ pub(super) struct Contents {
 
 #[derive(Debug)]
 pub(super) struct Stored {
-    pub(super) id: EntryId,
+    pub(super) id: VersionId,
     pub(super) author: PublicKey,
     pub(super) new: NewTuple,
     /// When the first replica stored the content.
@@ -99,7 +99,7 @@ impl Contents {
         &mut self,
         at_us: u64,
         (kind, by, author): (Kind, &SignedBytes, PublicKey),
-        id: EntryId,
+        id: VersionId,
         new: NewTuple,
     ) {
         let hash = ContentHash(self.context.leaf(kind, &by.signer, &by.payload));

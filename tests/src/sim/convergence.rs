@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::ids::{ContentHash, EntryId, ReplicaId};
+use bts_core::ids::{ContentHash, ReplicaId, VersionId};
 use bts_core::limits::RANGE_CONTENTS_PER_ENTRY_MAX;
 use bts_core::message::ClientBody;
 
@@ -21,7 +21,7 @@ const TIMEOUT_US: u64 = 60_000_000;
 const LOOK_EVERY_US: u64 = 250_000;
 
 /// The contents that replicas hold.
-type Live = BTreeSet<(EntryId, ContentHash)>;
+type Live = BTreeSet<(VersionId, ContentHash)>;
 
 impl Run {
     /// Waits until all connected correct replicas hold the same entries. Reports a violation if that takes too long.
@@ -74,7 +74,7 @@ impl Run {
 
 /// Leaves out entries with more contents than replicas compare. Only a faulty writer signs that many.
 fn forget_excess(wanted: &mut Live) {
-    let mut contents: BTreeMap<EntryId, usize> = BTreeMap::new();
+    let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {
         *contents.entry(id.clone()).or_default() += 1;
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::{NewTuple, TakePayload};
-use bts_core::ids::{EntryId, SpaceName};
+use bts_core::ids::{SpaceName, VersionId};
 use bts_core::message::FoundEntry;
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
@@ -27,7 +27,7 @@ pub struct Invocation {
     pub started_us: u64,
     pub ended: Option<(Moment, Outcome)>,
     /// The entry that the client sent for an `out`.
-    pub(super) entry: Option<EntryId>,
+    pub(super) entry: Option<VersionId>,
     /// The parts that a listing has returned so far.
     pub(super) listed: Vec<FoundEntry>,
     pub(super) offers: Offers,
@@ -37,7 +37,7 @@ pub struct Invocation {
 /// The arguments of `Get` or `CompareAndSwap`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct KeyCall {
-    pub(super) id: EntryId,
+    pub(super) id: VersionId,
     pub(super) replacement: Option<NewTuple>,
 }
 

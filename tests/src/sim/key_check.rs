@@ -3,7 +3,7 @@
 
 use bts_core::client::{KeyVersion, Outcome};
 use bts_core::content::{Attributes, TakePayload};
-use bts_core::ids::{ContentHash, EntryId, PublicKey, Seq};
+use bts_core::ids::{ContentHash, PublicKey, Seq, VersionId};
 use bts_core::key;
 use bts_core::message::Refused;
 
@@ -112,7 +112,7 @@ impl World {
     }
 
     /// Returns a version according to the decisions.
-    fn version(&self, id: &EntryId) -> Option<KeyVersion> {
+    fn version(&self, id: &VersionId) -> Option<KeyVersion> {
         let Some(previous) = id.previous() else {
             return Some(KeyVersion::unwritten(id));
         };
@@ -124,14 +124,14 @@ impl World {
         })
     }
 
-    fn writer_of(&self, id: &EntryId) -> Option<&SeenTake> {
+    fn writer_of(&self, id: &VersionId) -> Option<&SeenTake> {
         let previous = id.previous()?;
         Some(self.observer.decided().find(|(id, _)| **id == previous)?.1)
     }
 }
 
 /// Returns when an operation ended, and the version that its key had reached by then.
-fn proven_version(invocation: &Invocation) -> Option<(Moment, EntryId)> {
+fn proven_version(invocation: &Invocation) -> Option<(Moment, VersionId)> {
     let KeyCall { id, .. } = invocation.key.as_ref()?;
     match invocation.ended.as_ref()? {
         (at, Outcome::Current(current)) => Some((*at, current.id.clone())),
@@ -141,13 +141,13 @@ fn proven_version(invocation: &Invocation) -> Option<(Moment, EntryId)> {
 }
 
 /// Returns whether `old` is gone once `new` exists. A value in a log proves that all earlier indexes are written.
-fn supersedes(new: &EntryId, old: &EntryId) -> bool {
-    let name = |id: &EntryId| (id.space().clone(), *id.origin(), id.session());
+fn supersedes(new: &VersionId, old: &VersionId) -> bool {
+    let name = |id: &VersionId| (id.space().clone(), *id.origin(), id.session());
     let covers = new.seq() == old.seq() || (is_in_log(new) && new.seq() > old.seq());
     name(new) == name(old) && covers && new.version() > old.version()
 }
 
-fn is_in_log(id: &EntryId) -> bool {
+fn is_in_log(id: &VersionId) -> bool {
     id.session() == key::log_id(id.space(), "", 0).session()
 }
 

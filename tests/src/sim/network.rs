@@ -226,12 +226,12 @@ impl Network {
 mod tests {
     use super::*;
     use crate::kit::node::replica;
-    use bts_core::ids::EntryId;
+    use bts_core::ids::VersionId;
     use bts_core::message::{FetchTarget, PeerMessage};
 
     fn flight() -> Flight {
         let space = bts_core::ids::SpaceName::new("s").expect("a good name");
-        let id = EntryId::written(
+        let id = VersionId::written(
             space,
             bts_core::ids::PublicKey([0; 32]),
             bts_core::ids::Session(1),

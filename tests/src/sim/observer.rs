@@ -14,7 +14,9 @@ use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Attributes, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, TakeHash};
+use bts_core::ids::{
+    Ballot, ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, TakeHash, VersionId,
+};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Event, Principal, Record};
 use bts_core::tuple::Tuple;
@@ -36,7 +38,7 @@ pub struct SeenTake {
 /// An entry that a correct client sent.
 #[derive(Clone, Debug)]
 pub struct SentEntry {
-    pub id: EntryId,
+    pub id: VersionId,
     pub tuple: Tuple,
     /// When it was first sent.
     pub since: Moment,
@@ -55,8 +57,8 @@ pub struct Observer {
     takes: BTreeMap<TakeHash, SeenTake>,
     sent_entries: Vec<SentEntry>,
     contents: BTreeMap<ContentHash, (Tuple, Option<Attributes>)>,
-    decided: BTreeMap<EntryId, TakeHash>,
-    votes: BTreeMap<(ReplicaId, VoteKind, EntryId, Ballot), TakeHash>,
+    decided: BTreeMap<VersionId, TakeHash>,
+    votes: BTreeMap<(ReplicaId, VoteKind, VersionId, Ballot), TakeHash>,
     /// Signatures of promises that a correct replica sent.
     promised: HashSet<Mark>,
     objections: Vec<String>,
@@ -109,7 +111,7 @@ impl Observer {
     }
 
     /// Returns the decided take request of each entry.
-    pub fn decided(&self) -> impl Iterator<Item = (&EntryId, &SeenTake)> {
+    pub fn decided(&self) -> impl Iterator<Item = (&VersionId, &SeenTake)> {
         let seen = |(id, hash)| Some((id, self.takes.get(hash)?));
         self.decided.iter().filter_map(seen)
     }
@@ -119,7 +121,7 @@ impl Observer {
     }
 
     /// Returns the decided take request of an entry.
-    pub fn decided_on(&self, id: &EntryId) -> Option<TakeHash> {
+    pub fn decided_on(&self, id: &VersionId) -> Option<TakeHash> {
         self.decided.get(id).copied()
     }
 

@@ -2,7 +2,7 @@
 
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakePayload;
-use bts_core::ids::{ClientRef, EntryId};
+use bts_core::ids::{ClientRef, VersionId};
 
 use super::invocation::{Invocation, KeyCall, Offers, describe};
 use super::watch_check::WatchCheck;
@@ -235,7 +235,7 @@ impl World {
         written.chain(takes).collect()
     }
 
-    pub(super) fn is_acknowledged(&self, id: &EntryId) -> bool {
+    pub(super) fn is_acknowledged(&self, id: &VersionId) -> bool {
         let outcomes = self.invocations.iter().filter_map(|i| i.ended.as_ref());
         outcomes
             .into_iter()
@@ -316,7 +316,7 @@ impl World {
     }
 }
 
-fn all_written(operation: &Operation) -> Vec<EntryId> {
+fn all_written(operation: &Operation) -> Vec<VersionId> {
     let possible = operation
         .possible()
         .iter()
@@ -336,7 +336,7 @@ fn replace(take: &TakePayload, taken: TupleVersion) -> Effect {
     Effect::Replace(taken, replacement.into_iter().collect())
 }
 
-fn ghost(who: &str, id: &EntryId, started: Moment, effect: Effect) -> Operation {
+fn ghost(who: &str, id: &VersionId, started: Moment, effect: Effect) -> Operation {
     Operation {
         who: who.to_owned(),
         session: 0,

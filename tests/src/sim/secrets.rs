@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bts_core::codec;
 use bts_core::configuration::Policy;
 use bts_core::content::{Attributes, EntryPayload, TakePayload};
-use bts_core::ids::{EntryId, PublicKey, SpaceName};
+use bts_core::ids::{PublicKey, SpaceName, VersionId};
 use bts_core::message::{JournalEvent, ReplyBody};
 use bts_core::tuple::Tuple;
 
@@ -20,7 +20,7 @@ use crate::kit::parts::{self, Part};
 pub(super) struct Secrets {
     policy: Policy,
     /// A faulty client can sign the same tuple for one id with different lists.
-    lists: BTreeMap<(EntryId, Tuple), Vec<Option<Attributes>>>,
+    lists: BTreeMap<(VersionId, Tuple), Vec<Option<Attributes>>>,
 }
 
 impl Secrets {
@@ -47,7 +47,7 @@ impl Secrets {
         }
     }
 
-    fn note(&mut self, id: EntryId, tuple: &Tuple, attributes: Option<&Attributes>) {
+    fn note(&mut self, id: VersionId, tuple: &Tuple, attributes: Option<&Attributes>) {
         let lists = self.lists.entry((id, tuple.clone())).or_default();
         if !lists.iter().any(|known| known.as_ref() == attributes) {
             lists.push(attributes.cloned());
@@ -61,7 +61,7 @@ impl Secrets {
         operation: &Operation,
     ) -> Vec<TupleVersion> {
         let takes = matches!(operation.call, Call::Take(_) | Call::Swap(_));
-        let is_hidden = |(id, lists): (&EntryId, &Vec<Option<Attributes>>)| {
+        let is_hidden = |(id, lists): (&VersionId, &Vec<Option<Attributes>>)| {
             let may = |attributes: &Option<Attributes>| {
                 let attributes = attributes.as_ref();
                 self.policy.may(client, id.space(), attributes, takes)

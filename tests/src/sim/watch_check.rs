@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bts_core::client::{Handle, Op, WatchEvent};
 use bts_core::configuration::Configuration;
-use bts_core::ids::{EntryId, PublicKey, ReplicaId, SpaceName};
+use bts_core::ids::{PublicKey, ReplicaId, SpaceName, VersionId};
 use bts_core::message::{JournalEvent, JournalPage};
 use bts_core::template::Template;
 
@@ -147,7 +147,7 @@ impl WatchCheck {
     pub(super) fn due(
         &self,
         contents: &Contents,
-        is_acknowledged: impl Fn(&EntryId) -> bool,
+        is_acknowledged: impl Fn(&VersionId) -> bool,
     ) -> Vec<(u64, JournalEvent)> {
         let is_new = |at_us: u64| self.started_us.is_some_and(|started_us| at_us > started_us);
         let mut due = Vec::new();

@@ -1,7 +1,7 @@
 //! Ids of entries as text, such as `jobs:<client key in hex>/5.17+3`. This is version 3 of entry 17, which that client wrote to
 //! the space `jobs` in session 5.
 
-use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use thiserror::Error;
 
 /// A text that is not a valid entry id.
@@ -10,7 +10,7 @@ use thiserror::Error;
 pub struct BadId(String);
 
 /// Returns an id as text. Two ids are equal if and only if their texts are.
-pub fn show_id(id: &EntryId) -> String {
+pub fn show_id(id: &VersionId) -> String {
     let key: String = id
         .origin()
         .0
@@ -25,11 +25,11 @@ pub fn show_id(id: &EntryId) -> String {
 }
 
 /// Parses the text that [`show_id`] returns.
-pub fn parse_id(text: &str) -> Result<EntryId, BadId> {
+pub fn parse_id(text: &str) -> Result<VersionId, BadId> {
     read(text).ok_or_else(|| BadId(text.chars().take(200).collect()))
 }
 
-fn read(text: &str) -> Option<EntryId> {
+fn read(text: &str) -> Option<VersionId> {
     let (space, rest) = text.rsplit_once(':')?;
     let (key, rest) = rest.split_once('/')?;
     let (entry, version) = match rest.split_once('+') {
@@ -37,7 +37,7 @@ fn read(text: &str) -> Option<EntryId> {
         None => (rest, 0),
     };
     let (session, seq) = entry.split_once('.')?;
-    let id = EntryId::written(
+    let id = VersionId::written(
         SpaceName::new(space).ok()?,
         PublicKey(bts_link::from_hex(key)?),
         Session(session.parse().ok()?),
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn history_id_round_trips() {
         let space = SpaceName::new("a:b/c+d").expect("a good name");
-        let written = EntryId::written(space, PublicKey([7; 32]), Session(5), Seq(17));
+        let written = VersionId::written(space, PublicKey([7; 32]), Session(5), Seq(17));
         for id in [written.clone(), written.next(), written.at(u64::MAX)] {
             assert_eq!(parse_id(&show_id(&id)), Ok(id));
         }

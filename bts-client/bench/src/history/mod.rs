@@ -34,7 +34,7 @@ mod raw;
 
 use std::fmt;
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -74,9 +74,9 @@ pub struct OperationLine {
     /// The tuple that was written, read or taken.
     pub tuple: Option<Tuple>,
     /// The id of the entry that was written, read or taken.
-    pub id: Option<EntryId>,
+    pub id: Option<VersionId>,
     /// The ids of the entries that a swap wrote, in the order of `puts`.
-    pub new_ids: Vec<EntryId>,
+    pub new_ids: Vec<VersionId>,
     pub listed: Vec<Entry>,
     /// The possible effects of an operation with an unknown outcome. At most one of them happened.
     pub may: Vec<PossibleEffect>,
@@ -137,7 +137,7 @@ pub enum Outcome {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    pub id: EntryId,
+    pub id: VersionId,
     pub tuple: Tuple,
 }
 
@@ -194,12 +194,12 @@ mod tests {
     use bts_client::template::Pattern;
     use bts_client::tuple::{Field, FieldType};
 
-    fn any_id() -> impl Strategy<Value = EntryId> {
+    fn any_id() -> impl Strategy<Value = VersionId> {
         let entry = (any::<[u8; 32]>(), any::<u64>(), any::<u64>());
         let version = prop_oneof![0..3u64, any::<u64>()];
         (entry, version).prop_map(|((key, session, seq), version)| {
             let space = SpaceName::new("jobs").expect("a good name");
-            EntryId::written(space, PublicKey(key), Session(session), Seq(seq)).at(version)
+            VersionId::written(space, PublicKey(key), Session(session), Seq(seq)).at(version)
         })
     }
 

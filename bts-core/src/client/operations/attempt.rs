@@ -9,7 +9,7 @@ use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
 use crate::content::{Content, HeldContent, TakePayload};
-use crate::ids::{EntryId, ReplicaId, ReplicaSet, RequestId, TakeHash};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId};
 use crate::limits::SESSION_LINGERS_MS;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
@@ -257,7 +257,7 @@ fn request_of(take: &Verified<TakePayload>, content: Option<Content>) -> ClientB
 fn verified(
     step: &mut Step<'_>,
     content: &mut Option<UnverifiedContent>,
-    id: &EntryId,
+    id: &VersionId,
 ) -> Option<Content> {
     loop {
         let unverified = content.as_mut()?;

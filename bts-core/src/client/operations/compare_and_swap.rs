@@ -8,13 +8,13 @@ use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::NewTuple;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ContentHash, EntryId, ReplicaId};
+use crate::ids::{ContentHash, ReplicaId, VersionId};
 use crate::message::Reply;
 
 #[derive(Debug)]
 pub(super) enum CompareAndSwap {
     /// The operation waits while another operation of this client tries to take the same version.
-    Waiting(EntryId, ContentHash, Option<NewTuple>),
+    Waiting(VersionId, ContentHash, Option<NewTuple>),
     Taking(PendingTake),
 }
 

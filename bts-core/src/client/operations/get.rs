@@ -9,12 +9,12 @@ use crate::client::op::{KeyVersion, Outcome};
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
-use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, VersionId};
 use crate::message::{ClientBody, Disclosed, Reply, ReplyBody};
 
 #[derive(Debug)]
 pub(super) struct Get {
-    id: EntryId,
+    id: VersionId,
     answered: ReplicaSet,
     /// The versions above 0 that replicas have reported.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
@@ -22,7 +22,7 @@ pub(super) struct Get {
 }
 
 impl Get {
-    pub(super) fn begin(step: &mut Step<'_>, id: EntryId) -> Self {
+    pub(super) fn begin(step: &mut Step<'_>, id: VersionId) -> Self {
         step.ask_all(ClientBody::Get { id: id.clone() });
         Self {
             id,

@@ -7,13 +7,13 @@ use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet, SpaceName};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, SpaceName, VersionId};
 use crate::invalid::Malformed;
 use crate::message::{ClientBody, Reply, ReplyBody};
 
 #[derive(Debug)]
 pub(super) struct Out {
-    id: EntryId,
+    id: VersionId,
     /// The entry and its hash, once it is signed.
     signed: Option<(SignedBytes, ContentHash)>,
     acknowledged: ReplicaSet,

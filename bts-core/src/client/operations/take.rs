@@ -14,7 +14,7 @@ use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::NewTuple;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{EntryId, ReplicaId, SpaceName};
+use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::message::{FoundEntry, ReadMode, Refused, Reply};
 use crate::template::Template;
 
@@ -22,7 +22,7 @@ pub(super) struct Take {
     reading: Reading,
     with: TakeCallback,
     stage: Stage,
-    refused: BTreeMap<EntryId, Refused>,
+    refused: BTreeMap<VersionId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
     is_cancelled: bool,
     /// Prefetched candidates for this take and the next ones. They only save time.

@@ -7,7 +7,7 @@ use crate::client::candidates::Candidates;
 use crate::client::entry_view::EntryView;
 use crate::client::prefetch::{Origin, Query, ReadyEntry};
 use crate::client::step::Step;
-use crate::ids::{ContentHash, EntryId, ReplicaId, RequestId, SpaceName};
+use crate::ids::{ContentHash, ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};
 use crate::template::Template;
 use crate::time::Time;
@@ -16,7 +16,7 @@ use crate::time::Time;
 pub(super) struct TakePrefetch {
     query: Query,
     /// The prefetched entry that the take began with, until an attempt fails.
-    began_with: Option<EntryId>,
+    began_with: Option<VersionId>,
     /// The read that requests candidates for the next takes.
     next: Option<Reading>,
 }
@@ -88,7 +88,7 @@ impl TakePrefetch {
     }
 
     /// Notes that an attempt to take this entry has failed. If the take began with it, drops the other prefetched candidates.
-    pub(super) fn on_failed(&mut self, step: &mut Step<'_>, id: &EntryId) {
+    pub(super) fn on_failed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if self.began_with.take().is_some_and(|first| first == *id) {
             step.shared.prefetch.on_lost(&self.query);
         }

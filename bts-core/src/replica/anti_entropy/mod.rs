@@ -16,7 +16,7 @@ use super::Room;
 use super::context::Context;
 use super::timers::Timer;
 use crate::counters;
-use crate::ids::{ContentHash, EntryId, ReplicaId, ReplicaSet};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, VersionId};
 use crate::message::{AntiEntropyProgress, FetchTarget, PeerMessage, RangeContents, RangeDigest};
 use crate::time::{Span, Time};
 
@@ -36,7 +36,7 @@ const ANSWER_DOUBLINGS_MAX: u32 = 5;
 const FETCH_WITHIN: Span = Span::from_millis(1000);
 const FETCH_TRIES: u32 = 2;
 
-type Item = (EntryId, ContentHash);
+type Item = (VersionId, ContentHash);
 
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
@@ -179,7 +179,7 @@ impl AntiEntropy {
         };
         if let Some(items) = answer.items {
             ctx.count(counters::RANGES_DIFFERED);
-            let is_listed = |id: &EntryId| items.binary_search_by(|(of, _)| of.cmp(id)).is_ok();
+            let is_listed = |id: &VersionId| items.binary_search_by(|(of, _)| of.cmp(id)).is_ok();
             let unlisted: Vec<_> = own.into_iter().filter(|id| !is_listed(id)).collect();
             if !unlisted.is_empty() {
                 pass.maybe_removed.add(unlisted);
@@ -258,7 +258,7 @@ impl AntiEntropy {
     }
 
     /// Skips the other entries of a creator, because its quota had no room for an entry that the peer sent.
-    pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &EntryId) {
+    pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &VersionId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_creator_of(id);
         }
@@ -277,7 +277,7 @@ impl AntiEntropy {
     }
 
     /// Returns whether a pass is fetching a content of this entry from the peer.
-    pub(super) fn is_fetched_from(&self, peer: ReplicaId, id: &EntryId) -> bool {
+    pub(super) fn is_fetched_from(&self, peer: ReplicaId, id: &VersionId) -> bool {
         let pass = self.passes.get(&peer);
         pass.is_some_and(|pass| pass.fetches_entry(id))
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::range::is_answer;
 use super::{IN_FLIGHT, Item};
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::limits::RANGE_CONTENTS_MAX;
 use crate::message::{AntiEntropyProgress, RangeContents};
 use crate::replica::kernel::DurableState;
@@ -37,7 +37,7 @@ pub(super) struct Pass {
     /// Repetitions since the peer connected, at most [`REPEATS_MAX`].
     repeats: u32,
     /// The end of the last range that was compared, or `None` before the first.
-    pub(super) after: Option<EntryId>,
+    pub(super) after: Option<VersionId>,
     /// Number of local entries when the pass began.
     pub(super) began_with: u64,
     /// Number of local entries that this pass has compared.
@@ -70,7 +70,7 @@ pub(super) enum Stage {
     #[default]
     Nothing,
     /// The answer about the range that ends at `to`.
-    Answer { to: Option<EntryId>, tries: u32 },
+    Answer { to: Option<VersionId>, tries: u32 },
     /// The missing contents of a range.
     Contents(Fetching),
 }
@@ -79,7 +79,7 @@ pub(super) enum Stage {
 #[derive(Debug, Default)]
 pub(super) struct Fetching {
     /// The end of the range.
-    pub(super) upto: Option<EntryId>,
+    pub(super) upto: Option<VersionId>,
     pub(super) waiting: VecDeque<Item>,
     pub(super) asked: BTreeSet<Item>,
     pub(super) got: u64,
@@ -93,8 +93,8 @@ pub(super) struct Fetching {
 /// Entries held here that the peer did not list. They may have been removed.
 #[derive(Debug, Default)]
 pub(super) struct MaybeRemoved {
-    waiting: VecDeque<EntryId>,
-    asked: Vec<EntryId>,
+    waiting: VecDeque<VersionId>,
+    asked: Vec<VersionId>,
     at_once: usize,
 }
 
@@ -135,7 +135,7 @@ impl Pass {
     }
 
     /// Returns whether a content of this entry is being fetched from the peer.
-    pub(super) fn fetches_entry(&self, id: &EntryId) -> bool {
+    pub(super) fn fetches_entry(&self, id: &VersionId) -> bool {
         let least = (id.clone(), ContentHash(Digest([0; 32])));
         matches!(&self.stage, Stage::Contents(fetching)
             if fetching.asked.range(least..).next().is_some_and(|(of, _)| of == id))
@@ -163,13 +163,13 @@ impl Pass {
     }
 
     /// Returns whether the quota to which this entry is charged has had room in this pass.
-    pub(super) fn has_room(&self, id: &EntryId) -> bool {
+    pub(super) fn has_room(&self, id: &VersionId) -> bool {
         charged_to(id).is_none_or(|creator| !self.without_room.contains(creator))
     }
 
     /// Skips the entries of a creator whose quota is full, for the rest of this pass. The replica would refuse them, and they would
     /// delay other entries.
-    pub(super) fn skip_creator_of(&mut self, id: &EntryId) {
+    pub(super) fn skip_creator_of(&mut self, id: &VersionId) {
         let Some(creator) = charged_to(id) else {
             return;
         };
@@ -304,7 +304,7 @@ impl MaybeRemoved {
     }
 
     /// Adds entries, as many as there is room for.
-    pub(super) fn add(&mut self, ids: Vec<EntryId>) {
+    pub(super) fn add(&mut self, ids: Vec<VersionId>) {
         let room = MAYBE_REMOVED_MAX.saturating_sub(self.waiting.len());
         self.waiting.extend(ids.into_iter().take(room));
     }
@@ -312,7 +312,7 @@ impl MaybeRemoved {
     /// Returns the entries to ask about next. If all entries of the last request are still present, they were not removed, and the
     /// peer probably just lacks many entries. Later passes then handle the rest. Otherwise the number of entries per request
     /// doubles, up to `MAYBE_REMOVED_MAX`.
-    pub(super) fn next(&mut self, is_held: impl Fn(&EntryId) -> bool) -> Vec<EntryId> {
+    pub(super) fn next(&mut self, is_held: impl Fn(&VersionId) -> bool) -> Vec<VersionId> {
         let asked = std::mem::take(&mut self.asked);
         match (asked.is_empty(), asked.iter().all(&is_held)) {
             (true, _) => self.at_once = self.at_once.max(MAYBE_REMOVED_FIRST),
@@ -332,6 +332,6 @@ impl MaybeRemoved {
 
 /// Returns the creator, to whose quota a fetched entry is charged. Returns `None` for a replacement, because quotas never refuse a
 /// fetched replacement.
-fn charged_to(id: &EntryId) -> Option<&PublicKey> {
+fn charged_to(id: &VersionId) -> Option<&PublicKey> {
     id.creator().filter(|_| id.version() == 0)
 }

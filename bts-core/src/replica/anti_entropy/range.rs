@@ -3,7 +3,7 @@
 use super::Item;
 use crate::codec;
 use crate::hash::{Domain, Hasher};
-use crate::ids::EntryId;
+use crate::ids::VersionId;
 use crate::limits::{RANGE_CONTENTS_MAX, RANGE_CONTENTS_PER_ENTRY_MAX};
 use crate::message::{RangeContents, RangeDigest};
 use crate::replica::kernel::DurableState;
@@ -11,16 +11,20 @@ use crate::replica::kernel::DurableState;
 /// The contents that this replica holds in a range.
 pub(super) struct OwnRange {
     /// The last id before the range, or `None` if the range begins with the first id.
-    from: Option<EntryId>,
+    from: Option<VersionId>,
     /// The last id of the range, or `None` if the range has no end.
-    pub(super) to: Option<EntryId>,
+    pub(super) to: Option<VersionId>,
     pub(super) items: Vec<Item>,
 }
 
 impl OwnRange {
     /// Returns the contents after `from` and up to `to`. The range ends earlier if it would have more than `RANGE_CONTENTS_MAX`
     /// contents.
-    pub(super) fn new(state: &DurableState, from: Option<&EntryId>, to: Option<&EntryId>) -> Self {
+    pub(super) fn new(
+        state: &DurableState,
+        from: Option<&VersionId>,
+        to: Option<&VersionId>,
+    ) -> Self {
         let mut range = Self {
             from: from.cloned(),
             to: to.cloned(),
@@ -59,8 +63,8 @@ impl OwnRange {
 /// range, and end early only if it is full. Otherwise a faulty peer could make a pass endless.
 pub(super) fn is_answer(
     answer: &RangeContents,
-    from: Option<&EntryId>,
-    to: Option<&EntryId>,
+    from: Option<&VersionId>,
+    to: Option<&VersionId>,
 ) -> bool {
     if answer.from.as_ref() != from {
         return false;
@@ -69,7 +73,7 @@ pub(super) fn is_answer(
         return answer.upto.as_ref() == to;
     };
     let is_within =
-        |id: &EntryId| from.is_none_or(|from| id > from) && to.is_none_or(|to| id <= to);
+        |id: &VersionId| from.is_none_or(|from| id > from) && to.is_none_or(|to| id <= to);
     let is_full = items.len() + RANGE_CONTENTS_PER_ENTRY_MAX > RANGE_CONTENTS_MAX;
     let ends_there = items.last().map(|(id, _)| id) == answer.upto.as_ref();
     items.len() <= RANGE_CONTENTS_MAX

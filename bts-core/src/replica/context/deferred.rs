@@ -19,7 +19,7 @@ use super::fetches::EXPECT_WITHIN;
 use crate::codec;
 use crate::hash::Digest;
 use crate::ids::{
-    ClientRef, ContentHash, EntryId, Lsn, PublicKey, ReplicaId, RequestId, SpaceName,
+    ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, VersionId,
 };
 use crate::limits::{CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX};
 use crate::message::{ClientBody, FetchTarget, PeerMessage};
@@ -44,7 +44,7 @@ pub(in crate::replica) enum Deferred {
     Client(ClientRef, RequestId, ClientBody),
     List(ClientRef, RequestId, Page),
     /// The read of a key, with the version that was current when the request arrived.
-    Get(ClientRef, RequestId, EntryId),
+    Get(ClientRef, RequestId, VersionId),
 }
 
 /// The event that a deferred message waits for. It determines what the replica fetches or speeds up.
@@ -62,7 +62,7 @@ pub(in crate::replica) enum Need {
 
 impl Context {
     /// Defers a message until the entry `id` arrives or ends. Fetches or speeds up what the message needs.
-    pub(in crate::replica) fn wait(&mut self, id: &EntryId, need: Need, message: Deferred) {
+    pub(in crate::replica) fn wait(&mut self, id: &VersionId, need: Need, message: Deferred) {
         let by = message.sender();
         self.deferred_for_entry.keep(id, message);
         match need {
@@ -102,7 +102,7 @@ impl Deferred {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct DeferredForEntry {
     /// The messages that wait for each entry, by sender.
-    waiting: BTreeMap<EntryId, BTreeMap<Principal, Vec<Deferred>>>,
+    waiting: BTreeMap<VersionId, BTreeMap<Principal, Vec<Deferred>>>,
     /// The messages of each peer or client key, the oldest first.
     order: BTreeMap<SenderKey, VecDeque<Queued>>,
     ready: VecDeque<Deferred>,
@@ -111,7 +111,7 @@ pub(in crate::replica) struct DeferredForEntry {
 /// The place of a message in the queue of its sender.
 #[derive(Debug)]
 struct Queued {
-    id: EntryId,
+    id: VersionId,
     sender: Principal,
     bytes: usize,
 }
@@ -135,7 +135,7 @@ impl From<Principal> for SenderKey {
 impl DeferredForEntry {
     /// Keeps a message until [`Self::wake`] is called for `id`. A repetition is not kept twice. Above the sender's limit, drops its
     /// oldest messages.
-    fn keep(&mut self, id: &EntryId, message: Deferred) {
+    fn keep(&mut self, id: &VersionId, message: Deferred) {
         let sender = message.sender();
         let waiting = self.waiting.entry(id.clone()).or_default();
         let of_sender = waiting.entry(sender).or_default();
@@ -167,7 +167,7 @@ impl DeferredForEntry {
     }
 
     /// Releases the messages that wait for this entry.
-    pub(in crate::replica) fn wake(&mut self, id: &EntryId) {
+    pub(in crate::replica) fn wake(&mut self, id: &VersionId) {
         for (sender, messages) in self.waiting.remove(id).unwrap_or_default() {
             let key = SenderKey::from(sender);
             if let Some(order) = self.order.get_mut(&key) {
@@ -204,7 +204,7 @@ impl DeferredForEntry {
         dropped.iter().for_each(|id| self.drop_one(id, sender));
     }
 
-    fn drop_one(&mut self, id: &EntryId, sender: Principal) {
+    fn drop_one(&mut self, id: &VersionId, sender: Principal) {
         let Some(waiting) = self.waiting.get_mut(id) else {
             return;
         };
@@ -228,9 +228,9 @@ mod tests {
     use crate::crypto::sign::{Kind, Signer, SigningContext};
     use crate::ids::{ClusterId, PublicKey, Seq, Session, SpaceName};
 
-    fn id(seq: u64) -> EntryId {
+    fn id(seq: u64) -> VersionId {
         let space = SpaceName::new("s").expect("legal");
-        EntryId::written(space, PublicKey([1; 32]), Session(1), Seq(seq))
+        VersionId::written(space, PublicKey([1; 32]), Session(1), Seq(seq))
     }
 
     fn resume(from: u16, next: u64) -> Deferred {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Context;
 use crate::counters;
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaId, ReplicaSet};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::Principal;
@@ -51,7 +51,7 @@ impl Fetches {
     /// Returns the open fetches for contents of an entry.
     pub(in crate::replica) fn contents_of(
         &self,
-        id: &EntryId,
+        id: &VersionId,
     ) -> impl Iterator<Item = &FetchTarget> {
         let least = FetchTarget::Content(id.clone(), ContentHash(Digest([0; 32])));
         let from = self.open.range(least..).map(|(key, _)| key);
@@ -99,7 +99,7 @@ impl Context {
 
     pub(in crate::replica) fn fetch_contents(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         hashes: Vec<ContentHash>,
         by: Principal,
     ) {

@@ -17,7 +17,7 @@ use super::index::Indexes;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
-use crate::ids::{ClientRef, EntryId, PublicKey, ReplicaId, ReplicaSet, RequestId};
+use crate::ids::{ClientRef, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
@@ -54,7 +54,7 @@ pub(super) struct Context {
     pub(super) deferred_for_entry: DeferredForEntry,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
     /// for their timers.
-    pub(super) urgent: Vec<EntryId>,
+    pub(super) urgent: Vec<VersionId>,
 }
 
 impl Context {
@@ -128,7 +128,7 @@ impl Context {
 
     /// Notes that a client or a read waits for the end of this instance. Does nothing if the disk is full, because the replica
     /// cannot vote then.
-    pub(super) fn mark_urgent(&mut self, id: &EntryId) {
+    pub(super) fn mark_urgent(&mut self, id: &VersionId) {
         if self.can_log() {
             self.urgent.push(id.clone());
         }

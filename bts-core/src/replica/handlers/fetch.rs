@@ -1,7 +1,7 @@
 //! Answers the fetches of peers and clients, and handles the contents and take requests that this replica has fetched.
 
 use crate::content::TakePayload;
-use crate::ids::{ClientRef, ContentHash, EntryId, ReplicaId, RequestId};
+use crate::ids::{ClientRef, ContentHash, ReplicaId, RequestId, VersionId};
 use crate::message::{FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use crate::replica::context::Context;
 use crate::replica::instances::Instances;
@@ -15,7 +15,7 @@ pub(in crate::replica) fn on_client_fetch(
     ctx: &mut Context,
     from: ClientRef,
     request: RequestId,
-    (id, hash): (EntryId, ContentHash),
+    (id, hash): (VersionId, ContentHash),
 ) {
     if ctx.hides_key(&from, &id) {
         return ctx.refuse_key(from, request, &id);
@@ -61,7 +61,7 @@ pub(in crate::replica) fn on_peer_fetch(
 }
 
 /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
-pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id: &EntryId) {
+pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id: &VersionId) {
     if ctx.state().is_known(id) {
         let key = FetchTarget::Decision(id.clone());
         ctx.fetch(key, Principal::Client(from));
@@ -128,7 +128,7 @@ impl Replica {
 
     /// Stops fetching an entry, because its creator's quota is full here. The replica fetches the entry again if something
     /// needs it.
-    fn on_fetched_without_room(&mut self, from: ReplicaId, id: &EntryId) {
+    fn on_fetched_without_room(&mut self, from: ReplicaId, id: &VersionId) {
         self.anti_entropy.skip_creator_of(from, id);
         let open: Vec<_> = self.ctx.fetches.contents_of(id).cloned().collect();
         open.iter().for_each(|key| self.ctx.close_fetch(key));
@@ -151,7 +151,7 @@ fn fetch_reply(ctx: &Context, instances: &Instances, key: &FetchTarget) -> Optio
     }
 }
 
-fn entry_of(key: &FetchTarget) -> &EntryId {
+fn entry_of(key: &FetchTarget) -> &VersionId {
     match key {
         FetchTarget::Content(id, _) | FetchTarget::Take(id, _) | FetchTarget::Decision(id) => id,
     }

@@ -4,7 +4,7 @@
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{ClientRef, ContentHash, EntryId, PublicKey, ReplicaId, RequestId};
+use crate::ids::{ClientRef, ContentHash, PublicKey, ReplicaId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_ID_MAX;
 use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use crate::replica::context::{Context, Deferred, Need};
@@ -60,7 +60,7 @@ impl Replica {
         &mut self,
         from: ClientRef,
         request: RequestId,
-        id: &EntryId,
+        id: &VersionId,
         content: Content,
     ) {
         let held = match self.ctx.verifier.content(content, id) {
@@ -131,7 +131,7 @@ impl Replica {
         &mut self,
         by: Principal,
         content: Content,
-        id: &EntryId,
+        id: &VersionId,
     ) -> Result<(), Refused> {
         let held = match self.ctx.verifier.content(content, id) {
             Ok(held) => held,

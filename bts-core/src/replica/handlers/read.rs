@@ -2,7 +2,7 @@
 //! necessary. [`Readers`](crate::replica::readers::Readers) then finds the entries and replies.
 
 use crate::counters;
-use crate::ids::{ClientRef, EntryId, RequestId};
+use crate::ids::{ClientRef, RequestId, VersionId};
 use crate::message::{ClientBody, ReadRequest, ReplyBody};
 use crate::replica::Replica;
 use crate::replica::context::{Context, Deferred, Need, Page};
@@ -54,7 +54,7 @@ pub(in crate::replica) fn on_get(
     ctx: &mut Context,
     from: ClientRef,
     request: RequestId,
-    id: &EntryId,
+    id: &VersionId,
 ) {
     if !id.is_key() || ctx.hides_key(&from, id) {
         return ctx.refuse_key(from, request, id);
@@ -70,7 +70,7 @@ pub(in crate::replica) fn reply_current(
     ctx: &mut Context,
     from: ClientRef,
     request: RequestId,
-    at_arrival: &EntryId,
+    at_arrival: &VersionId,
 ) {
     if ctx.state().is_contested(at_arrival) {
         let again = Deferred::Get(from, request, at_arrival.clone());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::content::{DecidedTake, Decision};
 use crate::counters;
-use crate::ids::{EntryId, ReplicaId};
+use crate::ids::{ReplicaId, VersionId};
 use crate::key;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::context::{Deferred, Need};
@@ -27,7 +27,7 @@ enum Applied {
     /// The decision is applied, or was before.
     Done,
     /// The decision about this earlier version of the entry must be applied first (R-4.5a).
-    Lacks(EntryId),
+    Lacks(VersionId),
 }
 
 impl Replica {
@@ -49,7 +49,7 @@ impl Replica {
 
     /// Handles `Forgotten`: the peer no longer has the decisions about the versions from `id` to before `until`. It
     /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
-    pub(in crate::replica) fn on_forgotten(&mut self, from: ReplicaId, id: &EntryId, until: u64) {
+    pub(in crate::replica) fn on_forgotten(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
         self.anti_entropy.note_answer(from);
         if self.ctx.state().kept(id).is_some() {
             self.ctx.kernel.note_forgotten_by(id, from);
@@ -131,7 +131,7 @@ impl Replica {
     }
 
     /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
-    pub(in crate::replica) fn end_instance(&mut self, id: &EntryId) {
+    pub(in crate::replica) fn end_instance(&mut self, id: &VersionId) {
         self.readers.end_offers(id);
         self.expiries.on_removed(&mut self.ctx, id);
         self.instances.close(&mut self.ctx, id);
@@ -150,13 +150,13 @@ impl Replica {
     }
 
     /// Returns the proof that `f+1` peers have forgotten the decision about this version, if they have said so.
-    fn forgotten_from(&self, id: &EntryId) -> Option<ForgottenByWeakQuorum> {
+    fn forgotten_from(&self, id: &VersionId) -> Option<ForgottenByWeakQuorum> {
         let claims = self.ctx.fetches.claims(&FetchTarget::Decision(id.clone()));
         self.ctx.kernel.count_forgotten(id, claims?)
     }
 
     /// Removes an entry without its decision. `id` is its current version.
-    fn drop_entry(&mut self, id: &EntryId, forgotten: &ForgottenByWeakQuorum) {
+    fn drop_entry(&mut self, id: &VersionId, forgotten: &ForgottenByWeakQuorum) {
         self.readers.announce_removal(&self.ctx, id);
         self.ctx.kernel.skip(forgotten, &mut self.ctx.indexes);
         self.ctx.count(counters::SKIPPED);
@@ -164,7 +164,7 @@ impl Replica {
     }
 
     /// Skips the versions from `first` to before `until`: this replica never applies the decisions about them.
-    fn skip_versions(&mut self, first: &EntryId, until: u64) {
+    fn skip_versions(&mut self, first: &VersionId, until: u64) {
         self.end_instance(first);
         self.streams.expect_no_more(first, until);
         let soon = self.ctx.now + DROP_SKIPPED_AFTER;

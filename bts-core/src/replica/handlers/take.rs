@@ -4,7 +4,7 @@ use super::out::is_forbidden;
 use super::session::refuses_session;
 use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
-use crate::ids::{ClientRef, EntryId, RequestId, TakeNumber};
+use crate::ids::{ClientRef, RequestId, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
@@ -23,7 +23,7 @@ enum NoVote {
     /// The replica lacks the content.
     NotHeld(Verified<TakePayload>),
     /// The request, with its content, waits for the decision about this earlier version.
-    After(EntryId, Verified<TakePayload>, Option<Box<Content>>),
+    After(VersionId, Verified<TakePayload>, Option<Box<Content>>),
 }
 
 impl From<Refused> for NoVote {

@@ -11,7 +11,7 @@ use super::{Shape, Viewer};
 use crate::codec;
 use crate::content::{Attributes, HeldContent};
 use crate::hash::{Digest, id_hash};
-use crate::ids::{ContentHash, EntryId, PublicKey, SpaceName};
+use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::replica::kernel::{DurableState, Observer, PresentContent};
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -24,7 +24,7 @@ pub(in crate::replica) struct Indexes {
 
 /// A present content that matches a template, and that its viewer may see.
 pub(in crate::replica) struct Match<'a> {
-    pub(in crate::replica) id: EntryId,
+    pub(in crate::replica) id: VersionId,
     pub(in crate::replica) held: &'a PresentContent,
     /// Whether its entry may be taken already.
     pub(in crate::replica) is_contested: bool,
@@ -119,7 +119,7 @@ impl Indexes {
         viewer: &Viewer,
         after: Option<Digest>,
         limit: usize,
-    ) -> Vec<(Digest, EntryId, ContentHash)> {
+    ) -> Vec<(Digest, VersionId, ContentHash)> {
         let Some(index) = self.spaces.get_mut(space) else {
             return Vec::new();
         };

@@ -11,7 +11,7 @@ use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePayload, TakePromise};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{Ballot, EntryId, ReplicaId, TakeHash};
+use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{PeerMessage, Proposal};
@@ -25,7 +25,7 @@ impl Instances {
     pub(super) fn enter_next_ballot(
         &mut self,
         ctx: &mut Context,
-        id: &EntryId,
+        id: &VersionId,
         missing: usize,
     ) -> bool {
         let own = ctx.state().acceptor(id);
@@ -40,7 +40,7 @@ impl Instances {
     }
 
     /// Enters a higher ballot, and sends the promise to all peers (R-5.1b, E3).
-    pub(super) fn enter(&mut self, ctx: &mut Context, id: &EntryId, ballot: Ballot) {
+    pub(super) fn enter(&mut self, ctx: &mut Context, id: &VersionId, ballot: Ballot) {
         let takes = self.takes_to_name(ctx, id);
         let (signed, takes) = ctx.kernel.promise(id, ballot, takes);
         ctx.count(counters::BALLOT_ENTERED);
@@ -56,7 +56,7 @@ impl Instances {
     }
 
     /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (D3).
-    fn takes_to_name(&self, ctx: &Context, id: &EntryId) -> Vec<Verified<TakePayload>> {
+    fn takes_to_name(&self, ctx: &Context, id: &VersionId) -> Vec<Verified<TakePayload>> {
         let first = ctx
             .state()
             .acceptor_state(id)
@@ -166,7 +166,7 @@ impl Instances {
 
     /// Proposes a take request if this replica is the proposer of its current ballot, and has `P` promises for it.
     /// Proposes once per ballot.
-    pub(super) fn propose(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(super) fn propose(&mut self, ctx: &mut Context, id: &VersionId) {
         let ballot = ctx.state().promised(id);
         let Some(pending) = self.pending.get(id) else {
             return;
@@ -213,7 +213,7 @@ impl Instances {
     }
 
     /// Sends peers this replica's proposal, if there is one.
-    pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &EntryId, to: &[ReplicaId]) {
+    pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
         let pending = self.pending.get(id);
         if let Some(proposal) = pending.and_then(|pending| pending.own.clone()) {
             ctx.send_peers(to, &PeerMessage::Propose(proposal));
@@ -224,7 +224,7 @@ impl Instances {
     fn takes_behind(
         &self,
         ctx: &Context,
-        id: &EntryId,
+        id: &VersionId,
         promises: &[TakePromise],
         hash: TakeHash,
     ) -> BTreeMap<TakeHash, Verified<TakePayload>> {
@@ -237,7 +237,7 @@ impl Instances {
 
 impl Context {
     /// Resends the latest promise in an instance to peers, unchanged.
-    pub(super) fn repeat_promise(&mut self, id: &EntryId, to: &[ReplicaId]) {
+    pub(super) fn repeat_promise(&mut self, id: &VersionId, to: &[ReplicaId]) {
         let state = self.state().acceptor_state(id);
         if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
             let message = PeerMessage::Promise {
@@ -252,7 +252,7 @@ impl Context {
     pub(super) fn takes_of(
         &mut self,
         by: Principal,
-        id: &EntryId,
+        id: &VersionId,
         takes: &[SignedBytes],
         limit: usize,
     ) -> Vec<Verified<TakePayload>> {

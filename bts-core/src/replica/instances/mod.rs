@@ -19,7 +19,7 @@ use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakePayload};
 use crate::counters;
-use crate::ids::{Ballot, ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
+use crate::ids::{Ballot, ClientRef, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
@@ -53,7 +53,7 @@ pub(super) struct Instances {
 
 impl Instances {
     /// Advances an instance as far as the received votes and promises allow.
-    pub(super) fn advance(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(super) fn advance(&mut self, ctx: &mut Context, id: &VersionId) {
         // Nothing may be logged about a removed entry: the replica could not restart from such a write-ahead log.
         if ctx.state().is_removed(id) {
             return;
@@ -106,7 +106,7 @@ impl Instances {
     fn open(
         &mut self,
         ctx: &Context,
-        id: &EntryId,
+        id: &VersionId,
         opener: Option<Opener>,
         limit: usize,
     ) -> Option<&mut Pending> {
@@ -125,7 +125,7 @@ impl Instances {
     /// Notes that a client wants to know whether its take request wins.
     pub(super) fn add_client(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         client: ClientRef,
         request: RequestId,
         hash: TakeHash,
@@ -137,7 +137,7 @@ impl Instances {
 
     /// Closes an instance, and tells its clients whether their take requests won. If first votes decided, the winner has counted
     /// them itself. It then gets a reply only if it has repeated its request.
-    pub(super) fn close(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(super) fn close(&mut self, ctx: &mut Context, id: &VersionId) {
         let Some(pending) = self.pending.remove(id) else {
             return;
         };
@@ -190,12 +190,12 @@ impl Instances {
         }
     }
 
-    pub(super) fn ids(&self) -> impl Iterator<Item = &EntryId> {
+    pub(super) fn ids(&self) -> impl Iterator<Item = &VersionId> {
         self.pending.keys()
     }
 
     /// Resends this replica's promise, proposal and votes in an instance to peers.
-    pub(super) fn repeat(&mut self, ctx: &mut Context, id: &EntryId, to: &[ReplicaId]) {
+    pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
         ctx.repeat_promise(id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.repeat_votes(id, to);
@@ -203,7 +203,7 @@ impl Instances {
 
     /// Sets the timers of an instance in which the replica waits. If nothing has happened within the ballot timeout, the replica
     /// repeats its messages.
-    fn set_timers(&mut self, ctx: &mut Context, id: &EntryId) {
+    fn set_timers(&mut self, ctx: &mut Context, id: &VersionId) {
         let promised = ctx.state().promised(id);
         let has_commit_vote = ctx.state().acceptor(id).prepared().is_some();
         let timeout = self.timeout_of(ctx, promised);
@@ -258,7 +258,7 @@ impl Instances {
     pub(super) fn known_take(
         &self,
         state: &DurableState,
-        id: &EntryId,
+        id: &VersionId,
         hash: &TakeHash,
     ) -> Option<Verified<TakePayload>> {
         let pending = self.pending.get(id).and_then(|pending| pending.take(hash));

@@ -9,7 +9,7 @@ use crate::consensus::certificate::{
 };
 use crate::content::{DecidedTake, TakePayload};
 use crate::counters;
-use crate::ids::{EntryId, ReplicaId};
+use crate::ids::{ReplicaId, VersionId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::FetchTarget;
 use crate::replica::Principal;
@@ -67,7 +67,7 @@ impl Instances {
 
     /// Notes that somebody waits for the end of this instance. First votes are sent at once, and the timeout for missing ones is
     /// shortened.
-    pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &VersionId) {
         if let Some(pending) = self.pending.get_mut(id) {
             self.unsent.send_at = ctx.now;
             pending.set_awaited();
@@ -130,7 +130,7 @@ impl Instances {
 
     /// Notes the take request that the votes decide. Returns false if there is none, or if the replica does not know the request
     /// yet.
-    pub(super) fn decide(&mut self, ctx: &mut Context, id: &EntryId) -> bool {
+    pub(super) fn decide(&mut self, ctx: &mut Context, id: &VersionId) -> bool {
         let pending = self.pending.get(id);
         let Some(votes) = pending.and_then(|pending| pending.votes.decision(ctx.size)) else {
             return false;
@@ -145,7 +145,12 @@ impl Instances {
 
     /// Accepts the next prepared certificate, and gives a commit vote. Returns whether it did. The replica enters the
     /// ballot first, so that a promise for it exists.
-    pub(super) fn commit_vote(&mut self, ctx: &mut Context, id: &EntryId, missing: usize) -> bool {
+    pub(super) fn commit_vote(
+        &mut self,
+        ctx: &mut Context,
+        id: &VersionId,
+        missing: usize,
+    ) -> bool {
         let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
         let certificate =
@@ -171,7 +176,7 @@ impl Instances {
     }
 
     /// Stops waiting for first votes that are late.
-    pub(super) fn give_up_late_votes(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(super) fn give_up_late_votes(&mut self, ctx: &mut Context, id: &VersionId) {
         let own = ctx.state().acceptor(id);
         let pending = self.pending.get(id);
         if !pending.is_some_and(|pending| pending.has_late_votes(own, ctx.size, ctx.now)) {
@@ -193,7 +198,7 @@ impl Instances {
     }
 
     /// Returns the replicas whose first votes are missing but may still arrive in time.
-    pub(super) fn missing_votes(&self, ctx: &Context, id: &EntryId) -> Vec<ReplicaId> {
+    pub(super) fn missing_votes(&self, ctx: &Context, id: &VersionId) -> Vec<ReplicaId> {
         let pending = self.pending.get(id);
         let Some(pending) = pending.filter(|pending| !pending.are_votes_late) else {
             return Vec::new();

@@ -5,7 +5,7 @@
 use super::Kernel;
 use super::record::Mutation;
 use super::state::Observer;
-use crate::ids::{ClientRef, EntryId, ReplicaId, TakeNumber};
+use crate::ids::{ClientRef, ReplicaId, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
@@ -22,7 +22,7 @@ pub(crate) enum WaitsFor {
 
 /// A kept decision that nobody needs any more.
 pub(crate) struct Collectable {
-    id: EntryId,
+    id: VersionId,
     is_swap: bool,
 }
 
@@ -30,7 +30,7 @@ impl Kernel {
     /// Notes that peers have logged a kept decision. A restart loses this note, which only delays garbage collection.
     pub(crate) fn note_applied_by(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         peers: impl IntoIterator<Item = ReplicaId>,
     ) {
         if let Some(kept) = self.state.kept_mut(id) {
@@ -39,7 +39,7 @@ impl Kernel {
     }
 
     /// Notes that a peer has forgotten a kept decision. A restart loses this note too.
-    pub(crate) fn note_forgotten_by(&mut self, id: &EntryId, peer: ReplicaId) {
+    pub(crate) fn note_forgotten_by(&mut self, id: &VersionId, peer: ReplicaId) {
         if let Some(kept) = self.state.kept_mut(id) {
             kept.forgot.insert(peer);
         }
@@ -49,7 +49,7 @@ impl Kernel {
     /// watermark that a client has reported.
     pub(crate) fn waits_for(
         &self,
-        id: &EntryId,
+        id: &VersionId,
         settled_by: impl FnOnce(&ClientRef) -> TakeNumber,
     ) -> Option<WaitsFor> {
         let kept = self.state.kept(id)?;

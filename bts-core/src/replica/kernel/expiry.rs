@@ -7,11 +7,11 @@ use super::Kernel;
 use super::record::Mutation;
 use super::state::DurableState;
 use crate::content::TakePayload;
-use crate::ids::{ContentHash, EntryId, PublicKey, ReplicaSet};
+use crate::ids::{ContentHash, PublicKey, ReplicaSet, VersionId};
 
 impl Kernel {
     /// Stores that this replica announces an expiry. Peers count the announcement, so it must survive a restart.
-    pub(crate) fn announce_expiry(&mut self, id: &EntryId, hash: ContentHash) {
+    pub(crate) fn announce_expiry(&mut self, id: &VersionId, hash: ContentHash) {
         if !self.state.has_announced_expiry(id, &hash) {
             self.log(&Mutation::Expired(id.clone(), hash));
         }
@@ -20,7 +20,7 @@ impl Kernel {
     /// Allows votes for an expiry if `q` replicas have announced it. Returns true if they were not allowed before.
     pub(crate) fn agree_on_expiry(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         hash: ContentHash,
         announced_by: ReplicaSet,
     ) -> bool {
@@ -31,7 +31,7 @@ impl Kernel {
 
 /// The present contents that `q` replicas have announced as expired, with their authors.
 #[derive(Debug, Default)]
-pub(super) struct AgreedExpiries(BTreeMap<EntryId, BTreeSet<(ContentHash, PublicKey)>>);
+pub(super) struct AgreedExpiries(BTreeMap<VersionId, BTreeSet<(ContentHash, PublicKey)>>);
 
 impl AgreedExpiries {
     /// Restores the set after a restart. A logged expiry request proves that the replicas had agreed on the expiry.
@@ -46,7 +46,7 @@ impl AgreedExpiries {
     }
 
     /// Adds a content, if it is present and expires. Returns whether it is new.
-    fn insert(&mut self, state: &DurableState, id: &EntryId, hash: ContentHash) -> bool {
+    fn insert(&mut self, state: &DurableState, id: &VersionId, hash: ContentHash) -> bool {
         let Some(author) = state.author_of_expiring(id, &hash) else {
             return false;
         };
@@ -54,7 +54,7 @@ impl AgreedExpiries {
     }
 
     /// Removes the contents of a version that is gone.
-    pub(super) fn remove(&mut self, id: &EntryId) {
+    pub(super) fn remove(&mut self, id: &VersionId) {
         self.0.remove(id);
     }
 

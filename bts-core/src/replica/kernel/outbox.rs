@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::Kernel;
 use super::record::{Mutation, Record};
 use crate::consensus::certificate::{Statement, VoteKind};
-use crate::ids::{ClientRef, EntryId, Lsn, ReplicaId, RequestId};
+use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId, VersionId};
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 
 /// A message to send.
@@ -44,7 +44,7 @@ impl DurableVote {
         self.0
     }
 
-    pub(crate) fn id(&self) -> &EntryId {
+    pub(crate) fn id(&self) -> &VersionId {
         &self.1.id
     }
 

@@ -10,7 +10,7 @@ use crate::content::{
     ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
 };
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{Ballot, ClientRef, ContentHash, EntryId, PublicKey, TakeHash, TakeNumber};
+use crate::ids::{Ballot, ClientRef, ContentHash, PublicKey, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
@@ -25,7 +25,7 @@ pub enum Record {
     /// A ballot was entered: the promise, and the take requests it names.
     Entered(SignedBytes, Vec<SignedBytes>),
     /// The prepare vote of a ballot, for the take request with this hash.
-    PrepareVote(EntryId, Ballot, TakeHash),
+    PrepareVote(VersionId, Ballot, TakeHash),
     /// A commit vote: the prepared certificate behind it, and the take request.
     CommitVote(QuorumCertificate, SignedBytes),
     /// A version was taken. The replacement, if any, became present in the same step.
@@ -37,7 +37,7 @@ pub enum Record {
     /// A session ended.
     Ended(SignedBytes),
     /// The replica announced that this content has expired.
-    Expired(EntryId, ContentHash),
+    Expired(VersionId, ContentHash),
 }
 
 impl Record {
@@ -69,7 +69,7 @@ pub(super) enum Mutation {
     Forgot(CreatorSession, Vec<(u64, u64)>),
     Settled(ClientRef, TakeNumber),
     Ended(Verified<EndPayload>),
-    Expired(EntryId, ContentHash),
+    Expired(VersionId, ContentHash),
 }
 
 impl Mutation {

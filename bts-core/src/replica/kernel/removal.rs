@@ -8,7 +8,7 @@ use super::outbox::Outgoing;
 use super::record::Mutation;
 use super::state::Observer;
 use crate::content::DecidedTake;
-use crate::ids::{ClientRef, EntryId, ReplicaId, RequestId, TakeHash};
+use crate::ids::{ClientRef, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::message::{Reply, ReplyBody};
 use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
@@ -19,7 +19,7 @@ pub(crate) type ForgottenClaims = BTreeMap<ReplicaId, u64>;
 /// Proof that `f+1` peers have forgotten the decisions about the versions in `from..until`. One of these peers is
 /// correct, so the decisions exist, and their winners know of them.
 pub(crate) struct ForgottenByWeakQuorum {
-    from: EntryId,
+    from: VersionId,
     until: u64,
 }
 
@@ -29,7 +29,7 @@ impl ForgottenByWeakQuorum {
         self.until == u64::MAX
     }
 
-    fn covers(&self, from: &EntryId, until: u64) -> bool {
+    fn covers(&self, from: &VersionId, until: u64) -> bool {
         self.from == *from && self.until >= until
     }
 }
@@ -50,7 +50,7 @@ impl Kernel {
     /// Counts the claims about the version `from`. Returns `None` if there are fewer than `f+1`.
     pub(crate) fn count_forgotten(
         &self,
-        from: &EntryId,
+        from: &VersionId,
         claims: &ForgottenClaims,
     ) -> Option<ForgottenByWeakQuorum> {
         let size = self.configuration().size();
@@ -115,7 +115,7 @@ impl Kernel {
         &mut self,
         to: ClientRef,
         request: RequestId,
-        id: &EntryId,
+        id: &VersionId,
         hash: TakeHash,
     ) {
         let body = match self.state.decision(id) {

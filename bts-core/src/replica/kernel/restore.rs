@@ -10,7 +10,7 @@ use super::expiry::AgreedExpiries;
 use super::record::Record;
 use super::state::VerifiedRecord;
 use crate::configuration::Configuration;
-use crate::ids::{EntryId, Lsn};
+use crate::ids::{Lsn, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::options::Options;
 use crate::replica::ranges::CreatorSession;
@@ -74,7 +74,7 @@ impl Kernel {
     pub(crate) fn restore(
         options: &Options,
         log: impl IntoIterator<Item = (Lsn, Logged)>,
-    ) -> Result<(Self, Vec<(Lsn, EntryId)>), Unreplayable> {
+    ) -> Result<(Self, Vec<(Lsn, VersionId)>), Unreplayable> {
         let (mut kernel, mut decisions) = (Self::new(options), Vec::new());
         for (lsn, logged) in log {
             let decision = logged.0.as_ref().ok().and_then(VerifiedRecord::decision);

@@ -20,8 +20,8 @@ use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
 use crate::content::{Attributes, DecidedTake, HeldContent, TakePayload};
 use crate::ids::{
-    Ballot, ClientRef, ContentHash, EntryId, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash,
-    TakeNumber,
+    Ballot, ClientRef, ContentHash, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber,
+    VersionId,
 };
 use crate::key;
 use crate::limits::DECISION_BYTES;
@@ -73,7 +73,7 @@ pub(crate) struct DurableState {
     /// Instances in which the replica has voted or promised something.
     acceptors: IdMap<Box<AcceptorState>>,
     /// The instances in which the replica has voted for a swap.
-    swaps: BTreeSet<EntryId>,
+    swaps: BTreeSet<VersionId>,
     removed: Removed,
     /// The present contents that this replica has announced as expired, with the records that say so.
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
@@ -143,37 +143,37 @@ impl DurableState {
     }
 
     /// Returns the entries in whose instances the replica has voted or promised something.
-    pub(crate) fn instances(&self) -> impl Iterator<Item = &EntryId> {
+    pub(crate) fn instances(&self) -> impl Iterator<Item = &VersionId> {
         self.acceptors.keys()
     }
 
     /// Returns whether the entry is present, or the replica has voted or promised in its instance.
-    pub(crate) fn is_known(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_known(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id) || self.present.has(id)
     }
 
     /// Returns whether the replica has voted or promised in the instance of the entry, so that the entry may be taken already.
-    pub(crate) fn is_contested(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_contested(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id)
     }
 
     /// Returns the contents of an entry, beginning with the first to arrive. Several contents prove that the creator is faulty.
-    pub(crate) fn contents(&self, id: &EntryId) -> impl Iterator<Item = HeldContent> {
+    pub(crate) fn contents(&self, id: &VersionId) -> impl Iterator<Item = HeldContent> {
         self.present.of(id).map(PresentContent::content)
     }
 
     /// Returns the hashes of an entry's contents, beginning with the first to arrive.
-    pub(crate) fn hashes(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = ContentHash> {
+    pub(crate) fn hashes(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = ContentHash> {
         self.present.of(id).map(PresentContent::hash)
     }
 
     /// Returns whether the entry is present with this content. A vote needs more: see `VotableTake`.
-    pub(crate) fn holds(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(crate) fn holds(&self, id: &VersionId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
     /// Returns whether this is version 0 of a key, and is present. Nobody writes this version.
-    fn is_unwritten_key(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    fn is_unwritten_key(&self, id: &VersionId, hash: &ContentHash) -> bool {
         key::is_unwritten(id)
             && *hash == key::UNWRITTEN
             && !self.is_removed(id)
@@ -182,7 +182,7 @@ impl DurableState {
 
     /// Returns an instance that must end before this version becomes present. It belongs to an earlier version, or to the previous
     /// index of a log.
-    pub(crate) fn undecided_before(&self, id: &EntryId) -> Option<EntryId> {
+    pub(crate) fn undecided_before(&self, id: &VersionId) -> Option<VersionId> {
         let current = self.current(id);
         if current.version() < id.version() {
             return Some(current);
@@ -191,7 +191,7 @@ impl DurableState {
     }
 
     /// Returns whether this replica has announced that a present content has expired.
-    pub(crate) fn has_announced_expiry(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(crate) fn has_announced_expiry(&self, id: &VersionId, hash: &ContentHash) -> bool {
         self.expired
             .get(id)
             .is_some_and(|hashes| hashes.contains_key(hash))
@@ -203,31 +203,35 @@ impl DurableState {
     }
 
     /// Returns the present contents that expire.
-    pub(crate) fn expiring(&self) -> Vec<(EntryId, ContentHash)> {
+    pub(crate) fn expiring(&self) -> Vec<(VersionId, ContentHash)> {
         let expiring = self.present.all().filter(|held| held.expires);
         expiring.map(|held| (held.id(), held.hash())).collect()
     }
 
     /// Returns the author of a content, if the content is present and expires.
-    pub(super) fn author_of_expiring(&self, id: &EntryId, hash: &ContentHash) -> Option<PublicKey> {
+    pub(super) fn author_of_expiring(
+        &self,
+        id: &VersionId,
+        hash: &ContentHash,
+    ) -> Option<PublicKey> {
         let expiring = self.present.find(id, hash).filter(|held| held.expires);
         expiring.map(PresentContent::author)
     }
 
     /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
-    pub(crate) fn lacks(&self, id: &EntryId, hash: &ContentHash) -> bool {
+    pub(crate) fn lacks(&self, id: &VersionId, hash: &ContentHash) -> bool {
         !self.is_removed(id) && !self.holds(id, hash)
     }
 
     /// Returns the content, if the entry is present with it.
-    pub(crate) fn content(&self, id: &EntryId, hash: &ContentHash) -> Option<HeldContent> {
+    pub(crate) fn content(&self, id: &VersionId, hash: &ContentHash) -> Option<HeldContent> {
         self.present.find(id, hash).map(PresentContent::content)
     }
 
     /// Returns the attributes of a content, if the entry is present with it.
     pub(crate) fn attributes(
         &self,
-        id: &EntryId,
+        id: &VersionId,
         hash: &ContentHash,
     ) -> Option<Option<Attributes>> {
         let attributes = self.present.find(id, hash).map(|held| held.body().1);
@@ -235,7 +239,7 @@ impl DurableState {
     }
 
     /// Returns what the replica has promised and voted in the instance of an entry.
-    pub(crate) fn acceptor_state(&self, id: &EntryId) -> Option<&AcceptorState> {
+    pub(crate) fn acceptor_state(&self, id: &VersionId) -> Option<&AcceptorState> {
         self.acceptors.get(id).map(|state| &**state)
     }
 
@@ -246,7 +250,7 @@ impl DurableState {
         space: &SpaceName,
         until: Lsn,
     ) -> impl Iterator<Item = &Verified<TakePayload>> {
-        let first = EntryId::written(space.clone(), PublicKey([0; 32]), Session(0), Seq(0));
+        let first = VersionId::written(space.clone(), PublicKey([0; 32]), Session(0), Seq(0));
         let ids = self.swaps.range((Bound::Included(first), Bound::Unbounded));
         let ids = ids.take_while(move |id| id.space() == space);
         let states = ids.filter_map(|id| self.acceptor_state(id));
@@ -255,24 +259,24 @@ impl DurableState {
         takes.filter(|take| take.replacement.is_some())
     }
 
-    pub(crate) fn acceptor(&self, id: &EntryId) -> &Acceptor {
+    pub(crate) fn acceptor(&self, id: &VersionId) -> &Acceptor {
         static UNTOUCHED: Acceptor = Acceptor::untouched();
         self.acceptor_state(id)
             .map_or(&UNTOUCHED, |state| &state.acceptor)
     }
 
     /// Returns the highest ballot that the replica promised in the instance of an entry.
-    pub(crate) fn promised(&self, id: &EntryId) -> Ballot {
+    pub(crate) fn promised(&self, id: &VersionId) -> Ballot {
         self.acceptor(id).promised()
     }
 
     /// Returns the decision that removed this version, if it is kept.
-    pub(crate) fn decision(&self, id: &EntryId) -> Option<&Arc<DecidedTake>> {
+    pub(crate) fn decision(&self, id: &VersionId) -> Option<&Arc<DecidedTake>> {
         self.removed.kept(id).map(|kept| &kept.decided)
     }
 
     /// Returns whether this version can never become present again: a later one is present, or the entry has ended.
-    pub(crate) fn is_removed(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_removed(&self, id: &VersionId) -> bool {
         match self.present.version_of(id) {
             Some(present) => id.version() < present,
             None => self.removed.is_fully_removed(id),
@@ -281,29 +285,29 @@ impl DurableState {
 
     /// Returns the present version of the entry, or version 0 if none is present. As far as this replica knows, the next decision
     /// is about this version.
-    pub(crate) fn current(&self, id: &EntryId) -> EntryId {
+    pub(crate) fn current(&self, id: &VersionId) -> VersionId {
         id.at(self.present.version_of(id).unwrap_or(0))
     }
 
-    pub(crate) fn is_present(&self, id: &EntryId) -> bool {
+    pub(crate) fn is_present(&self, id: &VersionId) -> bool {
         self.present.has(id)
     }
 
     /// Returns the present entries after this one, in order, with their contents.
     pub(crate) fn present_after(
         &self,
-        after: Option<&EntryId>,
-    ) -> impl Iterator<Item = (EntryId, Vec<&PresentContent>)> {
+        after: Option<&VersionId>,
+    ) -> impl Iterator<Item = (VersionId, Vec<&PresentContent>)> {
         self.present.after(after)
     }
 
     /// Returns the bytes that are charged for a present content.
-    pub(crate) fn charge(&self, id: &EntryId, hash: &ContentHash) -> Option<u64> {
+    pub(crate) fn charge(&self, id: &VersionId, hash: &ContentHash) -> Option<u64> {
         self.present.find(id, hash).map(PresentContent::charge)
     }
 
     /// Returns the quota to which a present content is charged.
-    pub(in crate::replica) fn quota_of(&self, id: &EntryId, hash: &ContentHash) -> Option<Quota> {
+    pub(in crate::replica) fn quota_of(&self, id: &VersionId, hash: &ContentHash) -> Option<Quota> {
         Some(
             self.quotas
                 .quota_of(self.present.find(id, hash)?.author(), hash),
@@ -333,7 +337,7 @@ impl DurableState {
         self.removed.kept_len() as u64
     }
 
-    fn acceptor_state_mut(&mut self, id: &EntryId) -> &mut AcceptorState {
+    fn acceptor_state_mut(&mut self, id: &VersionId) -> &mut AcceptorState {
         // A removal drops the votes. A later vote or promise would claim that the replica had never voted.
         assert!(!self.is_removed(id), "no vote follows the removal of {id}");
         self.acceptors.get_or_insert_with(id, Box::default)
@@ -403,7 +407,7 @@ impl DurableState {
     }
 
     /// Removes the present version of an entry. Drops the votes and promises about that version, and about the version `id`.
-    fn remove_present(&mut self, lsn: Lsn, id: &EntryId, observer: &mut dyn Observer) {
+    fn remove_present(&mut self, lsn: Lsn, id: &VersionId, observer: &mut dyn Observer) {
         let present = self.current(id);
         for version in [id, &present] {
             self.drop_acceptor(version);
@@ -428,7 +432,7 @@ impl DurableState {
     }
 
     /// Drops the votes and promises in an instance that is over.
-    fn drop_acceptor(&mut self, id: &EntryId) {
+    fn drop_acceptor(&mut self, id: &VersionId) {
         self.swaps.remove(id);
         let Some(state) = self.acceptors.remove(id) else {
             return;

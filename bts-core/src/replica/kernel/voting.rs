@@ -20,7 +20,7 @@ use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakePayload};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, ClientRef, EntryId, ReplicaId, RequestId};
+use crate::ids::{Ballot, ClientRef, ReplicaId, RequestId, VersionId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::verified::Verified;
@@ -75,7 +75,7 @@ impl Kernel {
     /// treats every logged one as agreed.
     pub(crate) fn promise(
         &mut self,
-        id: &EntryId,
+        id: &VersionId,
         ballot: Ballot,
         takes: Vec<Verified<TakePayload>>,
     ) -> (SignedPromise, Vec<Verified<TakePayload>>) {
@@ -132,7 +132,7 @@ impl Kernel {
     }
 
     /// Resends this replica's votes in an instance to peers.
-    pub(crate) fn repeat_votes(&mut self, id: &EntryId, to: &[ReplicaId]) {
+    pub(crate) fn repeat_votes(&mut self, id: &VersionId, to: &[ReplicaId]) {
         let votes: Vec<_> = self.state.acceptor(id).votes(id).collect();
         if !votes.is_empty() {
             let (batch, _) = VoteBatch::sign(&self.signer, self.me, votes);
@@ -143,7 +143,7 @@ impl Kernel {
     }
 
     /// Queues this replica's votes in an instance again, after a restart. [`Kernel::take_votes`] returns them.
-    pub(crate) fn requeue_votes(&mut self, id: &EntryId) {
+    pub(crate) fn requeue_votes(&mut self, id: &VersionId) {
         for vote in self.state.acceptor(id).votes(id) {
             self.outbox.hold_vote(vote);
         }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::id_map::IdMap;
 use super::usage::Usage;
 use crate::codec;
-use crate::ids::{AbsenceCheckId, ClientRef, EntryId, Lsn, PublicKey, SpaceName};
+use crate::ids::{AbsenceCheckId, ClientRef, Lsn, PublicKey, SpaceName, VersionId};
 use crate::limits::{
     ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, WAITER_OVERHEAD_BYTES,
 };
@@ -53,7 +53,7 @@ struct Reservation {
 struct SessionState {
     /// The latest absence checks, in the order of their ids.
     checks: VecDeque<(AbsenceCheckId, AbsenceCheck)>,
-    reservations: BTreeSet<EntryId>,
+    reservations: BTreeSet<VersionId>,
 }
 
 impl SessionState {
@@ -213,7 +213,7 @@ impl Readers {
     }
 
     /// Returns the client for which an entry is reserved, and until when.
-    fn reserved_for(&self, id: &EntryId, now: Time) -> Option<(ClientRef, Time)> {
+    fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientRef, Time)> {
         self.reservations
             .get(id)
             .filter(|held| held.until > now)
@@ -221,7 +221,7 @@ impl Readers {
     }
 
     /// Notes that another client has asked for a reserved entry.
-    fn note_wanted(&mut self, id: &EntryId) {
+    fn note_wanted(&mut self, id: &VersionId) {
         if let Some(held) = self.reservations.get_mut(id) {
             held.wanted = true;
         }
@@ -229,7 +229,7 @@ impl Readers {
 
     /// Reserves an entry until `until`. A client key cannot renew a reservation at once if another client asked for the entry
     /// meanwhile. It must first wait for the length of one reservation.
-    fn reserve(&mut self, id: &EntryId, client: ClientRef, now: Time, until: Time) {
+    fn reserve(&mut self, id: &VersionId, client: ClientRef, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
             return;
         };
@@ -243,7 +243,7 @@ impl Readers {
             }
         }
         if state.reservations.len() >= RESERVATIONS_PER_SESSION_MAX {
-            let is_over = |id: &&EntryId| {
+            let is_over = |id: &&VersionId| {
                 let held = self.reservations.get(id);
                 held.is_none_or(|held| held.until <= now)
             };
@@ -270,7 +270,7 @@ impl Readers {
 
     /// Ends the reservation of an entry that was taken. If the holder let the reservation expire and another client key took the
     /// entry, marks the holder's key as unresponsive. Such a key gets no reservations until it takes a tuple of another creator.
-    pub(super) fn on_taken(&mut self, id: &EntryId, taker: PublicKey, now: Time) {
+    pub(super) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);
         self.unresponsive
@@ -291,7 +291,7 @@ impl Readers {
     }
 
     /// Ends the reservation of an entry.
-    fn unreserve(&mut self, id: &EntryId) {
+    fn unreserve(&mut self, id: &VersionId) {
         if let Some(held) = self.reservations.remove(id)
             && let Some(state) = self.sessions.get_mut(&held.client)
         {

@@ -8,7 +8,7 @@ use super::Readers;
 use super::waiters::{WaiterKey, WaiterKind};
 use crate::codec;
 use crate::counters;
-use crate::ids::{ContentHash, EntryId, PublicKey};
+use crate::ids::{ContentHash, PublicKey, VersionId};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
 use crate::replica::context::Context;
@@ -22,7 +22,7 @@ const PAUSE: Span = Span::from_millis(1);
 const NOTIFICATIONS_AT_ONCE: usize = 64;
 
 /// A new content that matches a blocked operation.
-pub(super) type Match = Arc<(EntryId, ContentHash)>;
+pub(super) type Match = Arc<(VersionId, ContentHash)>;
 
 /// The pending notifications. They are dropped with their operation, so the limits on blocked operations also bound their number.
 #[derive(Debug, Default)]

@@ -11,7 +11,7 @@ use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
 use crate::hash::{Domain, Hasher};
-use crate::ids::{ClientRef, EntryId, PublicKey};
+use crate::ids::{ClientRef, PublicKey, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
 use crate::replica::index::Projections;
@@ -66,7 +66,7 @@ impl Readers {
     }
 
     /// Schedules an offer of the entry to further `in`s for this time, unless one is already scheduled.
-    pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &EntryId, at: Time) {
+    pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
         let new = || Offers {
             next_at: at,
             ..Offers::default()
@@ -77,7 +77,7 @@ impl Readers {
     }
 
     /// Offers the entry to the next `in`s if it is time.
-    pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, id: &EntryId) {
+    pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, id: &VersionId) {
         let Some(offers) = self.offers.get(id) else {
             return;
         };
@@ -95,7 +95,7 @@ impl Readers {
     /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
     /// entry to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
     /// turn, or when a client takes the entry.
-    fn offer_next(&mut self, ctx: &mut Context, id: &EntryId, contents: &[HeldContent]) {
+    fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.state().is_contested(id) {
             return;
@@ -171,7 +171,7 @@ impl Readers {
     pub(in crate::replica) fn note_answer_to_offer(
         &mut self,
         ctx: &Context,
-        id: &EntryId,
+        id: &VersionId,
         by: ClientRef,
     ) {
         let first = self.offers.get(id).and_then(|offers| offers.first);
@@ -181,7 +181,7 @@ impl Readers {
     }
 
     /// Ends the offers and the reservation of an entry.
-    pub(in crate::replica) fn end_offers(&mut self, id: &EntryId) {
+    pub(in crate::replica) fn end_offers(&mut self, id: &VersionId) {
         self.offers.remove(id);
         self.unreserve(id);
     }
@@ -190,7 +190,7 @@ impl Readers {
     fn next_offer(
         &self,
         ctx: &Context,
-        id: &EntryId,
+        id: &VersionId,
         tuples: &mut [(&HeldContent, Projections<'_>)],
         key: &PublicKey,
         start: u64,
@@ -208,7 +208,7 @@ impl Readers {
     }
 
     /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
-    fn some_contents_of(&self, ctx: &Context, id: &EntryId) -> Vec<HeldContent> {
+    fn some_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
         let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()
     }

@@ -8,7 +8,7 @@ use crate::codec;
 use crate::content::{Attributes, NewTuple};
 use crate::counters;
 use crate::hash::Digest;
-use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, RequestId, SpaceName};
+use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, RequestId, SpaceName, VersionId};
 use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
 use crate::replica::context::{Context, Deferred, Need, Page};
@@ -28,9 +28,9 @@ enum Preference {
 #[derive(Debug, Default)]
 struct Matches {
     /// Uncontested entries, in the order of the reply.
-    named: Vec<(Preference, (EntryId, ContentHash))>,
+    named: Vec<(Preference, (VersionId, ContentHash))>,
     /// A contested entry, which may be taken already.
-    contested: Option<EntryId>,
+    contested: Option<VersionId>,
 }
 
 impl Readers {
@@ -187,11 +187,11 @@ impl Readers {
         &self,
         ctx: &Context,
         client: &ClientRef,
-        named: impl Iterator<Item = (EntryId, ContentHash)>,
+        named: impl Iterator<Item = (VersionId, ContentHash)>,
         full: bool,
     ) -> Vec<Candidate> {
         let mut bytes = 0;
-        let mut candidate = |(id, hash): (EntryId, ContentHash)| {
+        let mut candidate = |(id, hash): (VersionId, ContentHash)| {
             let is_included = full && bytes < ctx.options.limits.reply_bytes;
             let content = is_included
                 .then(|| ctx.state().content(&id, &hash))
@@ -213,7 +213,7 @@ impl Readers {
     pub(in crate::replica) fn status(
         &self,
         ctx: &Context,
-        id: &EntryId,
+        id: &VersionId,
         content: &ContentHash,
         asker: ClientRef,
     ) -> EntryStatus {
@@ -345,7 +345,7 @@ impl Readers {
         &mut self,
         ctx: &mut Context,
         from: &ClientRef,
-        named: &[(Preference, (EntryId, ContentHash))],
+        named: &[(Preference, (VersionId, ContentHash))],
     ) {
         let until = ctx.now + ctx.options.reservation;
         if let Some((Preference::Free, (id, _))) = named.first() {
@@ -366,7 +366,7 @@ fn undecided_swap(
     client: &ClientRef,
     (space, template, is_take): (&SpaceName, &Template, bool),
     until: Lsn,
-) -> Option<EntryId> {
+) -> Option<VersionId> {
     let policy = ctx.options.configuration.policy();
     let matches = |replacement: &NewTuple| {
         template.matches(&replacement.tuple)

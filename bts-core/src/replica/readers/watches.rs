@@ -3,7 +3,7 @@
 
 use super::Readers;
 use super::waiters::{Waiter, WaiterKind};
-use crate::ids::{ClientRef, EntryId, RequestId};
+use crate::ids::{ClientRef, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{Cursor, JournalEvent, JournalPage, ReplyBody, WatchRequest};
 use crate::replica::context::Context;
@@ -47,7 +47,7 @@ impl Readers {
     }
 
     /// Notifies the matching watches that a version is about to be removed.
-    pub(in crate::replica) fn announce_removal(&mut self, ctx: &Context, id: &EntryId) {
+    pub(in crate::replica) fn announce_removal(&mut self, ctx: &Context, id: &VersionId) {
         if self
             .waiters
             .keys(id.space(), WaiterKind::Watch)

@@ -6,7 +6,9 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
-use bts_core::ids::{AbsenceCheckId, Ballot, ContentHash, EntryId, ReplicaId, SpaceName, TakeHash};
+use bts_core::ids::{
+    AbsenceCheckId, Ballot, ContentHash, ReplicaId, SpaceName, TakeHash, VersionId,
+};
 use bts_core::key;
 use bts_core::message::{
     Candidate, Disclosed, EntryStatus, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode,
@@ -20,14 +22,14 @@ use crate::kit::constants::{shared, trusted};
 use crate::kit::tuples;
 
 impl RandomMessages<'_> {
-    pub(crate) fn id(&mut self) -> Option<EntryId> {
+    pub(crate) fn id(&mut self) -> Option<VersionId> {
         match self.is_wide {
             true => self.any_id(),
             false => self.known_id(),
         }
     }
 
-    pub(super) fn known_id(&mut self) -> Option<EntryId> {
+    pub(super) fn known_id(&mut self) -> Option<VersionId> {
         let knowledge = self.adversaries.knowledge();
         let ids: Vec<_> = knowledge.contents.keys().collect();
         let id = (*self.rng.pick(&ids)?).clone();
@@ -45,7 +47,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a take request of this entry, a take request of another one, or a new one by a malicious client.
-    pub(crate) fn take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+    pub(crate) fn take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let take = match self.rng.below(6) {
             0 => self.adversaries.some_take(self.rng, None),
             1 | 2 if !self.is_wide => self.new_take(id),
@@ -58,11 +60,11 @@ impl RandomMessages<'_> {
         }
     }
 
-    pub(crate) fn take_hash(&mut self, id: &EntryId) -> Option<TakeHash> {
+    pub(crate) fn take_hash(&mut self, id: &VersionId) -> Option<TakeHash> {
         self.take(id).map(|(hash, _)| hash)
     }
 
-    fn new_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+    fn new_take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let hash = self.hash(id)?;
         let client = self.client()?;
         let is_swap = self.rng.chance(600);
@@ -75,7 +77,7 @@ impl RandomMessages<'_> {
         ))
     }
 
-    pub(crate) fn takes(&mut self, id: &EntryId) -> Vec<SignedBytes> {
+    pub(crate) fn takes(&mut self, id: &VersionId) -> Vec<SignedBytes> {
         let count = self.kind(3, 4);
         let takes = (0..count).filter_map(|_| self.take(id));
         takes.map(|(_, take)| take).collect()
@@ -89,7 +91,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns the hash of a known content. The wide mode invents a hash if there is none.
-    pub(crate) fn hash(&mut self, id: &EntryId) -> Option<ContentHash> {
+    pub(crate) fn hash(&mut self, id: &VersionId) -> Option<ContentHash> {
         let invented = match key::is_unwritten(id) {
             true => key::UNWRITTEN,
             false => ContentHash(Digest([3; 32])),
@@ -98,7 +100,7 @@ impl RandomMessages<'_> {
         known.or(self.is_wide.then_some(invented))
     }
 
-    pub(super) fn content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
+    pub(super) fn content(&mut self, id: &VersionId) -> Option<(ContentHash, Content)> {
         let known = self.known_content(id);
         match self.is_invented(&known, 4) {
             true => self.any_content(id),
@@ -106,7 +108,7 @@ impl RandomMessages<'_> {
         }
     }
 
-    fn known_content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
+    fn known_content(&mut self, id: &VersionId) -> Option<(ContentHash, Content)> {
         let knowledge = self.adversaries.knowledge();
         let other = self.rng.chance(50);
         let of_id = knowledge
@@ -146,7 +148,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a statement to vote for: a known one, or a new one.
-    fn statement(&mut self, id: &EntryId) -> Option<Statement> {
+    fn statement(&mut self, id: &VersionId) -> Option<Statement> {
         let knowledge = self.adversaries.knowledge();
         let known: Vec<_> = knowledge
             .votes
@@ -167,7 +169,7 @@ impl RandomMessages<'_> {
 
     /// Returns votes signed by a faulty replica. Some are signed for another cluster. Some are for other entries, or of a kind
     /// that does not fit the ballot. Some have the signature of other votes.
-    pub(super) fn votes(&mut self, id: &EntryId) -> Option<VoteBatch> {
+    pub(super) fn votes(&mut self, id: &VersionId) -> Option<VoteBatch> {
         let count = 1 + self.rng.below(4);
         let votes = (0..count).filter_map(|_| {
             let other = self.rng.chance(200).then(|| self.id()).flatten();
@@ -206,7 +208,7 @@ impl RandomMessages<'_> {
 
     /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another entry are
     /// added, or the statement is replaced.
-    pub(crate) fn certificate(&mut self, id: &EntryId) -> Option<QuorumCertificate> {
+    pub(crate) fn certificate(&mut self, id: &VersionId) -> Option<QuorumCertificate> {
         let kind = self.vote_kind();
         let id = &self.related(id);
         let mut certificate = self.collected(kind, id)?;
@@ -226,7 +228,7 @@ impl RandomMessages<'_> {
         Some(certificate)
     }
 
-    fn collected(&mut self, kind: VoteKind, id: &EntryId) -> Option<QuorumCertificate> {
+    fn collected(&mut self, kind: VoteKind, id: &VersionId) -> Option<QuorumCertificate> {
         let knowledge = self.adversaries.knowledge();
         let of_id = |certificate: &&(QuorumCertificate, Statement)| certificate.1.id == *id;
         let known: Vec<_> = knowledge.certificates.iter().filter(of_id).collect();
@@ -257,12 +259,12 @@ impl RandomMessages<'_> {
         forge::certificate(&votes)
     }
 
-    fn maybe_certificate(&mut self, id: &EntryId) -> Option<QuorumCertificate> {
+    fn maybe_certificate(&mut self, id: &VersionId) -> Option<QuorumCertificate> {
         let some = self.rng.chance(300);
         some.then(|| self.certificate(id)).flatten()
     }
 
-    pub(crate) fn promise(&mut self, id: &EntryId) -> Option<SignedBytes> {
+    pub(crate) fn promise(&mut self, id: &VersionId) -> Option<SignedBytes> {
         let knowledge = self.adversaries.knowledge();
         let seen = knowledge
             .promises
@@ -286,7 +288,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a proposal in a random ballot, even if another replica is its proposer, with random promises.
-    pub(super) fn proposal(&mut self, id: EntryId) -> Option<Proposal> {
+    pub(super) fn proposal(&mut self, id: VersionId) -> Option<Proposal> {
         let knowledge = self.adversaries.knowledge();
         let of_id: Vec<_> = knowledge
             .promises
@@ -314,7 +316,7 @@ impl RandomMessages<'_> {
         })
     }
 
-    pub(crate) fn decision(&mut self, id: &EntryId) -> Option<Decision> {
+    pub(crate) fn decision(&mut self, id: &VersionId) -> Option<Decision> {
         let knowledge = self.adversaries.knowledge();
         let seen = self.rng.pick(&knowledge.decisions).cloned();
         drop(knowledge);
@@ -327,7 +329,7 @@ impl RandomMessages<'_> {
         })
     }
 
-    pub(super) fn take_request(&mut self, id: &EntryId) -> Option<TakeMessage> {
+    pub(super) fn take_request(&mut self, id: &VersionId) -> Option<TakeMessage> {
         let take = self.take(id)?.1;
         let content = self.content(id).map(|(_, content)| content);
         let content = content.filter(|_| !self.wide_once_in(2));
@@ -364,7 +366,7 @@ impl RandomMessages<'_> {
         })
     }
 
-    fn status(&mut self, id: &EntryId) -> EntryStatus {
+    fn status(&mut self, id: &VersionId) -> EntryStatus {
         EntryStatus {
             contents: self.one_or_several(|random| random.hash(id)),
             is_contested: self.rng.chance(300),
@@ -372,14 +374,14 @@ impl RandomMessages<'_> {
         }
     }
 
-    pub(super) fn fetch_reply(&mut self, id: EntryId) -> Option<FetchReply> {
+    pub(super) fn fetch_reply(&mut self, id: VersionId) -> Option<FetchReply> {
         Some(match self.rng.chance(500) {
             true => FetchReply::Content(id.clone(), self.content(&id)?.1),
             false => FetchReply::Take(self.take(&id)?.1),
         })
     }
 
-    pub(super) fn fetch_key(&mut self, id: EntryId) -> FetchTarget {
+    pub(super) fn fetch_key(&mut self, id: VersionId) -> FetchTarget {
         let hash = self.hash(&id);
         let take = self.take_hash(&id);
         match (self.rng.below(3), hash, take) {
@@ -390,7 +392,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a list of contents that a replica claims to hold. Some exist, and some are invented.
-    pub(super) fn range_contents(&mut self, id: EntryId) -> RangeContents {
+    pub(super) fn range_contents(&mut self, id: VersionId) -> RangeContents {
         let item = |random: &mut Self| {
             let id = random.id()?;
             let known = random.hash(&id);

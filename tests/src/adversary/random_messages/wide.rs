@@ -6,7 +6,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    ContentHash, EntryId, Lsn, PublicKey, Session, SpaceName, TakeHash, TakeNumber,
+    ContentHash, Lsn, PublicKey, Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::key;
 use bts_core::message::{
@@ -90,7 +90,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns this id. The wide mode sometimes returns another one.
-    pub(super) fn related(&mut self, id: &EntryId) -> EntryId {
+    pub(super) fn related(&mut self, id: &VersionId) -> VersionId {
         let other = self.wide_once_in(4).then(|| self.id()).flatten();
         other.unwrap_or_else(|| id.clone())
     }
@@ -127,7 +127,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns the id of a known entry, of a new one, or of a key. The version may not exist.
-    pub(super) fn any_id(&mut self) -> Option<EntryId> {
+    pub(super) fn any_id(&mut self) -> Option<VersionId> {
         let known = self.known_id();
         let id = match self.is_invented(&known, 4) {
             true => self.client()?.id(&self.space(), self.rng.below(4)),
@@ -142,7 +142,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns version 0 of a key, or of an index of a log.
-    pub(crate) fn key_id(&mut self) -> EntryId {
+    pub(crate) fn key_id(&mut self) -> VersionId {
         let index = [0, 0, 1, u64::MAX][self.rng.index(4)];
         match self.rng.once_in(3) {
             false => key::id(&self.space(), NAME, index),
@@ -151,7 +151,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a new entry or replacement. The hash sometimes belongs to another content.
-    pub(super) fn any_content(&mut self, id: &EntryId) -> Option<(ContentHash, Content)> {
+    pub(super) fn any_content(&mut self, id: &VersionId) -> Option<(ContentHash, Content)> {
         let (configuration, id) = (self.adversaries.configuration(), &self.related(id));
         let (hash, content) = if self.rng.once_in(3) {
             let decision = self.decision(&id.previous().unwrap_or(id.clone()))?;
@@ -172,7 +172,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a new entry that any malicious client has signed. Some are altered, and some are take requests instead.
-    pub(super) fn any_entry(&mut self, id: &EntryId) -> Option<SignedBytes> {
+    pub(super) fn any_entry(&mut self, id: &VersionId) -> Option<SignedBytes> {
         let mut entry = self.client()?.entry(id.clone(), self.tuple());
         match self.rng.below(16) {
             13 | 14 => self.alter(&mut entry.payload),
@@ -183,7 +183,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns a new take request of a malicious client, or an expiry take request. Some are altered.
-    pub(super) fn any_take(&mut self, id: &EntryId) -> Option<(TakeHash, SignedBytes)> {
+    pub(super) fn any_take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let client = self.client()?;
         let payload = TakePayload {
             client: client.public(),
@@ -210,7 +210,7 @@ impl RandomMessages<'_> {
     }
 
     /// Returns the replacement in a take request of this entry. For a key, the replacement is usually well-formed.
-    pub(crate) fn replacement(&mut self, id: &EntryId, author: PublicKey) -> Option<NewTuple> {
+    pub(crate) fn replacement(&mut self, id: &VersionId, author: PublicKey) -> Option<NewTuple> {
         if !id.is_key() || self.rng.once_in(8) {
             return self.rng.once_in(2).then(|| NewTuple {
                 tuple: self.tuple(),
@@ -266,7 +266,7 @@ impl RandomMessages<'_> {
         self.rng.once_in(2).then(|| Digest([self.rng.byte(); 32]))
     }
 
-    pub(super) fn current(&mut self, id: &EntryId) -> ReplyBody {
+    pub(super) fn current(&mut self, id: &VersionId) -> ReplyBody {
         let version = [None, Some(1), Some(self.number(4))][self.rng.index(3)];
         let with_content = |version| Some((version, Disclosed(self.content(&id.at(version))?.1)));
         ReplyBody::Current(version.and_then(with_content))

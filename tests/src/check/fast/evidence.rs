@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 use bts_core::tuple::Tuple;
 
 use super::super::history::{Answer, Effect, Moment, Operation, TupleVersion};
@@ -57,8 +57,8 @@ pub(super) struct Evidence<'a> {
     pub(super) history: &'a [Operation],
     pub(super) changes: Vec<Change<'a>>,
     /// Sorted by id, so that an entry comes before those that replaced it.
-    pub(super) contents: BTreeMap<(EntryId, Tuple), Content<'a>>,
-    pub(super) takings: BTreeMap<EntryId, TakeEvidence<'a>>,
+    pub(super) contents: BTreeMap<(VersionId, Tuple), Content<'a>>,
+    pub(super) takings: BTreeMap<VersionId, TakeEvidence<'a>>,
 }
 
 impl<'a> Evidence<'a> {
@@ -199,7 +199,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn sure_writer(&self, name: &(EntryId, Tuple)) -> Option<&'a Operation> {
+    fn sure_writer(&self, name: &(VersionId, Tuple)) -> Option<&'a Operation> {
         let mut writers = self.contents[name]
             .writers
             .iter()
@@ -212,7 +212,7 @@ impl<'a> Evidence<'a> {
     /// Limits which operations can have taken each id, because an id is taken only once. An answer can prove a take directly, or
     /// by a replacement that was seen.
     fn name_takers(&mut self) {
-        let mut proofs: Vec<(EntryId, BTreeSet<usize>)> = Vec::new();
+        let mut proofs: Vec<(VersionId, BTreeSet<usize>)> = Vec::new();
         for (number, change) in self
             .changes
             .iter()
@@ -257,7 +257,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn date_replacements(&mut self, id: &EntryId) {
+    fn date_replacements(&mut self, id: &VersionId) {
         let taking = &self.takings[id];
         let changes = || taking.changes.iter().map(|change| &self.changes[*change]);
         let Some(first) = changes().next() else {
@@ -275,7 +275,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn note_gone(&mut self, id: &EntryId, by: Moment, shown_by: Option<&'a Operation>) {
+    fn note_gone(&mut self, id: &VersionId, by: Moment, shown_by: Option<&'a Operation>) {
         let taking = self.takings.get_mut(id).expect("mentioned");
         if by < taking.gone_by {
             taking.gone_by = by;
@@ -289,7 +289,7 @@ pub(super) fn is_blind(operation: &Operation) -> bool {
     matches!(operation.answer, Answer::None | Answer::Listed(_))
 }
 
-fn key(found: &TupleVersion) -> (EntryId, Tuple) {
+fn key(found: &TupleVersion) -> (VersionId, Tuple) {
     (found.id.clone(), found.tuple.clone())
 }
 

@@ -1,6 +1,6 @@
 //! Histories that are correct by construction. Each operation has an interval around its moment, and some have no answer.
 
-use bts_core::ids::{EntryId, PublicKey, Seq, Session, SpaceName};
+use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 
@@ -189,7 +189,7 @@ pub(super) fn tuple(key: &str) -> Tuple {
 
 pub(super) fn found(seq: u64, key: &str) -> TupleVersion {
     TupleVersion {
-        id: EntryId::written(space(), PublicKey([7; 32]), Session(1), Seq(seq)),
+        id: VersionId::written(space(), PublicKey([7; 32]), Session(1), Seq(seq)),
         tuple: tuple(key),
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::ids::EntryId;
+use bts_core::ids::VersionId;
 
 use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 
@@ -10,7 +10,7 @@ use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 #[derive(Clone, Default)]
 struct SpaceState {
     there: Vec<TupleVersion>,
-    gone: BTreeSet<EntryId>,
+    gone: BTreeSet<VersionId>,
 }
 
 #[derive(Clone, Copy)]

@@ -8,7 +8,7 @@ use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ClientRef, ContentHash, EntryId, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber,
+    ClientRef, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
     ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest, TakeMessage,
@@ -198,7 +198,7 @@ impl fmt::Display for Action {
 
 /// A take request that won.
 struct Won {
-    id: EntryId,
+    id: VersionId,
     hash: TakeHash,
     winner: ClientRef,
     decision: Decision,
@@ -245,12 +245,12 @@ impl Messages {
         [x.winner, y.winner, self.stranger]
     }
 
-    pub(super) fn id(&self, entry: Entry) -> &EntryId {
+    pub(super) fn id(&self, entry: Entry) -> &VersionId {
         &self.won[entry as usize].id
     }
 
     /// Returns the entry with this id.
-    pub(super) fn entry(&self, id: &EntryId) -> Option<Entry> {
+    pub(super) fn entry(&self, id: &VersionId) -> Option<Entry> {
         Entry::ALL.into_iter().find(|entry| self.id(*entry) == id)
     }
 
@@ -371,7 +371,7 @@ fn peer(by: u8, message: PeerMessage) -> Input {
 fn won(
     cluster: &Cluster,
     seed: u8,
-    id: &EntryId,
+    id: &VersionId,
     hash: ContentHash,
     replacement: Option<NewTuple>,
 ) -> Won {

@@ -7,7 +7,7 @@ use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, EntryId, Lsn, ReplicaId, SpaceName};
+use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody,
     Since, TakeMessage,
@@ -36,8 +36,8 @@ pub enum Read {
 /// All participants and signed messages.
 pub(super) struct Messages {
     cluster: Cluster,
-    x: (EntryId, ContentHash, SignedBytes),
-    y: (EntryId, ContentHash),
+    x: (VersionId, ContentHash, SignedBytes),
+    y: (VersionId, ContentHash),
     take: SignedBytes,
     /// Another take request of x by the same client, which puts nothing in place.
     rival: SignedBytes,

@@ -5,27 +5,27 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{DurableState, Kept, Observer};
-use crate::ids::{ClientRef, EntryId, Lsn, Seq, TakeNumber};
+use crate::ids::{ClientRef, Lsn, Seq, TakeNumber, VersionId};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 use crate::replica::quota::{Quota, charge_of_replacement};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 impl DurableState {
-    pub(crate) fn kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn kept(&self, id: &VersionId) -> Option<&Kept> {
         self.removed.kept(id)
     }
 
-    pub(in crate::replica::kernel) fn kept_mut(&mut self, id: &EntryId) -> Option<&mut Kept> {
+    pub(in crate::replica::kernel) fn kept_mut(&mut self, id: &VersionId) -> Option<&mut Kept> {
         self.removed.kept_mut(id)
     }
 
     /// Returns the first kept decision about this version of the entry or a later one.
-    pub(crate) fn next_kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn next_kept(&self, id: &VersionId) -> Option<&Kept> {
         self.removed.next_kept(id)
     }
 
     /// Returns the decision that ended the entry: a take request without a replacement.
-    pub(crate) fn end_of(&self, id: &EntryId) -> Option<&Kept> {
+    pub(crate) fn end_of(&self, id: &VersionId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
     }
@@ -40,7 +40,7 @@ impl DurableState {
         &self,
         winner: &ClientRef,
         numbers: Range<TakeNumber>,
-    ) -> impl Iterator<Item = &EntryId> {
+    ) -> impl Iterator<Item = &VersionId> {
         self.removed.won_between(winner, numbers)
     }
 
@@ -69,7 +69,7 @@ impl DurableState {
     }
 
     /// Returns whether the replacement of a swap is present. Then the decision is needed as its proof.
-    pub(in crate::replica::kernel) fn is_replacement_present(&self, swap: &EntryId) -> bool {
+    pub(in crate::replica::kernel) fn is_replacement_present(&self, swap: &VersionId) -> bool {
         self.present.version_of(swap) == Some(swap.next().version())
     }
 
@@ -88,14 +88,14 @@ impl DurableState {
 
     /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were skipped.
     pub(in crate::replica::kernel) fn drop_leftovers(&mut self) {
-        let gone = |id: &&EntryId| self.is_removed(id);
+        let gone = |id: &&VersionId| self.is_removed(id);
         let leftovers: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
         leftovers.iter().for_each(|id| self.drop_acceptor(id));
     }
 
     /// Drops a decision. This is not logged. If a replay finds the record of the decision, the replica keeps the decision a
     /// little longer.
-    pub(in crate::replica::kernel) fn drop_decision(&mut self, id: &EntryId) {
+    pub(in crate::replica::kernel) fn drop_decision(&mut self, id: &VersionId) {
         let Some((decided, record)) = self.removed.drop_kept(id) else {
             return;
         };

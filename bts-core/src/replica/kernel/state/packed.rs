@@ -8,7 +8,7 @@ use crate::content::{Attributes, EntryPayload};
 use crate::crypto::batch::PathStep;
 use crate::crypto::sign::{BatchSignature, SignedBytes};
 use crate::hash::Digest;
-use crate::ids::{ContentHash, EntryId, IdParts, Seq};
+use crate::ids::{ContentHash, IdParts, Seq, VersionId};
 use crate::replica::ranges::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
@@ -148,7 +148,7 @@ impl PackedEntry {
         })
     }
 
-    fn apart(&self, id: &EntryId) -> Option<(SignedBytes, Body)> {
+    fn apart(&self, id: &VersionId) -> Option<(SignedBytes, Body)> {
         let parts = self.parts()?;
         let step = |step: &[u8]| {
             let (left, sibling) = step.split_first()?;
@@ -196,7 +196,7 @@ impl PackedEntry {
         self.seq
     }
 
-    pub(super) fn id(&self) -> EntryId {
+    pub(super) fn id(&self) -> VersionId {
         self.session.id(self.seq.0)
     }
 
@@ -228,7 +228,7 @@ mod tests {
     fn entry(creator: PublicKey, attributes: Option<Attributes>) -> EntryPayload {
         let space = SpaceName::new("jobs").expect("a good name");
         EntryPayload {
-            id: EntryId::written(space, creator, Session(1 << 50), Seq(300)),
+            id: VersionId::written(space, creator, Session(1 << 50), Seq(300)),
             tuple: [7_u64.into(), "seven".into()].into_iter().collect(),
             attributes,
         }

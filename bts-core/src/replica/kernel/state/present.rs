@@ -8,7 +8,7 @@ use super::present_content::{At, ById, HASHES, IdKey, Packed, PackedWritten, Pre
 use crate::codec;
 use crate::content::{Attributes, ContentProof, HeldContent};
 use crate::hash::id_hash;
-use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, Session};
+use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, Session, VersionId};
 use crate::replica::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
 use crate::replica::ranges::CreatorSession;
@@ -152,7 +152,7 @@ impl Present {
     }
 
     /// Returns the number of contents of an entry, without looking at each of them.
-    pub(super) fn count(&self, id: &EntryId) -> usize {
+    pub(super) fn count(&self, id: &VersionId) -> usize {
         self.many
             .get(id)
             .copied()
@@ -178,7 +178,7 @@ impl Present {
 
     /// Returns the session that wrote an entry. All contents of the session share this value, and all sessions in a space share
     /// the name of the space.
-    fn session_of(&self, id: &EntryId) -> Arc<CreatorSession> {
+    fn session_of(&self, id: &VersionId) -> Arc<CreatorSession> {
         let (mut session, _) = CreatorSession::of(id);
         if let Some((known, _)) = self.sessions.get_key_value(&session) {
             return Arc::clone(known);
@@ -197,7 +197,7 @@ impl Present {
     }
 
     /// Removes all contents of an entry, and returns them.
-    pub(super) fn remove(&mut self, id: &EntryId) -> Vec<Arc<PresentContent>> {
+    pub(super) fn remove(&mut self, id: &VersionId) -> Vec<Arc<PresentContent>> {
         let gone: Vec<_> = self.shared(id).cloned().collect();
         for held in &gone {
             self.unplace(held);
@@ -223,16 +223,16 @@ impl Present {
     }
 
     /// Returns the contents of an entry: the first to arrive, then the others by hash.
-    pub(super) fn of(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = &PresentContent> {
+    pub(super) fn of(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = &PresentContent> {
         self.shared(id).map(|held| &**held)
     }
 
-    fn shared(&self, id: &EntryId) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> {
+    fn shared(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = &Arc<PresentContent>> {
         let (session, seq) = CreatorSession::of(id);
         self.all_of(id.parts(), (&session, seq))
     }
 
-    pub(super) fn version_of(&self, id: &EntryId) -> Option<u64> {
+    pub(super) fn version_of(&self, id: &VersionId) -> Option<u64> {
         let (session, seq) = CreatorSession::of(id);
         let first = self.sessions.get(&session)?.get(seq)?;
         Some(first.version())
@@ -256,7 +256,7 @@ impl Present {
         first.into_iter().chain(others.map(|ById(held)| held))
     }
 
-    pub(super) fn find(&self, id: &EntryId, hash: &ContentHash) -> Option<&PresentContent> {
+    pub(super) fn find(&self, id: &VersionId, hash: &ContentHash) -> Option<&PresentContent> {
         let (session, seq) = CreatorSession::of(id);
         self.get(id.parts(), (&session, seq), *hash)
     }
@@ -278,15 +278,15 @@ impl Present {
         found.map(|held| &**held)
     }
 
-    pub(super) fn has(&self, id: &EntryId) -> bool {
+    pub(super) fn has(&self, id: &VersionId) -> bool {
         self.of(id).next().is_some()
     }
 
     /// Returns the entries after this one, in order, with their contents.
     pub(super) fn after(
         &self,
-        after: Option<&EntryId>,
-    ) -> impl Iterator<Item = (EntryId, Vec<&PresentContent>)> {
+        after: Option<&VersionId>,
+    ) -> impl Iterator<Item = (VersionId, Vec<&PresentContent>)> {
         let at = after.map(|id| At(id.parts(), HASHES.1));
         let from = at.as_ref().map_or(Bound::Unbounded, |at| {
             let at: &dyn IdKey = at;
@@ -334,7 +334,7 @@ impl Present {
         &self,
         session: &CreatorSession,
         seqs: RangeInclusive<Seq>,
-    ) -> impl Iterator<Item = EntryId> {
+    ) -> impl Iterator<Item = VersionId> {
         let written = self.sessions.get(session).into_iter();
         let written = written.flat_map(move |written| written.range(seqs.clone()));
         written.map(|held| held.id())

@@ -9,7 +9,7 @@ use super::packed::PackedEntry;
 use crate::codec;
 use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
-use crate::ids::{ContentHash, EntryId, IdParts, Lsn, PublicKey, Seq, SpaceName};
+use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
 use crate::replica::quota::charge_of;
 use crate::replica::ranges::CreatorSession;
 use crate::tuple::Tuple;
@@ -57,7 +57,7 @@ impl PackedWritten {
         }
     }
 
-    pub(super) fn id(&self) -> EntryId {
+    pub(super) fn id(&self) -> VersionId {
         self.entry.id()
     }
 }
@@ -70,7 +70,7 @@ impl PresentContent {
         }
     }
 
-    pub(crate) fn id(&self) -> EntryId {
+    pub(crate) fn id(&self) -> VersionId {
         match &self.packed {
             Packed::Entry(entry) => entry.id(),
             Packed::Replacement(_, swap) => swap.id().next(),
@@ -146,7 +146,7 @@ impl PresentContent {
         self.id_parts() == other.id_parts()
     }
 
-    pub(super) fn is_of(&self, id: &EntryId) -> bool {
+    pub(super) fn is_of(&self, id: &VersionId) -> bool {
         self.id_parts() == id.parts()
     }
 }

@@ -6,7 +6,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use crate::content::DecidedTake;
-use crate::ids::{ClientRef, EntryId, Lsn, ReplicaSet, TakeNumber};
+use crate::ids::{ClientRef, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::id_map::IdMap;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
@@ -36,8 +36,8 @@ pub(super) struct Removed {
     /// Kept decisions by version 0 of the entry, and by the version that was taken.
     kept: IdMap<BTreeMap<u64, Kept>>,
     /// The keys of `kept` in the order of ids, so that searching a wide range of counters costs no more than a narrow one.
-    in_order: BTreeSet<EntryId>,
-    by_number: BTreeMap<Lsn, EntryId>,
+    in_order: BTreeSet<VersionId>,
+    by_number: BTreeMap<Lsn, VersionId>,
     /// Winners of kept decisions, with the numbers of their take requests and of the records.
     won: BTreeSet<(ClientRef, TakeNumber, Lsn)>,
     /// Removed entries whose last decision is forgotten.
@@ -48,17 +48,17 @@ pub(super) struct Removed {
 
 impl Removed {
     /// Returns whether an entry has ended. The caller must know that no version of it is present.
-    pub(super) fn is_fully_removed(&self, id: &EntryId) -> bool {
+    pub(super) fn is_fully_removed(&self, id: &VersionId) -> bool {
         self.kept.contains_key(&id.at(0)) || self.forgotten.contains(id)
     }
 
-    pub(super) fn next_kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(super) fn next_kept(&self, id: &VersionId) -> Option<&Kept> {
         let versions = self.kept.get(&id.at(0))?;
         versions.range(id.version()..).map(|(_, kept)| kept).next()
     }
 
     /// Returns the kept decision about the latest version.
-    pub(super) fn last_kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(super) fn last_kept(&self, id: &VersionId) -> Option<&Kept> {
         let (_, kept) = self.kept.get(&id.at(0))?.last_key_value()?;
         Some(kept)
     }
@@ -81,11 +81,11 @@ impl Removed {
         versions.insert(id.version(), kept);
     }
 
-    pub(super) fn kept(&self, id: &EntryId) -> Option<&Kept> {
+    pub(super) fn kept(&self, id: &VersionId) -> Option<&Kept> {
         self.kept.get(&id.at(0))?.get(&id.version())
     }
 
-    pub(super) fn kept_mut(&mut self, id: &EntryId) -> Option<&mut Kept> {
+    pub(super) fn kept_mut(&mut self, id: &VersionId) -> Option<&mut Kept> {
         self.kept.get_mut(&id.at(0))?.get_mut(&id.version())
     }
 
@@ -94,7 +94,7 @@ impl Removed {
     }
 
     pub(super) fn numbered(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
-        let kept = |(lsn, id): (&Lsn, &EntryId)| self.kept(id).map(|kept| (*lsn, kept));
+        let kept = |(lsn, id): (&Lsn, &VersionId)| self.kept(id).map(|kept| (*lsn, kept));
         self.by_number.range(from..).filter_map(kept)
     }
 
@@ -102,7 +102,7 @@ impl Removed {
         &self,
         winner: &ClientRef,
         numbers: Range<TakeNumber>,
-    ) -> impl Iterator<Item = &EntryId> {
+    ) -> impl Iterator<Item = &VersionId> {
         let [first, end] = [numbers.start, numbers.end].map(|number| (*winner, number, Lsn(0)));
         let won = self.won.range(first..end.max(first));
         won.filter_map(|(_, _, lsn)| self.by_number.get(lsn))
@@ -115,7 +115,7 @@ impl Removed {
     }
 
     /// Drops a decision. Returns it with its record.
-    pub(super) fn drop_kept(&mut self, id: &EntryId) -> Option<(Arc<DecidedTake>, Lsn)> {
+    pub(super) fn drop_kept(&mut self, id: &VersionId) -> Option<(Arc<DecidedTake>, Lsn)> {
         let versions = self.kept.get_mut(&id.at(0))?;
         let kept = versions.remove(&id.version())?;
         if versions.is_empty() {
@@ -149,7 +149,7 @@ impl Removed {
         &self,
         session: &CreatorSession,
         seqs: RangeInclusive<u64>,
-    ) -> Vec<EntryId> {
+    ) -> Vec<VersionId> {
         let ids = session.id(*seqs.start())..=session.id(*seqs.end());
         self.in_order.range(ids).cloned().collect()
     }

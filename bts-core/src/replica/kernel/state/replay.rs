@@ -9,7 +9,7 @@ use super::present_content::PackedWritten;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::content::{DecidedTake, EndPayload};
-use crate::ids::{EntryId, Lsn, PublicKey};
+use crate::ids::{Lsn, PublicKey, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::record::{Mutation, Record};
 use crate::replica::ranges::CreatorSession;
@@ -145,7 +145,7 @@ impl DurableState {
     }
 
     /// Returns the acceptor of an instance that is not over.
-    fn undecided(&self, id: &EntryId) -> Result<&Acceptor, Conflict> {
+    fn undecided(&self, id: &VersionId) -> Result<&Acceptor, Conflict> {
         match self.is_removed(id) {
             true => Err("its entry had already been removed"),
             false => Ok(self.acceptor(id)),
