@@ -51,8 +51,8 @@ pub struct Operator {
     identity: LocalIdentity,
     connect_timeout: Duration,
     change_timeout: Duration,
-    /// The replicas that have said that they lack room for a change.
-    without_room: Vec<String>,
+    /// The replicas that have said that they lack the memory or the disk space for a change.
+    lacking_capacity: Vec<String>,
 }
 
 /// The result of an approval.
@@ -91,7 +91,7 @@ pub enum AdminError {
     #[error(
         "these replicas lack the memory or the disk space for a change, which would stop the cluster: {0}"
     )]
-    NoRoom(String),
+    InsufficientCapacity(String),
     /// The approval may have arrived, and the replicas may still complete the change.
     #[error(
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
@@ -127,7 +127,7 @@ impl Operator {
             identity: config.identity.clone(),
             connect_timeout: config.connect_timeout,
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
-            without_room: Vec::new(),
+            lacking_capacity: Vec::new(),
         };
         loop {
             let needed = operator.size().all_but_f();
@@ -146,12 +146,12 @@ impl Operator {
                         matches!(
                             it,
                             Ok(Reply::Serving {
-                                has_room: false,
+                                has_capacity: false,
                                 ..
                             })
                         )
                     });
-                    operator.without_room = replies.into_keys().collect();
+                    operator.lacking_capacity = replies.into_keys().collect();
                     return Ok(operator);
                 }
                 Polled::Ended(_) => {}
@@ -160,9 +160,9 @@ impl Operator {
         }
     }
 
-    /// Lets [`approve`](Self::approve) continue even if the replicas expect to lack room.
-    pub fn ignore_lack_of_room(&mut self) {
-        self.without_room.clear();
+    /// Lets [`approve`](Self::approve) continue even if the replicas expect to lack memory or disk space.
+    pub fn ignore_lack_of_capacity(&mut self) {
+        self.lacking_capacity.clear();
     }
 
     /// Returns the configuration in which the cluster served at the last call.
@@ -184,8 +184,10 @@ impl Operator {
         );
         let approved = change.approve(&signer);
         approved.operators(&Verifier::new(ending.clone()))?;
-        if self.without_room.len() >= ending.size().weak_quorum() {
-            return Err(AdminError::NoRoom(self.without_room.join(", ")));
+        if self.lacking_capacity.len() >= ending.size().weak_quorum() {
+            return Err(AdminError::InsufficientCapacity(
+                self.lacking_capacity.join(", "),
+            ));
         }
         let polled = match self.check_next(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),

@@ -55,7 +55,7 @@ pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
 /// Counts proposals that got no vote, because the proposer knew other take requests than this replica.
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
 /// Counts proposals that got no vote, because they would use the reserve of the disk.
-pub(crate) const FREE_CHOICE_WITHOUT_ROOM: &str = "free choice without room";
+pub(crate) const FREE_CHOICE_ON_LOW_DISK: &str = "free choice on a low disk";
 /// Counts promises that the replica could not validate.
 pub(crate) const PROMISE_NOT_VALID: &str = "promise not valid";
 /// Counts promises that exceeded the limit of their sender.
@@ -109,13 +109,13 @@ pub(crate) const ASKED_TO_FORGET: &str = "asked to forget";
 
 /// Is 1 if the replica started from its write-ahead log.
 pub(crate) const RESTART: &str = "restart";
-/// Counts reports that the disk has room again.
-pub(crate) const ROOM_ENOUGH: &str = "room: enough";
+/// Counts reports that the disk has enough free space again.
+pub(crate) const DISK_NORMAL: &str = "disk: normal";
 /// Counts reports that only the reserve of the disk is left.
-pub(crate) const ROOM_RESERVE: &str = "room: only the reserve";
+pub(crate) const DISK_LOW: &str = "disk: low";
 /// Counts reports that the disk is full.
-pub(crate) const ROOM_NOTHING: &str = "room: nothing";
+pub(crate) const DISK_FULL: &str = "disk: full";
 /// Counts messages of peers that were dropped while the disk was full.
-pub(crate) const DROPPED_WITHOUT_ROOM: &str = "dropped, no room";
-/// Counts copies of entries that were refused for lack of room.
-pub(crate) const NO_ROOM_FOR_COPY: &str = "no room for a copy";
+pub(crate) const DROPPED_DISK_FULL: &str = "dropped, disk full";
+/// Counts copies of entries that were refused because they did not fit on the disk or in a quota.
+pub(crate) const COPY_DOES_NOT_FIT: &str = "copy does not fit";

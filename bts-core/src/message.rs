@@ -345,9 +345,9 @@ pub enum Refused {
     /// The request contains a message that does not verify.
     #[error("{0}")]
     Forged(String),
-    /// The replica has no room on its disk. The client may repeat the request later.
-    #[error("no room: {0}")]
-    NoRoom(String),
+    /// The replica's disk is full, or only its reserve is left. The client may repeat the request later.
+    #[error("disk full: {0}")]
+    DiskFull(String),
     /// A change of the policy has excluded the client.
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
@@ -361,7 +361,7 @@ impl Refused {
     /// Returns whether the client may repeat the request later.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Limit(_) | Self::Starting | Self::NoRoom(_) | Self::TooManySessions => true,
+            Self::Limit(_) | Self::Starting | Self::DiskFull(_) | Self::TooManySessions => true,
             Self::Forbidden(_)
             | Self::Malformed(_)
             | Self::SessionEnded

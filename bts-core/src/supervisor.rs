@@ -3,23 +3,24 @@
 //! - **Group commit.** One commit runs at a time. The records that arrive meanwhile form the next one.
 //! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
 //!   id and length of a peer's WAL before it accepts that peer.
-//! - **A full disk** (R-3.3). The supervisor tells the replica how much room the disk has, and checks for more every second.
+//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free space every second.
 //!
 //! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
 //! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_job`] to
 //! the disk.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::mem::discriminant;
 
 use crate::ids::{Lsn, ReplicaId};
 use crate::message::PeerMessage;
 use crate::peer_wals::{PeerWals, Peers, ReportedWal, WalAcceptance, WalLoss, WalVerdict};
 use crate::quorum::ClusterSize;
-use crate::replica::{Input, Outputs, Record, Room};
+use crate::replica::{DiskState, Input, Outputs, Record};
 use crate::time::{Span, Time};
 
-/// How often the supervisor checks for free space while the disk lacks room.
-const ROOM_INTERVAL: Span = Span::from_millis(1000);
+/// How often the supervisor checks for free space while the disk is low or full.
+const SPACE_CHECK_INTERVAL: Span = Span::from_millis(1000);
 /// Limits on the records that wait for the next commit. They also bound how much of the disk's reserve new entries can use before
 /// the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
@@ -41,8 +42,8 @@ pub struct Supervisor<H> {
     handshakes: Vec<H>,
     running: Option<RunningJob<H>>,
     disk: DiskState,
-    /// When to check for free space, if the disk lacks room.
-    check_room_at: Time,
+    /// When to check for free space, if the disk is low or full.
+    check_space_at: Time,
     actions: VecDeque<Action<H>>,
 }
 
@@ -66,8 +67,8 @@ pub enum Action<H> {
 pub enum Job {
     /// Make this durable, and call [`Supervisor::on_committed`].
     Commit(Commit),
-    /// Check whether the disk can store anything again, and call [`Supervisor::on_room_found`].
-    FindRoom,
+    /// Check whether the disk can store anything again, and call [`Supervisor::on_disk_probed`].
+    ProbeDisk,
 }
 
 /// The data that one write to the WAL makes durable.
@@ -87,19 +88,9 @@ pub struct Commit {
     pub frees_space: bool,
 }
 
-/// How much room the disk has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskState {
-    HasRoom,
-    /// Only the reserve is left.
-    Reserve,
-    /// Nothing can be stored.
-    Full,
-}
-
 #[derive(Debug)]
 struct RunningJob<H> {
-    checks_room: bool,
+    checks_space: bool,
     stores_acceptance: bool,
     /// The handshakes that wait for this job. `None` unless it stores the states of the peers' WALs.
     handshakes: Option<Vec<H>>,
@@ -117,8 +108,8 @@ impl<H> Supervisor<H> {
             next_commit: Commit::default(),
             handshakes: Vec::new(),
             running: None,
-            disk: DiskState::HasRoom,
-            check_room_at: Time::ZERO,
+            disk: DiskState::Normal,
+            check_space_at: Time::ZERO,
             actions: VecDeque::new(),
         };
         // A replica without peers needs no answers.
@@ -131,8 +122,8 @@ impl<H> Supervisor<H> {
         self.acceptance.verdict()
     }
 
-    pub fn disk_state(&self) -> DiskState {
-        self.disk
+    pub fn disk_state(&self) -> &DiskState {
+        &self.disk
     }
 
     /// Returns whether a job is running.
@@ -148,7 +139,7 @@ impl<H> Supervisor<H> {
 
     /// Returns when the driver must call [`Self::next_job`] even if no event occurs.
     pub fn deadline(&self) -> Option<Time> {
-        (self.disk != DiskState::HasRoom && !self.is_busy()).then_some(self.check_room_at)
+        (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_space_at)
     }
 
     /// Returns the data that waits for the next commit.
@@ -162,26 +153,26 @@ impl<H> Supervisor<H> {
 
     /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no commit.
     pub fn next_job(&mut self, now: Time) -> Option<Job> {
-        let checks_room = self.deadline().is_some_and(|at| at <= now);
-        if !checks_room && (self.is_busy() || self.disk == DiskState::Full) {
+        let checks_space = self.deadline().is_some_and(|at| at <= now);
+        if !checks_space && (self.is_busy() || self.disk.is_full()) {
             return None;
         }
-        if self.disk == DiskState::Full {
+        if self.disk.is_full() {
             self.running = Some(RunningJob {
-                checks_room,
+                checks_space,
                 stores_acceptance: false,
                 handshakes: None,
             });
-            return Some(Job::FindRoom);
+            return Some(Job::ProbeDisk);
         }
         let next = &mut self.next_commit;
-        (next.accepted, next.frees_space) = (self.acceptance.must_store(), checks_room);
+        (next.accepted, next.frees_space) = (self.acceptance.must_store(), checks_space);
         if next.records.is_empty() && next.peers.is_none() && !next.accepted && !next.frees_space {
             return None;
         }
         let handshakes = std::mem::take(&mut self.handshakes);
         self.running = Some(RunningJob {
-            checks_room,
+            checks_space,
             stores_acceptance: next.accepted,
             handshakes: next.peers.is_some().then_some(handshakes),
         });
@@ -229,7 +220,7 @@ impl<H> Supervisor<H> {
         self.add_peers_to_commit();
         let running = self.running.as_mut();
         if self.next_commit.peers.is_some() {
-            if self.disk != DiskState::Full {
+            if !self.disk.is_full() {
                 self.handshakes.push(handshake);
             }
         } else if let Some(waiting) = running.and_then(|job| job.handshakes.as_mut()) {
@@ -254,7 +245,7 @@ impl<H> Supervisor<H> {
     }
 
     /// Ends a [`Job::Commit`]. `last` is the last record in the WAL.
-    pub fn on_committed(&mut self, now: Time, last: Option<Lsn>, room: Room) {
+    pub fn on_committed(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
         let job = self.end_job(now);
         if let Some(last) = last.filter(|last| *last > self.position) {
             self.position = last;
@@ -266,25 +257,25 @@ impl<H> Supervisor<H> {
         for handshake in job.handshakes.into_iter().flatten() {
             self.answer(handshake);
         }
-        self.on_room(now, room);
+        self.on_disk_measured(now, disk);
     }
 
-    /// Ends a [`Job::FindRoom`]. `room` is `None` if the disk is still full.
-    pub fn on_room_found(&mut self, now: Time, room: Option<Room>) {
+    /// Ends a [`Job::ProbeDisk`]. `disk` is `None` if the disk is still full.
+    pub fn on_disk_probed(&mut self, now: Time, disk: Option<DiskState>) {
         self.end_job(now);
-        if let Some(room) = room {
-            self.on_room(now, room);
+        if let Some(disk) = disk {
+            self.on_disk_measured(now, disk);
         }
     }
 
-    /// Notes that a write failed for lack of room, and that the driver has restored the replica from the WAL, which ends at
+    /// Notes that a write failed on a full disk, and that the driver has restored the replica from the WAL, which ends at
     /// `position`. Drops the records that are not durable, and the handshakes that wait.
     pub fn on_restored(&mut self, now: Time, position: Lsn, why: String) {
         (self.next_commit, self.running) = (Commit::default(), None);
         self.handshakes.clear();
         self.peer_wals.on_store_failed();
         self.position = position;
-        self.set_disk(now, DiskState::Full, Room::Nothing(why));
+        self.set_disk(now, DiskState::Full(why));
         if self.wal_verdict() == WalVerdict::Accepted {
             self.announce_peers();
         }
@@ -292,9 +283,9 @@ impl<H> Supervisor<H> {
 
     fn end_job(&mut self, now: Time) -> RunningJob<H> {
         let job = self.running.take().expect("a job is running");
-        if job.checks_room {
+        if job.checks_space {
             // The interval begins now. Otherwise a slow disk would never be idle, and the replica could not stop.
-            self.check_room_at = now + ROOM_INTERVAL;
+            self.check_space_at = now + SPACE_CHECK_INTERVAL;
         }
         job
     }
@@ -332,20 +323,18 @@ impl<H> Supervisor<H> {
         }
     }
 
-    fn on_room(&mut self, now: Time, room: Room) {
-        // Only a failed write makes the disk `Full`, because the replica must then be restored first.
-        let disk = match room {
-            Room::Enough => DiskState::HasRoom,
-            Room::Reserve(_) | Room::Nothing(_) => DiskState::Reserve,
-        };
-        if disk != self.disk {
-            self.set_disk(now, disk, room);
+    /// Tells the replica if the state of the disk has changed. A different reason is no change.
+    fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
+        // Only `on_restored` makes the disk `Full`, because the replica must first drop the records that are not durable.
+        debug_assert!(!disk.is_full(), "a job that succeeds finds free space");
+        if discriminant(&disk) != discriminant(&self.disk) {
+            self.set_disk(now, disk);
         }
     }
 
-    fn set_disk(&mut self, now: Time, disk: DiskState, room: Room) {
-        (self.disk, self.check_room_at) = (disk, now + ROOM_INTERVAL);
-        self.actions.push_back(Action::Deliver(Input::Room(room)));
+    fn set_disk(&mut self, now: Time, disk: DiskState) {
+        (self.disk, self.check_space_at) = (disk.clone(), now + SPACE_CHECK_INTERVAL);
+        self.actions.push_back(Action::Deliver(Input::Disk(disk)));
     }
 }
 

@@ -251,8 +251,8 @@ where
         while let Some(action) = self.supervisor.next_action() {
             match action {
                 Action::Deliver(input) => {
-                    if let Input::Room(room) = &input {
-                        self.observed.on_room(room);
+                    if let Input::Disk(disk) = &input {
+                        self.observed.on_disk_state(disk);
                     }
                     self.machine.handle(self.now(), input, &mut self.out);
                 }

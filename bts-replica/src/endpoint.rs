@@ -155,7 +155,7 @@ impl Endpoint {
             let condition = Condition {
                 has_lost_records: running
                     .is_some_and(|it| *it.wal_verdict.borrow() == WalVerdict::Rejected),
-                lacks_room: history.lacks_room(),
+                lacks_capacity: history.lacks_capacity(),
             };
             handle.ask(key, request, condition)
         };

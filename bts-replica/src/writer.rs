@@ -4,7 +4,7 @@ use std::sync::mpsc as jobs;
 use std::thread;
 
 use bts_core::ids::Lsn;
-use bts_core::replica::Room;
+use bts_core::replica::DiskState;
 use bts_core::supervisor::Job;
 use tokio::sync::mpsc;
 
@@ -27,10 +27,10 @@ type Results = mpsc::UnboundedSender<Done>;
 
 /// The result of a job.
 pub(crate) enum Done {
-    /// The commit is durable. Contains the last record of the write-ahead log, and the room on the disk.
-    Committed(Option<Lsn>, Room, Usage),
-    /// The result of [`Job::FindRoom`].
-    Room(Result<Room, StoreError>),
+    /// The commit is durable. Contains the last record of the write-ahead log, and the state of the disk.
+    Committed(Option<Lsn>, DiskState, Usage),
+    /// The result of [`Job::ProbeDisk`].
+    Probed(Result<DiskState, StoreError>),
     /// A commit or the background work failed. Returns the store, so that the driver can replay it.
     Failed(Box<dyn Store>, StoreError),
     /// The thread has ended, and returns the store.
@@ -116,8 +116,8 @@ fn run_job(mut store: Box<dyn Store>, job: Job, results: &Results) -> Option<Box
     let result = match job {
         Job::Commit(commit) => store
             .commit(commit)
-            .and_then(|last| Ok(Done::Committed(last, store.room()?, store.usage()))),
-        Job::FindRoom => Ok(Done::Room(store.find_room())),
+            .and_then(|last| Ok(Done::Committed(last, store.disk_state()?, store.usage()))),
+        Job::ProbeDisk => Ok(Done::Probed(store.probe_disk())),
     };
     let (done, store) = match result {
         Ok(done) => (done, Some(store)),

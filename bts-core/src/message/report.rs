@@ -42,7 +42,7 @@ pub struct StatusReport {
     pub signatures_checked: u64,
     /// Further counters, by name.
     pub counters: Vec<(String, u64)>,
-    /// The reason why the replica has no room to store entries, or `None` if it has room.
+    /// Why the replica lacks the disk space for new entries, or `None` if it has enough.
     pub trouble: Option<String>,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,

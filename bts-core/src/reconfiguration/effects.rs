@@ -33,7 +33,7 @@ pub enum Reply {
         /// How many approvals of the requested change the replica holds.
         approvals: u16,
         /// Whether it has the memory and the disk space for a change.
-        has_room: bool,
+        has_capacity: bool,
     },
     /// The replica has stopped. Only its peers get the details.
     Stopped(Option<Box<StoppedStatus>>),
@@ -106,7 +106,7 @@ pub struct Condition {
     /// votes that it has given.
     pub has_lost_records: bool,
     /// The replica lacks memory or disk space for a change. This only warns operators. The replica still takes part.
-    pub lacks_room: bool,
+    pub lacks_capacity: bool,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.

@@ -182,10 +182,10 @@ impl Reconfigurer {
     }
 
     fn serving(&self, approvals: u16) -> Reply {
-        let has_room = !self.condition.lacks_room;
+        let has_capacity = !self.condition.lacks_capacity;
         Reply::Serving {
             approvals,
-            has_room,
+            has_capacity,
         }
     }
 

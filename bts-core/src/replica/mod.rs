@@ -33,7 +33,7 @@ use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId};
 use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
 
-pub use context::Room;
+pub use context::DiskState;
 pub use kernel::{BadRecord, Logged, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outputs, Principal};
@@ -72,8 +72,8 @@ pub enum Input {
     Synced(Lsn),
     /// Only time has passed: [`Replica::deadline`] is reached.
     Tick,
-    /// The disk became full, or has room again.
-    Room(Room),
+    /// The state of the disk has changed.
+    Disk(DiskState),
 }
 
 #[derive(Debug)]
@@ -142,7 +142,7 @@ impl Replica {
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
             Input::Tick => {}
-            Input::Room(room) => self.on_room_changed(room),
+            Input::Disk(disk) => self.on_disk_state(disk),
         }
         // Runs even if the disk is full, because the replica still answers reads.
         self.on_index_due();
@@ -317,8 +317,8 @@ impl Replica {
         self.collector.forget_session(&self.ctx, &client);
     }
 
-    fn on_room_changed(&mut self, room: Room) {
-        if self.ctx.set_room(room) {
+    fn on_disk_state(&mut self, disk: DiskState) {
+        if self.ctx.set_disk_state(disk) {
             // Peers may hold entries that were refused here.
             for peer in self.ctx.connected.iter() {
                 self.anti_entropy.start_pass(&mut self.ctx, peer);

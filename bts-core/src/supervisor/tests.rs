@@ -10,17 +10,17 @@ use crate::ids::{Incarnation, PublicKey};
 
 /// The driver stops only when no job is due.
 #[test]
-fn supervisor_pauses_between_slow_checks_for_room() {
+fn supervisor_pauses_between_slow_checks_for_space() {
     let size = ClusterSize::new(4, 1).expect("a legal size");
     let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, Lsn(0));
-    let (reserve, mut now) = (Room::Reserve("full".into()), Time::ZERO);
+    let (reserve, mut now) = (DiskState::Low("full".into()), Time::ZERO);
     supervisor.on_restored(now, Lsn(0), "full".into());
     for _ in 0..3 {
-        now = supervisor.deadline().expect("the disk lacks room");
+        now = supervisor.deadline().expect("the disk is low or full");
         let job = supervisor.next_job(now).expect("a check is due");
-        now = now + ROOM_INTERVAL + ROOM_INTERVAL;
+        now = now + SPACE_CHECK_INTERVAL + SPACE_CHECK_INTERVAL;
         match job {
-            Job::FindRoom => supervisor.on_room_found(now, Some(reserve.clone())),
+            Job::ProbeDisk => supervisor.on_disk_probed(now, Some(reserve.clone())),
             Job::Commit(_) => supervisor.on_committed(now, None, reserve.clone()),
         }
         assert!(supervisor.next_job(now).is_none());
@@ -53,7 +53,7 @@ struct Wal {
 struct Replica {
     logged: Lsn,
     synced: Lsn,
-    room: Room,
+    disk: DiskState,
     connected: BTreeSet<ReplicaId>,
 }
 
@@ -97,8 +97,8 @@ impl World {
     fn step(&mut self, kind: u8, peer: ReplicaId) {
         match kind {
             0..8 => self.start_job(),
-            8..13 => self.end_job(Room::Enough),
-            13..15 => self.end_job(Room::Reserve("full".into())),
+            8..13 => self.end_job(DiskState::Normal),
+            13..15 => self.end_job(DiskState::Low("full".into())),
             15..17 => self.fail_job(peer.0 == 1),
             17 => {
                 self.interrupt_job(peer.0 == 1);
@@ -129,51 +129,51 @@ impl World {
             self.execute_actions();
         }
         for _ in 0..4 {
-            self.end_job(Room::Enough);
+            self.end_job(DiskState::Normal);
             self.execute_actions();
             self.wait();
             self.start_job();
         }
         assert!(self.job.is_none() && self.supervisor.deadline().is_none());
         assert_ne!(self.state, WalVerdict::Pending);
-        assert_eq!(self.replica.room, Room::Enough);
+        assert_eq!(self.replica.disk, DiskState::Normal);
         assert_eq!(self.replica.synced, self.replica.logged);
         assert_eq!(positions(&self.wal.peers), self.reported);
         assert_eq!(self.unanswered, 0);
     }
 
     fn wait(&mut self) {
-        self.now = self.now + ROOM_INTERVAL;
-        self.supervisor.save_peers(self.now, ROOM_INTERVAL);
+        self.now = self.now + SPACE_CHECK_INTERVAL;
+        self.supervisor.save_peers(self.now, SPACE_CHECK_INTERVAL);
     }
 
     fn start_job(&mut self) {
         if let Some(job) = self.supervisor.next_job(self.now) {
-            assert_eq!(matches!(job, Job::FindRoom), self.is_full());
+            assert_eq!(matches!(job, Job::ProbeDisk), self.is_full());
             assert!(self.job.replace(job).is_none(), "one job at a time");
         }
         let deadline = self.supervisor.deadline();
         assert!(deadline.is_none_or(|at| at > self.now), "a busy loop");
     }
 
-    fn end_job(&mut self, room: Room) {
+    fn end_job(&mut self, disk: DiskState) {
         match self.job.take() {
             Some(Job::Commit(commit)) => {
                 self.store(commit);
                 let last = Some(self.wal.position);
-                self.supervisor.on_committed(self.now, last, room.clone());
+                self.supervisor.on_committed(self.now, last, disk.clone());
             }
-            Some(Job::FindRoom) => self.supervisor.on_room_found(self.now, Some(room.clone())),
+            Some(Job::ProbeDisk) => self.supervisor.on_disk_probed(self.now, Some(disk.clone())),
             None => return,
         }
         self.execute_actions();
-        assert_eq!(self.replica.room, room);
+        assert_eq!(self.replica.disk, disk);
     }
 
     /// Fills the disk. Without a job, the store's background work fails.
     fn fail_job(&mut self, is_durable: bool) {
-        if let Some(Job::FindRoom) = self.interrupt_job(is_durable) {
-            return self.supervisor.on_room_found(self.now, None);
+        if let Some(Job::ProbeDisk) = self.interrupt_job(is_durable) {
+            return self.supervisor.on_disk_probed(self.now, None);
         }
         (self.replica, self.unanswered) = (restore(&self.wal), 0);
         let position = self.wal.position;
@@ -259,7 +259,7 @@ impl World {
     /// Plays a replica that logs one record for each message.
     fn handle(&mut self, input: Input) {
         match input {
-            Input::Synced(_) | Input::Room(_) => {}
+            Input::Synced(_) | Input::Disk(_) => {}
             // `Serve` follows the announcement of the connected peers.
             Input::PeerConnected(..) => assert_ne!(self.state, WalVerdict::Rejected),
             _ => assert_eq!(self.state, WalVerdict::Accepted),
@@ -269,7 +269,7 @@ impl World {
                 assert!(self.replica.synced < lsn && lsn <= self.wal.position);
                 self.replica.synced = lsn;
             }
-            Input::Room(room) => self.replica.room = room,
+            Input::Disk(disk) => self.replica.disk = disk,
             Input::PeerConnected(peer, _) => _ = self.replica.connected.insert(peer),
             Input::PeerGone(peer) => _ = self.replica.connected.remove(&peer),
             _ if self.is_full() => {}
@@ -283,7 +283,7 @@ impl World {
     }
 
     fn is_full(&self) -> bool {
-        matches!(self.replica.room, Room::Nothing(_))
+        self.replica.disk.is_full()
     }
 }
 

@@ -22,7 +22,7 @@ use bts_core::tuple::Tuple;
 use bts_test_signing::forge::{ClientForge, take_hash_of};
 use bts_test_signing::{Keys, statement};
 
-use crate::reports::{in_full, named, no_room};
+use crate::reports::{disk_full, in_full, named};
 
 /// A request that the client sent to one replica.
 #[derive(Clone, Debug)]
@@ -183,12 +183,12 @@ impl Harness {
     }
 
     /// Begins a swap of this entry, which all replicas refuse for lack of room.
-    pub(crate) fn swap_without_room(&mut self, entry: &Entry) {
+    pub(crate) fn swap_on_full_disks(&mut self, entry: &Entry) {
         self.take(false, Some(Box::new(|_| Some(tuple(2).into()))));
         let (enter, _) = self.read_request();
         self.replies(0..3, enter, &named(vec![in_full(entry)]));
         let (request, _, _) = self.take_request();
-        self.replies(0..4, request, &no_room());
+        self.replies(0..4, request, &disk_full());
     }
 
     pub(crate) fn reply(&mut self, from: u16, request: RequestId, body: ReplyBody) {

@@ -375,10 +375,10 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
 /// replica 3 is faulty and leaves an entry out, and replica 2 is slow. The client's own swap of the entry has no room, so
 /// it may never end. The listing must not wait for it.
 #[test]
-fn list_does_not_wait_for_a_swap_without_room() {
+fn list_does_not_wait_for_a_swap_on_full_disks() {
     let mut harness = Harness::new(4, 1);
     let entry = harness.entry(1);
-    harness.swap_without_room(&entry);
+    harness.swap_on_full_disks(&entry);
     let asked = list(&mut harness);
     for (replica, request) in &asked[..2] {
         harness.reply(*replica, *request, page(vec![in_full(&entry)], None));

@@ -10,7 +10,7 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 
 use crate::harness::{Harness, space, tuple};
-use crate::reports::no_room;
+use crate::reports::disk_full;
 
 fn out(harness: &mut Harness) -> RequestId {
     harness.invoke(Op::Out {
@@ -152,7 +152,7 @@ fn inspect_ends_with_all_reports_or_by_cancel() {
 
 /// The client repeats an `out` that has no room at least every 5 seconds, so that it does not miss room before its timeout.
 #[test]
-fn out_without_room_is_repeated_every_5_seconds() {
+fn out_on_full_disks_is_repeated_every_5_seconds() {
     let mut harness = Harness::new(4, 1);
     harness.invoke(Op::Out {
         space: space(),
@@ -162,7 +162,7 @@ fn out_without_room_is_repeated_every_5_seconds() {
     for _ in 0..600 {
         for sent in harness.sent() {
             last = harness.time();
-            harness.reply(sent.to, sent.request, no_room());
+            harness.reply(sent.to, sent.request, disk_full());
         }
         harness.pass_ms(100);
         assert!(harness.time().since(last) <= Span::from_millis(5_100));

@@ -63,7 +63,7 @@ pub(crate) fn removed(entry: &Entry) -> ReplyBody {
 }
 
 /// Returns the refusal of a replica that has no room.
-pub(crate) fn no_room() -> ReplyBody {
+pub(crate) fn disk_full() -> ReplyBody {
     ReplyBody::Refused(Refused::Limit("the quota is full".to_owned()))
 }
 

@@ -6,7 +6,7 @@ use bts_core::ids::{RequestId, TakeNumber};
 use bts_core::message::{ClientBody, ReadMode, Refused, ReplyBody};
 
 use crate::harness::{Entry, Harness, payload_of, tuple};
-use crate::reports::{by_hash, empty, in_full, named, no_room, not_held, removed, reserved};
+use crate::reports::{by_hash, disk_full, empty, in_full, named, not_held, removed, reserved};
 
 /// Begins an `inp` that sends its take request for the only candidate, which `q` replicas report.
 fn sent_take(harness: &mut Harness) -> (Entry, RequestId) {
@@ -267,10 +267,10 @@ fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
 
 /// A take frees space, so it must not wait for the client's own swap of the same entry, which has no room.
 #[test]
-fn take_does_not_wait_for_a_swap_without_room() {
+fn take_does_not_wait_for_a_swap_on_full_disks() {
     let mut harness = Harness::new(4, 1);
     let entry = harness.entry(1);
-    harness.swap_without_room(&entry);
+    harness.swap_on_full_disks(&entry);
     harness.take(false, None);
     let (enter, _) = harness.read_request();
     harness.replies(0..3, enter, &named(vec![in_full(&entry)]));
@@ -282,18 +282,18 @@ fn take_does_not_wait_for_a_swap_without_room() {
 
 /// A swap waits for room for longer than replicas keep a silent session. The client was connected, so its session has not ended.
 #[test]
-fn take_a5_long_wait_for_room_does_not_end_the_session() {
+fn take_a5_long_wait_for_disk_space_does_not_end_the_session() {
     let mut harness = Harness::new(4, 1);
     let entry = harness.entry(1);
     harness.take(true, Some(Box::new(|_| Some(tuple(2).into()))));
     let (enter, _) = harness.read_request();
     harness.replies(0..4, enter, &named(vec![in_full(&entry)]));
     let (swap, _, _) = harness.take_request();
-    harness.replies(0..4, swap, &no_room());
+    harness.replies(0..4, swap, &disk_full());
     for _ in 0..400 {
         harness.pass_ms(100);
         for sent in harness.sent() {
-            harness.reply(sent.to, sent.request, no_room());
+            harness.reply(sent.to, sent.request, disk_full());
         }
     }
     harness.replies(0..4, swap, &removed(&entry));

@@ -57,7 +57,7 @@ impl Samples {
                 "change.serving",
                 Reply::Serving {
                     approvals: 1,
-                    has_room: true,
+                    has_capacity: true,
                 },
             ),
             ("change.stopped", Reply::Stopped(Some(Box::new(status)))),

@@ -362,7 +362,7 @@ impl Samples {
             hash: self.hash(),
         };
         let limit = Refused::Limit("too many".to_owned());
-        let no_room = Refused::NoRoom("full".to_owned());
+        let disk_full = Refused::DiskFull("full".to_owned());
         let refused = ReplyBody::Refused;
         vec![
             ("reply.ack", ReplyBody::Ack),
@@ -370,7 +370,7 @@ impl Samples {
             ("reply.not-held", not_held),
             ("reply.refused", refused(limit)),
             ("reply.refused-starting", refused(Refused::Starting)),
-            ("reply.refused-no-room", refused(no_room)),
+            ("reply.refused-disk-full", refused(disk_full)),
             ("reply.refused-excluded", refused(Refused::Excluded)),
             ("reply.report", ReplyBody::Report(Box::new(self.report()))),
         ]

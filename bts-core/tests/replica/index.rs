@@ -3,7 +3,7 @@
 use bts_core::ids::RequestId;
 use bts_core::limits::{READS_KEPT_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
-use bts_core::replica::{Input, Limits, Room};
+use bts_core::replica::{DiskState, Input, Limits};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
 use bts_core::tuple::FieldType;
@@ -193,7 +193,7 @@ fn index_r42_client_with_too_many_shapes_is_delayed() {
 #[test]
 fn index_r33_is_built_even_if_the_disk_is_full() {
     let (mut world, client) = stocked();
-    world.step(0, Input::Room(Room::Nothing("full".into())));
+    world.step(0, Input::Disk(DiskState::Full("full".into())));
     let request = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
     build_index(&mut world);
     assert_eq!(answered(&world, request), Some(1));

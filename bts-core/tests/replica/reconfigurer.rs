@@ -112,12 +112,12 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         let mut scene = Scene::serving(u64::MAX);
         scene.handle(Input::Condition(Condition {
             has_lost_records,
-            lacks_room: true,
+            lacks_capacity: true,
         }));
         let status = Request::Status(scene.keys.configuration.hash());
         let warning = Action::Reply(Reply::Serving {
             approvals: 0,
-            has_room: false,
+            has_capacity: false,
         });
         let actions = scene.handle(Input::Request(scene.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);

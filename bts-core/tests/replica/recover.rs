@@ -4,7 +4,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::ids::{Ballot, TakeHash};
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
-use bts_core::replica::{Input, Room};
+use bts_core::replica::{DiskState, Input};
 use bts_core::time::Span;
 use bts_core::tuple::{Field, Tuple};
 use bts_test_signing::statement;
@@ -269,7 +269,7 @@ fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
         world.ask(&greedy, 1, ClientBody::Take(bare(&grows)));
         for i in 0..4 {
             world.step(i, Input::ClientGone(gone.at));
-            world.step(i, Input::Room(Room::Reserve("full".to_owned())));
+            world.step(i, Input::Disk(DiskState::Low("full".to_owned())));
         }
         world.pass(BALLOT_TIMEOUT.times(100));
         let won = Some(world.hash(&fits));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bts_core::counters;
 use bts_core::ids::ClientRef;
 use bts_core::message::{ClientRequest, RequestKind, StatusReport};
-use bts_core::replica::{Room, Unreplayable};
+use bts_core::replica::{DiskState, Unreplayable};
 use tokio::time::Instant;
 
 use super::Driver;
@@ -27,8 +27,8 @@ pub(super) struct Observations {
     pub(super) busy: Duration,
     /// When the running commit began.
     pub(super) commit_began: Option<Instant>,
-    /// Since when the disk lacks room.
-    lacks_room_since: Option<Instant>,
+    /// Since when the disk is low or full.
+    disk_low_since: Option<Instant>,
     /// Number of requests, by their kind.
     requests: [u64; RequestKind::ALL.len()],
     memory: ResidentMemory,
@@ -45,7 +45,7 @@ impl Observations {
             usage,
             busy: Duration::ZERO,
             commit_began: None,
-            lacks_room_since: None,
+            disk_low_since: None,
             requests: Default::default(),
             memory: ResidentMemory::default(),
         }
@@ -61,19 +61,22 @@ impl Observations {
         }
     }
 
-    /// Logs the beginning and the end of a period in which the disk lacks room.
-    pub(super) fn on_room(&mut self, room: &Room) {
-        match (room, self.lacks_room_since) {
-            (Room::Enough, Some(since)) => {
-                tracing::warn!("the disk has room again, after {:.1?}", since.elapsed());
+    /// Logs the beginning and the end of a period in which the disk is low or full.
+    pub(super) fn on_disk_state(&mut self, disk: &DiskState) {
+        match (disk, self.disk_low_since) {
+            (DiskState::Normal, Some(since)) => {
+                tracing::warn!(
+                    "the disk has enough free space again, after {:.1?}",
+                    since.elapsed()
+                );
             }
-            (Room::Reserve(why), None) => {
-                tracing::error!("{why}. Until there is room, this replica refuses new tuples");
+            (DiskState::Low(why), None) => {
+                tracing::error!("{why}. Until space is freed, this replica refuses new tuples");
             }
             _ => {}
         }
-        let since = self.lacks_room_since.unwrap_or_else(Instant::now);
-        self.lacks_room_since = room.trouble().map(|_| since);
+        let since = self.disk_low_since.unwrap_or_else(Instant::now);
+        self.disk_low_since = disk.trouble().map(|_| since);
     }
 
     /// Adds the counters of the server to a report for a client.
@@ -112,7 +115,7 @@ where
             at: Instant::now(),
             wal: self.supervisor.wal_verdict(),
             peers: self.peers.keys().copied().collect(),
-            disk: self.supervisor.disk_state(),
+            disk: self.supervisor.disk_state().clone(),
             committing: committing.unwrap_or_default(),
             usage: self.observed.usage,
             busy: self.observed.busy,

@@ -90,17 +90,17 @@ where
     pub(super) fn on_done(&mut self, done: Option<Done>) -> Result<(), StoreError> {
         let commit_began = self.observed.commit_began.take();
         match done {
-            Some(Done::Committed(last, room, usage)) => {
+            Some(Done::Committed(last, disk, usage)) => {
                 self.observed.usage = usage;
                 if let Some(began) = commit_began {
                     self.observed.monitor.on_commit(began.elapsed());
                 }
-                self.supervisor.on_committed(self.now(), last, room);
+                self.supervisor.on_committed(self.now(), last, disk);
             }
-            Some(Done::Room(room)) => {
-                let room =
-                    room.inspect_err(|error| tracing::debug!("the disk is still full: {error}"));
-                self.supervisor.on_room_found(self.now(), room.ok());
+            Some(Done::Probed(disk)) => {
+                let disk =
+                    disk.inspect_err(|error| tracing::debug!("the disk is still full: {error}"));
+                self.supervisor.on_disk_probed(self.now(), disk.ok());
             }
             Some(Done::Failed(store, error @ StoreError::Full { .. })) => {
                 return self.restore(store, &error);
@@ -118,7 +118,7 @@ where
     /// Restores the machine from the durable records, because the others did not fit on the disk.
     fn restore(&mut self, mut store: Box<dyn Store>, error: &StoreError) -> Result<(), StoreError> {
         tracing::error!(
-            "{error}. Until there is room, this replica stores nothing: it does not vote, and only answers reads"
+            "{error}. Until space is freed, this replica stores nothing: it does not vote, and only answers reads"
         );
         let cluster = &self.shared.settings.cluster;
         self.observed.monitor.enter(cluster, Phase::Replaying);

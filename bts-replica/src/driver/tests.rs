@@ -10,7 +10,7 @@ use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::ids::{ClusterId, Incarnation, Lsn};
 use bts_core::peer_wals::{KnownWal, Peers};
 use bts_core::quorum::ClusterSize;
-use bts_core::replica::{Record, Room};
+use bts_core::replica::{DiskState, Record};
 use bts_core::supervisor::Commit;
 use bts_link::LocalIdentity;
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -81,8 +81,8 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
     assert_eq!(*trace.lock().expect("nobody panicked"), ["input"]);
 }
 
-/// the driver restores the machine from the durable records, tells it that nothing can be stored, and tells it when there
-/// is room again.
+/// the driver restores the machine from the durable records, tells it that nothing can be stored, and tells it when space
+/// was freed.
 #[tokio::test]
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
@@ -98,13 +98,20 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
         () = work => {}
     }
     let expected = [
-        "input", "made", "nothing", "no room", "enough", "input", "commit 1", "synced 1",
+        "input",
+        "made",
+        "full",
+        "still full",
+        "normal",
+        "input",
+        "commit 1",
+        "synced 1",
     ];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// the driver tells the machine that only the reserve is left. Then it makes empty commits, which free space, until there
-/// is enough room.
+/// the driver tells the machine that only the reserve is left. Then it makes empty commits, which free space, until enough
+/// is free.
 #[tokio::test]
 async fn driver_frees_space_when_the_store_uses_its_reserve() {
     let (mut driver, trace) = driver(StoreFault::Short);
@@ -114,9 +121,7 @@ async fn driver_frees_space_when_the_store_uses_its_reserve() {
         ended = driver.run() => panic!("{ended:?}"),
         () = reached(&trace, 6) => {}
     }
-    let expected = [
-        "input", "commit 1", "synced 1", "reserve", "commit 0", "enough",
-    ];
+    let expected = ["input", "commit 1", "synced 1", "low", "commit 0", "normal"];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
@@ -155,7 +160,7 @@ type Trace = Arc<Mutex<Vec<String>>>;
 enum StoreFault {
     Never,
     Commit,
-    /// The first commit finds no room.
+    /// The first commit finds the disk full.
     Full,
     /// After the first commit, only the reserve is left.
     Short,
@@ -173,9 +178,9 @@ impl StateMachine for Logger {
         match input {
             Input::Tick => return,
             Input::Synced(lsn) => return say(&self.trace, format!("synced {}", lsn.0)),
-            Input::Room(Room::Nothing(_)) => return say(&self.trace, "nothing".into()),
-            Input::Room(Room::Reserve(_)) => return say(&self.trace, "reserve".into()),
-            Input::Room(Room::Enough) => return say(&self.trace, "enough".into()),
+            Input::Disk(DiskState::Full(_)) => return say(&self.trace, "full".into()),
+            Input::Disk(DiskState::Low(_)) => return say(&self.trace, "low".into()),
+            Input::Disk(DiskState::Normal) => return say(&self.trace, "normal".into()),
             Input::Peer(EXPENSIVE, _) => {
                 self.clock.fetch_add(10, Ordering::Relaxed);
                 say(&self.trace, "expensive input".into());
@@ -230,18 +235,18 @@ impl Store for TracedStore {
         Ok(self.last)
     }
 
-    fn room(&mut self) -> Result<Room, StoreError> {
+    fn disk_state(&mut self) -> Result<DiskState, StoreError> {
         Ok(match self.is_short {
-            true => Room::Reserve("the disk is full".into()),
-            false => Room::Enough,
+            true => DiskState::Low("the disk is full".into()),
+            false => DiskState::Normal,
         })
     }
 
-    fn find_room(&mut self) -> Result<Room, StoreError> {
+    fn probe_disk(&mut self) -> Result<DiskState, StoreError> {
         if std::mem::replace(&mut self.looked, true) {
-            return self.room();
+            return self.disk_state();
         }
-        say(&self.trace, "no room".into());
+        say(&self.trace, "still full".into());
         let source = std::io::ErrorKind::StorageFull.into();
         Err(StoreError::Full {
             path: "store".into(),

@@ -130,7 +130,7 @@ impl Metrics<'_> {
         self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";
         self.gauge("bts_store_bytes", help, usage.bytes)?;
-        let help = "Room for new tuples, at the last commit";
+        let help = "Free space for new tuples, at the last commit";
         let free = |bytes| self.gauge("bts_store_free_bytes", help, bytes);
         usage.free.map_or(Ok(()), free)
     }

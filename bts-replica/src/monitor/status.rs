@@ -5,7 +5,7 @@ use std::time::Duration;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::peer_wals::WalVerdict;
-use bts_core::supervisor::DiskState;
+use bts_core::replica::DiskState;
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
 use tokio::time::Instant;
@@ -106,10 +106,10 @@ impl Sample {
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
             (self.wal == WalVerdict::Rejected, State::LostRecords),
             (self.committing > STUCK_AFTER, State::DiskStalled),
-            (self.disk == DiskState::Full, State::DiskFull),
+            (self.disk.is_full(), State::DiskFull),
             (self.wal == WalVerdict::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
-            (self.disk == DiskState::Reserve, State::DiskReserve),
+            (matches!(self.disk, DiskState::Low(_)), State::DiskReserve),
             (!self.report.is_caught_up(quorum), State::CatchingUp),
         ];
         let first = conditions.into_iter().find(|(holds, _)| *holds);
@@ -164,11 +164,11 @@ impl State {
             ),
             Self::DiskFull => (
                 "disk_full",
-                "this replica only answers reads: make room on the disk",
+                "this replica only answers reads: free disk space",
             ),
             Self::DiskReserve => (
                 "disk_reserve",
-                "this replica refuses new tuples: take some, or make room on the disk",
+                "this replica refuses new tuples: take some, or free disk space",
             ),
             Self::NoQuorum => (
                 "no_quorum",
@@ -201,8 +201,8 @@ mod tests {
             };
             sample.state(1)
         };
-        assert_eq!(state(DiskState::HasRoom, 9), State::Ready);
-        assert_eq!(state(DiskState::HasRoom, 11), State::DiskStalled);
-        assert_eq!(state(DiskState::Full, 0), State::DiskFull);
+        assert_eq!(state(DiskState::Normal, 9), State::Ready);
+        assert_eq!(state(DiskState::Normal, 11), State::DiskStalled);
+        assert_eq!(state(DiskState::Full("full".into()), 0), State::DiskFull);
     }
 }

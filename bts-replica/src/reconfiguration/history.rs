@@ -61,7 +61,7 @@ impl History {
 
     /// Returns whether the data is too large for a change. The replica would hold the snapshots of all replicas, the merged state,
     /// and the new store.
-    pub(crate) fn lacks_room(&self) -> bool {
+    pub(crate) fn lacks_capacity(&self) -> bool {
         let Durability::Sync(dir) = &self.settings.durability else {
             return false;
         };

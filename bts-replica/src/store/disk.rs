@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::Peers;
-use bts_core::replica::{Room, Unreplayable};
+use bts_core::replica::{DiskState, Unreplayable};
 
 use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
@@ -452,15 +452,15 @@ impl Store for DiskStore {
         self.try_maintain().map_err(|error| self.failed(error))
     }
 
-    fn room(&mut self) -> Result<Room, StoreError> {
+    fn disk_state(&mut self) -> Result<DiskState, StoreError> {
         let was_short = self.space.is_short();
         let (dir, has_ballast) = (&*self.log_dir.dir, self.ballast.exists());
-        let room = self.space.look(dir, &self.state, has_ballast);
-        let room = room.map_err(self.log_dir.error("", "measure the free space"))?;
+        let disk = self.space.look(dir, &self.state, has_ballast);
+        let disk = disk.map_err(self.log_dir.error("", "measure the free space"))?;
         if self.space.is_short() && !was_short {
             self.files.look_again();
         }
-        Ok(room)
+        Ok(disk)
     }
 
     fn usage(&self) -> Usage {
@@ -470,10 +470,10 @@ impl Store for DiskStore {
         }
     }
 
-    fn find_room(&mut self) -> Result<Room, StoreError> {
+    fn probe_disk(&mut self) -> Result<DiskState, StoreError> {
         let tried = self.ballast.probe();
-        tried.map_err(io_error(self.dir.path(), "find room"))?;
-        self.room()
+        tried.map_err(io_error(self.dir.path(), "write a test file"))?;
+        self.disk_state()
     }
 
     fn unreplayable(&self, why: Unreplayable) -> StoreError {

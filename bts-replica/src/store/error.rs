@@ -59,7 +59,7 @@ pub enum StoreError {
         why: Unreplayable,
     },
     /// The disk is full.
-    #[error("{path} cannot grow: {source}. Make room on its disk")]
+    #[error("{path} cannot grow: {source}. Free some space on its disk")]
     Full { path: PathBuf, source: io::Error },
     /// The operating system refused an operation.
     #[error("{path}: cannot {doing}: {source}{}", advice(source))]
@@ -97,7 +97,7 @@ fn advice(source: &io::Error) -> &'static str {
     }
 }
 
-/// Returns whether the error means that there is no room.
+/// Returns whether the error means that the disk is full.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

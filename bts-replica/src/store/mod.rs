@@ -23,7 +23,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use bts_core::ids::Lsn;
-use bts_core::replica::{Record, Room, Unreplayable};
+use bts_core::replica::{DiskState, Record, Unreplayable};
 use bts_core::supervisor::Commit;
 
 pub(crate) use directory::sync_dir;
@@ -89,19 +89,19 @@ pub(crate) trait Store: Send + 'static {
         Ok(false)
     }
 
-    /// Returns how much room the disk has.
-    fn room(&mut self) -> Result<Room, StoreError> {
-        Ok(Room::Enough)
+    /// Measures the free space. The result is `Normal` or `Low`.
+    fn disk_state(&mut self) -> Result<DiskState, StoreError> {
+        Ok(DiskState::Normal)
     }
 
-    /// Returns how full the store was at the last call of [`Store::room`]. Does not access the disk.
+    /// Returns how full the store was at the last call of [`Store::disk_state`]. Does not access the disk.
     fn usage(&self) -> Usage {
         Usage::default()
     }
 
-    /// Returns how much room the disk has after [`StoreError::Full`]. Fails while nothing can be stored.
-    fn find_room(&mut self) -> Result<Room, StoreError> {
-        self.room()
+    /// Like [`Store::disk_state`], but for use after [`StoreError::Full`]: fails as long as a test write fails.
+    fn probe_disk(&mut self) -> Result<DiskState, StoreError> {
+        self.disk_state()
     }
 
     /// Returns the error for records that cannot be replayed.

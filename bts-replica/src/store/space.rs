@@ -3,7 +3,7 @@
 
 use std::io;
 
-use bts_core::replica::Room;
+use bts_core::replica::DiskState;
 
 use super::directory::Directory;
 use super::format::{SEGMENT_BYTES, State};
@@ -63,14 +63,14 @@ impl DiskSpace {
         self.is_short
     }
 
-    /// Returns how much room the disk has. If the ballast is gone, the result is `Reserve` at best: a write has found the disk
-    /// full, even if the file system reports free space.
+    /// Measures the free space. If the ballast is gone, the result is `Low`: a write has found the disk full, even if the file
+    /// system reports free space.
     pub(super) fn look(
         &mut self,
         dir: &dyn Directory,
         state: &State,
         has_ballast: bool,
-    ) -> io::Result<Room> {
+    ) -> io::Result<DiskState> {
         let within = |limit: u64| limit.saturating_sub(state.bytes());
         self.free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
         let reserve = self.reserve();
@@ -80,11 +80,11 @@ impl DiskSpace {
         };
         self.is_short = !has_ballast || self.free < reserve + margin;
         Ok(match self.is_short {
-            true => Room::Reserve(format!(
+            true => DiskState::Low(format!(
                 "the store is full except for the last {} MiB, which are reserved for taking tuples",
                 reserve >> 20
             )),
-            false => Room::Enough,
+            false => DiskState::Normal,
         })
     }
 }

@@ -5,7 +5,7 @@
 //! or at once for a handshake, because simulated handshakes take no time.
 
 use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::replica::{Input, Outputs, Record, Room};
+use bts_core::replica::{DiskState, Input, Outputs, Record};
 use bts_core::supervisor::{Commit, Job};
 use bts_core::time::{Span, Time};
 
@@ -78,7 +78,7 @@ impl ReplicaNode {
         let mut records = Vec::new();
         while let (Some(commit), Some(supervisor)) = (self.commit.take(), &mut self.supervisor) {
             records.extend(commit.records);
-            supervisor.on_committed(Time::ZERO, None, Room::Enough);
+            supervisor.on_committed(Time::ZERO, None, DiskState::Normal);
             self.begin_commit();
         }
         records
@@ -94,12 +94,12 @@ impl ReplicaNode {
         let (mut first, mut again) = (Commit::default(), Outputs::default());
         let mut waiting = Outputs::default();
         (first.accepted, again.records) = (running.accepted, running.records.clone());
-        supervisor.on_committed(Time::ZERO, None, Room::Enough);
+        supervisor.on_committed(Time::ZERO, None, DiskState::Normal);
         if let Some(Job::Commit(next)) = supervisor.next_job(Time::ZERO) {
             first.accepted |= next.accepted;
             running.peers = next.peers.or(running.peers.take());
             waiting.records = next.records;
-            supervisor.on_committed(Time::ZERO, None, Room::Enough);
+            supervisor.on_committed(Time::ZERO, None, DiskState::Normal);
         }
         self.disk.store(first);
         supervisor.append(&mut again);
@@ -108,10 +108,10 @@ impl ReplicaNode {
     }
 
     fn begin_commit(&mut self) -> Option<&Commit> {
-        // The supervisor needs the time only while the disk lacks room, and these disks never report that.
+        // The supervisor needs the time only while the disk is low or full, and these disks never report that.
         match self.supervisor.as_mut()?.next_job(Time::ZERO)? {
             Job::Commit(commit) => Some(self.commit.insert(commit)),
-            Job::FindRoom => unreachable!("no commit fails"),
+            Job::ProbeDisk => unreachable!("no commit fails"),
         }
     }
 
@@ -120,7 +120,7 @@ impl ReplicaNode {
             self.disk.store(commit);
             self.disk
                 .store_peers(supervisor.next_commit().peers.clone());
-            supervisor.on_committed(Time::ZERO, Some(self.disk.position()), Room::Enough);
+            supervisor.on_committed(Time::ZERO, Some(self.disk.position()), DiskState::Normal);
         }
     }
 }

@@ -60,7 +60,7 @@ pub const DEMANDED: &[&str] = &[
     "left over",
     "list",
     "first start of a cluster",
-    "no room at all",
+    "full disk",
     "not held",
     "older copy that is noticed",
     "only the reserve left",

@@ -1,7 +1,7 @@
 //! Plans the faults of a run.
 
 use bts_core::ids::ReplicaId;
-use bts_core::replica::{Input, Room};
+use bts_core::replica::{DiskState, Input};
 
 use super::disk::Disk;
 use super::fault_parameters::ReplicaFault;
@@ -89,20 +89,20 @@ fn plan_full_disk(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
         rng.shuffle(&mut ids);
         ids.truncate(1);
     }
-    let (mark, room) = match rng.chance(700) {
-        true => ("only the reserve left", Room::Reserve("full".into())),
-        false => ("no room at all", Room::Nothing("full".into())),
+    let (mark, disk) = match rng.chance(700) {
+        true => ("only the reserve left", DiskState::Low("full".into())),
+        false => ("full disk", DiskState::Full("full".into())),
     };
     world.after(rng.below(swarm.trouble_us), move |world| {
-        let tell = |world: &mut World, ids: &[ReplicaId], room: &Room| {
+        let tell = |world: &mut World, ids: &[ReplicaId], disk: &DiskState| {
             for id in ids {
-                world.drive_replica(*id, Input::Room(room.clone()));
+                world.drive_replica(*id, Input::Disk(disk.clone()));
             }
         };
         world.observer.coverage.mark(mark);
-        tell(world, &ids, &room);
+        tell(world, &ids, &disk);
         world.after(rng.below(300_000), move |world| {
-            tell(world, &ids, &Room::Enough);
+            tell(world, &ids, &DiskState::Normal);
         });
     });
 }

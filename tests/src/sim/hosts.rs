@@ -125,7 +125,7 @@ impl World {
         }
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
-            lacks_room: false,
+            lacks_capacity: false,
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());

@@ -227,7 +227,7 @@ async fn durable_directory_of_another_replica_is_refused() {
 
 /// another program fills the disk of a replica.
 #[tokio::test]
-async fn durable_replica_without_room_answers_reads_and_recovers() {
+async fn durable_replica_with_a_full_disk_answers_reads_and_recovers() {
     let deployment = Deployment::new(4, 1, 4).durable();
     let data = deployment.data_of(ReplicaId(2));
     let Some(_disk) = SmallDisk::mount(&data, 100) else {
@@ -250,7 +250,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     }
     let filled = fs::metadata(&hog).expect("it is there").len();
     assert!(filled > 1 << 20, "{filled}");
-    logged(&mut cluster, 2, "Until there is room").await;
+    logged(&mut cluster, 2, "Until space is freed").await;
     workers.operations(20).await;
     let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
         .connect_to(&[ReplicaId(2)])
@@ -259,7 +259,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     let trouble = report.trouble.expect("it says so");
     assert!(trouble.contains(" is full"), "{trouble}");
     fs::remove_file(&hog).expect("it is there");
-    logged(&mut cluster, 2, "the disk has room again").await;
+    logged(&mut cluster, 2, "the disk has enough free space again").await;
     workers.finish().await;
     assert!(cluster.node(2).stop(), "it ends well");
     cluster.restart(2);

@@ -12,7 +12,7 @@ mod range;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::Room;
+use super::DiskState;
 use super::context::Context;
 use super::timers::Timer;
 use crate::counters;
@@ -190,9 +190,9 @@ impl AntiEntropy {
             let missing =
                 missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.has_room(id));
             // Without room for new entries, nothing is fetched. A new pass begins when there is room again.
-            match ctx.room {
-                Room::Enough => fetching.waiting = own_share_first(missing, share, shares),
-                Room::Reserve(_) | Room::Nothing(_) => fetching.lacked = missing.count() as u64,
+            match ctx.disk {
+                DiskState::Normal => fetching.waiting = own_share_first(missing, share, shares),
+                DiskState::Low(_) | DiskState::Full(_) => fetching.lacked = missing.count() as u64,
             }
         }
         let is_in_flight = !pass.is_fast && !fetching.waiting.is_empty();

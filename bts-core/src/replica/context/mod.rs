@@ -1,14 +1,14 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
-//! - facts: the options, the time, the connected peers, the live sessions (`sessions.rs`), and the room on the disk (`room.rs`);
+//! - facts: the options, the time, the connected peers, the live sessions (`sessions.rs`), and the disk (`capacity.rs`);
 //! - the kernel, which holds the durable state and sends all messages, and the indexes of this state;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
 //! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
 
+mod capacity;
 mod deferred;
 mod fetches;
 mod rejections;
-mod room;
 mod sessions;
 
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use crate::quorum::ClusterSize;
 use crate::time::Time;
 use crate::verified::Verifier;
 
+pub use capacity::DiskState;
 use deferred::DeferredForEntry;
 pub(super) use deferred::{Deferred, Need, Page};
 use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;
-pub use room::Room;
 use sessions::Sessions;
 
 /// The state that all handlers share.
@@ -40,7 +40,7 @@ pub(super) struct Context {
     /// Connected peers.
     pub(super) connected: ReplicaSet,
     pub(super) sessions: Sessions,
-    pub(super) room: Room,
+    pub(super) disk: DiskState,
 
     pub(super) kernel: Kernel,
     pub(super) indexes: Indexes,
@@ -72,7 +72,7 @@ impl Context {
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
             sessions: Sessions::new(options.limits.session_lingers),
-            room: Room::default(),
+            disk: DiskState::default(),
             rejections: Rejections::default(),
             options: options.into(),
         }

@@ -181,7 +181,7 @@ impl Replica {
                 Principal::Replica(_) => creator,
             };
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Copies(key), bytes) {
-                self.ctx.count(counters::NO_ROOM_FOR_COPY);
+                self.ctx.count(counters::COPY_DOES_NOT_FIT);
                 return Err(refused);
             }
             copied_for = Some(key);

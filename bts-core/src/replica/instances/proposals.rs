@@ -74,7 +74,7 @@ impl Instances {
             proposed.and_then(|take| ctx.kernel.votable(take)),
         ) {
             (Ok((_, Choice::Free(_))), _) if exceeds_reserve => {
-                return ctx.count(counters::FREE_CHOICE_WITHOUT_ROOM);
+                return ctx.count(counters::FREE_CHOICE_ON_LOW_DISK);
             }
             (Ok((justified, _)), Some(take)) => {
                 return self.accept_proposal(ctx, &justified, &take, &takes);

@@ -2,8 +2,8 @@
 
 mod crash;
 mod damage;
+mod full_disk;
 mod life;
-mod room;
 pub(super) mod sim;
 mod torn;
 

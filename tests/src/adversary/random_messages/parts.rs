@@ -442,7 +442,7 @@ impl RandomMessages<'_> {
             2 => Refused::Malformed(why),
             3 => Refused::SessionEnded,
             4 => Refused::Starting,
-            5 => Refused::NoRoom(why),
+            5 => Refused::DiskFull(why),
             6 => Refused::Forged(why),
             7 => Refused::Excluded,
             _ => Refused::TooManySessions,

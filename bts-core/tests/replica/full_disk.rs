@@ -1,11 +1,11 @@
-//! Tests of a full disk. While the reserve is left, a replica handles everything that frees space. Without any room it
+//! Tests of a full disk. While the reserve is left, a replica handles everything that frees space. With a full disk it
 //! answers reads, gives no votes or promises, and loses none that it gave before.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{
     ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode, Refused, ReplyBody,
 };
-use bts_core::replica::{Input, Limits, Room};
+use bts_core::replica::{DiskState, Input, Limits};
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
@@ -14,15 +14,15 @@ use crate::anti_entropy::is_held;
 use crate::signed_messages::{Client, Target, any, bare, proposal, read, task, with_proposer};
 use crate::support::{BALLOT_TIMEOUT, Plan, World};
 
-/// Creates two real replicas with an entry. The store of the first one has only this room left.
-fn short_of_room(room: fn(String) -> Room) -> (World, Client, Target) {
+/// Creates two real replicas with an entry. The disk of the first one is in this state.
+fn with_disk(disk: fn(String) -> DiskState) -> (World, Client, Target) {
     let (mut world, client, target) = World::with_entry(&[0, 1]);
-    world.step(0, Input::Room(room("the disk is full".into())));
+    world.step(0, Input::Disk(disk("the disk is full".into())));
     (world, client, target)
 }
 
 fn frozen() -> (World, Client, Target) {
-    short_of_room(Room::Nothing)
+    with_disk(DiskState::Full)
 }
 
 fn longer(number: u64) -> Tuple {
@@ -35,7 +35,7 @@ fn longer(number: u64) -> Tuple {
 
 #[test]
 fn reserve_r33_allows_only_operations_that_do_not_grow() {
-    let (mut world, client, target) = short_of_room(Room::Reserve);
+    let (mut world, client, target) = with_disk(DiskState::Low);
     let entry = || client.entry(2, task(2));
     let growing = client.take_and_replace(&target, 1, longer(1));
     for body in [
@@ -44,7 +44,7 @@ fn reserve_r33_allows_only_operations_that_do_not_grow() {
         ClientBody::Take(bare(&growing)),
     ] {
         let answer = world.ask(&client, 0, body.clone());
-        assert!(is_no_room(&answer), "{body:?}: {answer:?}");
+        assert!(is_disk_full(&answer), "{body:?}: {answer:?}");
     }
     world.peer(2, 0, PeerMessage::Relay { entry: entry() });
     let absent = world.target(entry());
@@ -57,15 +57,15 @@ fn reserve_r33_allows_only_operations_that_do_not_grow() {
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
-/// When there is room again, the replica accepts new entries, and at once fetches those that it missed.
+/// When space is freed, the replica accepts new entries, and at once fetches those that it missed.
 #[test]
-fn reserve_r33_catches_up_when_there_is_room() {
-    let (mut world, client, _) = short_of_room(Room::Reserve);
+fn reserve_r33_catches_up_when_space_is_freed() {
+    let (mut world, client, _) = with_disk(DiskState::Low);
     world.pass(Span::from_millis(5000));
     let missed = world.out(&client, 2, task(2), &[1]);
     world.pass(Span::from_millis(5000));
     assert!(!is_held(&mut world, &client, 0, &missed));
-    world.step(0, Input::Room(Room::Enough));
+    world.step(0, Input::Disk(DiskState::Normal));
     world.pass(Span::from_millis(400));
     let held: Vec<_> = world.replica(0).live().collect();
     assert!(held.contains(&(missed.id.clone(), missed.hash)), "{held:?}");
@@ -75,7 +75,7 @@ fn reserve_r33_catches_up_when_there_is_room() {
 /// A faulty proposer of a ballot cannot use up the reserve by choosing a take request that stores more than it removes.
 #[test]
 fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
-    let votes = |room: Room, replacement: Tuple| {
+    let votes = |disk: DiskState, replacement: Tuple| {
         let limits = Limits {
             stored_bytes_per_client: 5000,
             ..Limits::default()
@@ -89,13 +89,13 @@ fn reserve_r33_is_not_used_by_free_choices_of_a_recovery() {
         let client = world.client(1);
         let target = with_proposer(&mut world, &client, 1, &[0]);
         let take = client.take_and_replace(&target, 1, replacement);
-        world.step(0, Input::Room(room));
+        world.step(0, Input::Disk(disk));
         let proposal = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
         world.peer(1, 0, PeerMessage::Propose(proposal));
         world.votes_of(0, VoteKind::Prepare).len()
     };
-    let reserve = || Room::Reserve("full".into());
-    assert_eq!(votes(Room::Enough, longer(1)), 1);
+    let reserve = || DiskState::Low("full".into());
+    assert_eq!(votes(DiskState::Normal, longer(1)), 1);
     assert_eq!(votes(reserve(), task(1)), 1);
     assert_eq!(votes(reserve(), longer(1)), 0);
     // This also holds if the client is over its own limit.
@@ -112,7 +112,7 @@ fn reserve_r33_refused_take_does_not_block_others() {
     let targets: Vec<_> = (1..=8)
         .map(|seq| world.out(&worker, seq, task(seq), &[0, 1, 2]))
         .collect();
-    world.step(0, Input::Room(Room::Reserve("full".into())));
+    world.step(0, Input::Disk(DiskState::Low("full".into())));
     for (number, target) in (1..).zip(&targets) {
         let growing = malicious.take_and_replace(target, number, longer(number));
         world.ask(&malicious, 1, ClientBody::Take(bare(&growing)));
@@ -133,8 +133,8 @@ fn reserve_r33_refused_take_does_not_block_others() {
     }
 }
 
-fn is_no_room(answer: &Option<ReplyBody>) -> bool {
-    matches!(answer, Some(ReplyBody::Refused(Refused::NoRoom(why))) if why == "the disk is full")
+fn is_disk_full(answer: &Option<ReplyBody>) -> bool {
+    matches!(answer, Some(ReplyBody::Refused(Refused::DiskFull(why))) if why == "the disk is full")
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn frozen_replica_promises_and_logs_nothing() {
         ClientBody::Take(bare(&take)),
     ] {
         let answer = world.ask(&client, 0, body.clone());
-        assert!(is_no_room(&answer), "{body:?}: {answer:?}");
+        assert!(is_disk_full(&answer), "{body:?}: {answer:?}");
     }
     let entry = entry();
     world.peer(2, 0, PeerMessage::Relay { entry });
@@ -185,22 +185,22 @@ fn frozen_replica_promises_and_logs_nothing() {
     assert_eq!(world.replica(0).deadline(), None, "nothing is due");
 }
 
-/// When there is room again, the timers of pending instances run, and refused requests succeed when they are repeated.
+/// When space is freed, the timers of pending instances run, and refused requests succeed when they are repeated.
 #[test]
-fn frozen_replica_continues_when_there_is_room() {
+fn frozen_replica_continues_when_space_is_freed() {
     let (mut world, client, target) = frozen();
     let take = client.take(&target, 1);
-    assert!(is_no_room(&world.ask(
+    assert!(is_disk_full(&world.ask(
         &client,
         0,
         ClientBody::Take(bare(&take))
     )));
-    world.step(0, Input::Room(Room::Enough));
+    world.step(0, Input::Disk(DiskState::Normal));
     let answer = world.ask(&client, 0, ClientBody::Take(bare(&take)));
     assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
     assert!(world.replica(0).deadline().is_some());
-    world.step(0, Input::Room(Room::Nothing("again".into())));
+    world.step(0, Input::Disk(DiskState::Full("again".into())));
     assert_eq!(world.replica(0).deadline(), None);
-    world.step(0, Input::Room(Room::Enough));
+    world.step(0, Input::Disk(DiskState::Normal));
     assert!(world.replica(0).deadline().is_some());
 }

@@ -3,7 +3,7 @@
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::KnownWal;
-use bts_core::replica::Room;
+use bts_core::replica::DiskState;
 
 use super::sim::{Limits, Sim};
 use super::*;
@@ -46,10 +46,10 @@ fn full_disk_fails_only_the_current_commit() {
         sim.limit(Limits::default());
         assert_eq!(numbers(&mut store).expect("intact"), durable);
         let found = store
-            .find_room()
+            .probe_disk()
             .expect("the directory of the lock has room");
         assert!(
-            matches!(found, Room::Reserve(_)),
+            matches!(found, DiskState::Low(_)),
             "the ballast is not there yet"
         );
         put(&mut store, batch(next..next + 3, 700));
@@ -74,7 +74,7 @@ fn small_disk(segments: u64, lock: &Path) -> (Sim, DiskStore) {
 }
 
 fn has_room(store: &mut DiskStore) -> bool {
-    store.room().expect("it is measured") == Room::Enough
+    store.disk_state().expect("it is measured") == DiskState::Normal
 }
 
 /// Commits records until only the reserve is left. Returns the number of the last one.
@@ -187,7 +187,7 @@ fn disk_may_fill_up_during_compaction() {
     assert!(matches!(error, Some(StoreError::Full { .. })), "{error:?}");
     let durable = numbers(&mut store).expect("intact");
     sim.limit(Limits::default());
-    store.find_room().expect("there is room");
+    store.probe_disk().expect("there is room");
     for _ in 0..20 {
         store.maintain().expect("there is room");
     }
@@ -252,7 +252,7 @@ fn disk_may_fill_up_at_the_first_commit_of_a_file() {
             assert_eq!(numbers(&mut store).expect("intact"), [1]);
         }
         sim.limit(Limits::default());
-        store.find_room().expect("there is room");
+        store.probe_disk().expect("there is room");
         for _ in 0..4 {
             store.maintain().expect("there is room");
         }

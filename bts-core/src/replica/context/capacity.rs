@@ -1,4 +1,4 @@
-//! Refusals for lack of room: on the disk, or in the quota of a client.
+//! Refuses data that does not fit on the disk, or in the quota of a client.
 //!
 //! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can
 //! be logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat
@@ -11,44 +11,49 @@ use crate::ids::{ClientRef, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::quota::{Quota, charge_of_replacement};
 
-/// The room on a replica's disk. Each string tells operators the reason.
+/// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Room {
+pub enum DiskState {
     /// More than the reserve is free.
     #[default]
-    Enough,
+    Normal,
     /// Only the reserve is left. Operations must not store more than they remove.
-    Reserve(String),
+    Low(String),
     /// Nothing can be stored, so the replica logs no more records. All records that it logged before must be durable. If they are
     /// not, the driver must first restore the replica from its write-ahead log.
-    Nothing(String),
+    Full(String),
 }
 
-impl Room {
-    /// Returns the reason why there is not enough room, or `None` if there is enough.
+impl DiskState {
+    /// Returns why the disk is low or full, or `None` if it is neither.
     pub fn trouble(&self) -> Option<&String> {
         match self {
-            Self::Enough => None,
-            Self::Reserve(why) | Self::Nothing(why) => Some(why),
+            Self::Normal => None,
+            Self::Low(why) | Self::Full(why) => Some(why),
         }
+    }
+
+    /// Returns whether nothing can be stored.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Full(_))
     }
 }
 
 impl Context {
-    /// Notes the room on the disk. Returns whether there is enough again after a shortage.
-    pub(in crate::replica) fn set_room(&mut self, room: Room) -> bool {
-        self.count(match room {
-            Room::Enough => counters::ROOM_ENOUGH,
-            Room::Reserve(_) => counters::ROOM_RESERVE,
-            Room::Nothing(_) => counters::ROOM_NOTHING,
+    /// Sets the state of the disk. Returns whether it has just returned to `Normal`.
+    pub(in crate::replica) fn set_disk_state(&mut self, disk: DiskState) -> bool {
+        self.count(match disk {
+            DiskState::Normal => counters::DISK_NORMAL,
+            DiskState::Low(_) => counters::DISK_LOW,
+            DiskState::Full(_) => counters::DISK_FULL,
         });
-        let before = std::mem::replace(&mut self.room, room);
-        before != Room::Enough && self.room == Room::Enough
+        let before = std::mem::replace(&mut self.disk, disk);
+        before != DiskState::Normal && self.disk == DiskState::Normal
     }
 
     /// Returns whether records can be logged.
     pub(in crate::replica) fn can_log(&self) -> bool {
-        !matches!(self.room, Room::Nothing(_))
+        !self.disk.is_full()
     }
 
     /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
@@ -58,7 +63,7 @@ impl Context {
         request: RequestId,
         body: &ClientBody,
     ) -> bool {
-        let Room::Nothing(why) = &self.room else {
+        let DiskState::Full(why) = &self.disk else {
             return false;
         };
         if !body.mutates() {
@@ -66,7 +71,7 @@ impl Context {
         }
         // A client expects no answer to `RemovalHint`.
         if !matches!(body, ClientBody::RemovalHint { .. }) {
-            let refused = Refused::NoRoom(why.clone());
+            let refused = Refused::DiskFull(why.clone());
             self.refuse(from, request, refused);
         }
         true
@@ -77,15 +82,15 @@ impl Context {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
         let drops = !self.can_log() && !is_request;
         if drops {
-            self.count(counters::DROPPED_WITHOUT_ROOM);
+            self.count(counters::DROPPED_DISK_FULL);
         }
         drops
     }
 
-    /// Returns a refusal if this quota has no room for `bytes` more.
+    /// Returns a refusal if `bytes` more do not fit on the disk or in this quota.
     pub(in crate::replica) fn refuse_bytes(&self, quota: Quota, bytes: u64) -> Option<Refused> {
-        if let Room::Reserve(why) = &self.room {
-            return Some(Refused::NoRoom(why.clone()));
+        if let DiskState::Low(why) = &self.disk {
+            return Some(Refused::DiskFull(why.clone()));
         }
         self.refuse_over_quota(quota, bytes)
     }
@@ -103,8 +108,8 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if there is no room for the replacement of a take request. Also refuses a swap if kept decisions contain
-    /// too many earlier replacements of its client. Requests without a replacement are never refused, because they free space.
+    /// Returns a refusal if the replacement of a take request does not fit. Also refuses a swap if kept decisions contain too many
+    /// earlier replacements of its client. Requests without a replacement are never refused, because they free space.
     pub(in crate::replica) fn refuse_growth(&self, take: &TakePayload) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
@@ -130,7 +135,7 @@ impl Context {
     /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,
     /// replicas do not vote for such a request. So a faulty proposer cannot use up the reserve.
     pub(in crate::replica) fn exceeds_reserve(&self, take: &TakePayload) -> bool {
-        matches!(self.room, Room::Reserve(_)) && self.stores_more_than_it_removes(take)
+        matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }
 
     pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakePayload) -> bool {
