@@ -1,6 +1,6 @@
 //! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three tasks:
 //!
-//! - **Group commit.** One commit runs at a time. The records that arrive meanwhile form the next one.
+//! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form the next one.
 //! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
 //!   id and length of a peer's WAL before it accepts that peer.
 //! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free space every second.
@@ -21,7 +21,7 @@ use crate::time::{Span, Time};
 
 /// How often the supervisor checks for free space while the disk is low or full.
 const SPACE_CHECK_INTERVAL: Span = Span::from_millis(1000);
-/// Limits on the records that wait for the next commit. They also bound how much of the disk's reserve new entries can use before
+/// Limits on the records that wait for the next batch. They also bound how much of the disk's reserve new entries can use before
 /// the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
@@ -37,8 +37,8 @@ pub struct Supervisor<H> {
     connected: BTreeMap<ReplicaId, u64>,
     /// The last durable record.
     position: Lsn,
-    next_commit: Commit,
-    /// The handshakes that wait for `next_commit`.
+    next_batch: WriteBatch,
+    /// The handshakes that wait for `next_batch`.
     handshakes: Vec<H>,
     running: Option<RunningJob<H>>,
     disk: DiskState,
@@ -61,30 +61,30 @@ pub enum Action<H> {
     Refuse,
 }
 
-/// Work for the disk. If a commit does not fit, the driver rebuilds the replica from the WAL, and then calls
+/// Work for the disk. If a batch does not fit, the driver rebuilds the replica from the WAL, and then calls
 /// [`Supervisor::on_restored`].
 #[derive(Debug)]
 pub enum Job {
-    /// Make this durable, and call [`Supervisor::on_committed`].
-    Commit(Commit),
+    /// Write and sync this batch, and call [`Supervisor::on_synced`].
+    Write(WriteBatch),
     /// Check whether the disk can store anything again, and call [`Supervisor::on_disk_probed`].
     ProbeDisk,
 }
 
 /// The data that one write to the WAL makes durable.
 #[derive(Debug, Default)]
-pub struct Commit {
-    /// Records with increasing numbers, also from commit to commit.
+pub struct WriteBatch {
+    /// Records with increasing numbers, also from batch to batch.
     pub records: Vec<(Lsn, Record)>,
     /// Approximate length of all records.
     pub bytes: usize,
-    /// Records that no replay needs after this commit.
+    /// Records that no replay needs after this batch.
     pub obsolete: Vec<Lsn>,
     /// The last known states of the peers' WALs, if they changed.
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether to delete obsolete records even if the commit has no new ones.
+    /// Whether to delete obsolete records even if the batch has no new ones.
     pub frees_space: bool,
 }
 
@@ -105,7 +105,7 @@ impl<H> Supervisor<H> {
             peers_saved_at: Time::ZERO,
             connected: BTreeMap::new(),
             position,
-            next_commit: Commit::default(),
+            next_batch: WriteBatch::default(),
             handshakes: Vec::new(),
             running: None,
             disk: DiskState::Normal,
@@ -133,7 +133,7 @@ impl<H> Supervisor<H> {
 
     /// Returns whether so many records wait for the disk that the driver must stop receiving messages.
     pub fn is_backlogged(&self) -> bool {
-        let Commit { records, bytes, .. } = &self.next_commit;
+        let WriteBatch { records, bytes, .. } = &self.next_batch;
         records.len() >= BACKLOG_RECORDS_MAX || *bytes >= BACKLOG_BYTES_MAX
     }
 
@@ -142,16 +142,16 @@ impl<H> Supervisor<H> {
         (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_space_at)
     }
 
-    /// Returns the data that waits for the next commit.
-    pub fn next_commit(&self) -> &Commit {
-        &self.next_commit
+    /// Returns the data that waits for the next batch.
+    pub fn next_batch(&self) -> &WriteBatch {
+        &self.next_batch
     }
 
     pub fn next_action(&mut self) -> Option<Action<H>> {
         self.actions.pop_front()
     }
 
-    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no commit.
+    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no batch.
     pub fn next_job(&mut self, now: Time) -> Option<Job> {
         let checks_space = self.deadline().is_some_and(|at| at <= now);
         if !checks_space && (self.is_busy() || self.disk.is_full()) {
@@ -165,7 +165,7 @@ impl<H> Supervisor<H> {
             });
             return Some(Job::ProbeDisk);
         }
-        let next = &mut self.next_commit;
+        let next = &mut self.next_batch;
         (next.accepted, next.frees_space) = (self.acceptance.must_store(), checks_space);
         if next.records.is_empty() && next.peers.is_none() && !next.accepted && !next.frees_space {
             return None;
@@ -176,7 +176,7 @@ impl<H> Supervisor<H> {
             stores_acceptance: next.accepted,
             handshakes: next.peers.is_some().then_some(handshakes),
         });
-        Some(Job::Commit(std::mem::take(next)))
+        Some(Job::Write(std::mem::take(next)))
     }
 
     /// Notes what an input says about a peer, and forwards the input if the replica may handle it. `PeerConnected` means that
@@ -199,15 +199,15 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Moves the replica's records into the next commit. Drops its messages if the peers have rejected the WAL.
+    /// Moves the replica's records into the next batch. Drops its messages if the peers have rejected the WAL.
     pub fn append(&mut self, out: &mut Outputs) {
         if !self.wal_verdict().may_send() {
             out.send.clear();
         }
         let lengths = out.records.iter().map(|(_, record)| record.payload_bytes());
-        self.next_commit.bytes += lengths.sum::<usize>();
-        self.next_commit.records.append(&mut out.records);
-        self.next_commit.obsolete.append(&mut out.obsolete);
+        self.next_batch.bytes += lengths.sum::<usize>();
+        self.next_batch.records.append(&mut out.records);
+        self.next_batch.obsolete.append(&mut out.obsolete);
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the state of that WAL.
@@ -217,9 +217,9 @@ impl<H> Supervisor<H> {
 
     /// Answers a handshake once the states of all peers' WALs are durable. If the disk is too full for that, drops the handle.
     pub fn on_handshake(&mut self, handshake: H) {
-        self.add_peers_to_commit();
+        self.add_peers_to_batch();
         let running = self.running.as_mut();
-        if self.next_commit.peers.is_some() {
+        if self.next_batch.peers.is_some() {
             if !self.disk.is_full() {
                 self.handshakes.push(handshake);
             }
@@ -240,12 +240,12 @@ impl<H> Supervisor<H> {
     pub fn save_peers(&mut self, now: Time, interval: Span) {
         if now >= self.peers_saved_at + interval {
             self.peers_saved_at = now;
-            self.add_peers_to_commit();
+            self.add_peers_to_batch();
         }
     }
 
-    /// Ends a [`Job::Commit`]. `last` is the last record in the WAL.
-    pub fn on_committed(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
+    /// Ends a [`Job::Write`]. `last` is the last record in the WAL.
+    pub fn on_synced(&mut self, now: Time, last: Option<Lsn>, disk: DiskState) {
         let job = self.end_job(now);
         if let Some(last) = last.filter(|last| *last > self.position) {
             self.position = last;
@@ -271,7 +271,7 @@ impl<H> Supervisor<H> {
     /// Notes that a write failed on a full disk, and that the driver has restored the replica from the WAL, which ends at
     /// `position`. Drops the records that are not durable, and the handshakes that wait.
     pub fn on_restored(&mut self, now: Time, position: Lsn, why: String) {
-        (self.next_commit, self.running) = (Commit::default(), None);
+        (self.next_batch, self.running) = (WriteBatch::default(), None);
         self.handshakes.clear();
         self.peer_wals.on_store_failed();
         self.position = position;
@@ -290,9 +290,9 @@ impl<H> Supervisor<H> {
         job
     }
 
-    fn add_peers_to_commit(&mut self) {
+    fn add_peers_to_batch(&mut self) {
         if let Some(peers) = self.peer_wals.take_changes() {
-            self.next_commit.peers = Some(peers);
+            self.next_batch.peers = Some(peers);
         }
     }
 

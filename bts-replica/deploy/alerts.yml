@@ -76,12 +76,12 @@ groups:
           summary: "{{ $labels.instance }} will refuse new tuples within four hours."
 
       - alert: BtsDiskSlow
-        expr: histogram_quantile(0.99, rate(bts_commit_duration_seconds_bucket[5m])) > 0.5
+        expr: histogram_quantile(0.99, rate(bts_wal_sync_duration_seconds_bucket[5m])) > 0.5
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "Commits of {{ $labels.instance }} take {{ $value | humanizeDuration }}. Check its disk."
+          summary: "Log syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}. Check its disk."
 
       - alert: BtsRequestsRefused
         expr: rate(bts_refused_requests_total[5m]) > 1

@@ -284,8 +284,8 @@ where
         }
     }
 
-    /// Starts a commit if the store is idle, and sends messages. Repeats this until no outputs are left, because disconnecting a
-    /// slow client causes new outputs.
+    /// Starts to write a batch if the store is idle, and sends messages. Repeats this until no outputs are left, because
+    /// disconnecting a slow client causes new outputs.
     fn finish_batch(&mut self) -> Result<(), StoreError> {
         loop {
             self.start_job();

@@ -27,11 +27,11 @@ type Results = mpsc::UnboundedSender<Done>;
 
 /// The result of a job.
 pub(crate) enum Done {
-    /// The commit is durable. Contains the last record of the write-ahead log, and the state of the disk.
-    Committed(Option<Lsn>, DiskState, Usage),
+    /// The batch is durable. Contains the last record of the write-ahead log, and the state of the disk.
+    Synced(Option<Lsn>, DiskState, Usage),
     /// The result of [`Job::ProbeDisk`].
     Probed(Result<DiskState, StoreError>),
-    /// A commit or the background work failed. Returns the store, so that the driver can replay it.
+    /// A write or the background work failed. Returns the store, so that the driver can replay it.
     Failed(Box<dyn Store>, StoreError),
     /// The thread has ended, and returns the store.
     Ended(Box<dyn Store>),
@@ -114,9 +114,9 @@ fn work(mut store: Box<dyn Store>, jobs: &jobs::Receiver<Job>, results: &Results
 /// Runs a job, and sends its result. Returns the store, unless it was sent with [`Done::Failed`].
 fn run_job(mut store: Box<dyn Store>, job: Job, results: &Results) -> Option<Box<dyn Store>> {
     let result = match job {
-        Job::Commit(commit) => store
-            .commit(commit)
-            .and_then(|last| Ok(Done::Committed(last, store.disk_state()?, store.usage()))),
+        Job::Write(batch) => store
+            .write(batch)
+            .and_then(|last| Ok(Done::Synced(last, store.disk_state()?, store.usage()))),
         Job::ProbeDisk => Ok(Done::Probed(store.probe_disk())),
     };
     let (done, store) = match result {

@@ -69,11 +69,11 @@ tests:
       - { series: 'bts_store_bytes{job="bts", instance="a"}', values: 1000+10x60 }
       - { series: 'bts_store_free_bytes{job="bts", instance="b"}', values: 1000x60 }
       - { series: 'bts_store_bytes{job="bts", instance="b"}', values: 5000x60 }
-      - { series: 'bts_commit_duration_seconds_bucket{job="bts", instance="c", le="0.256"}', values: 0x60 }
-      - { series: 'bts_commit_duration_seconds_bucket{job="bts", instance="c", le="1.024"}', values: 0+9x60 }
-      - { series: 'bts_commit_duration_seconds_bucket{job="bts", instance="c", le="+Inf"}', values: 0+9x60 }
-      - { series: 'bts_commit_duration_seconds_bucket{job="bts", instance="d", le="0.256"}', values: 0+9x60 }
-      - { series: 'bts_commit_duration_seconds_bucket{job="bts", instance="d", le="+Inf"}', values: 0+9x60 }
+      - { series: 'bts_wal_sync_duration_seconds_bucket{job="bts", instance="c", le="0.256"}', values: 0x60 }
+      - { series: 'bts_wal_sync_duration_seconds_bucket{job="bts", instance="c", le="1.024"}', values: 0+9x60 }
+      - { series: 'bts_wal_sync_duration_seconds_bucket{job="bts", instance="c", le="+Inf"}', values: 0+9x60 }
+      - { series: 'bts_wal_sync_duration_seconds_bucket{job="bts", instance="d", le="0.256"}', values: 0+9x60 }
+      - { series: 'bts_wal_sync_duration_seconds_bucket{job="bts", instance="d", le="+Inf"}', values: 0+9x60 }
     promql_expr_test:
       - expr: count by (alertname, instance, peer) (ALERTS{alertstate="firing"})
         eval_time: 60m

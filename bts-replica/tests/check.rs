@@ -22,7 +22,7 @@ fn check(arguments: &[&Path]) -> (Option<i32>, String) {
     (output.status.code(), said)
 }
 
-/// Returns the file with the commits. The next segment is still empty.
+/// Returns the file with the batches. The next segment is still empty.
 fn the_log(data: &Path) -> std::path::PathBuf {
     let files = fs::read_dir(data).expect("it is there");
     let files = files.map(|file| file.expect("it is there").path());

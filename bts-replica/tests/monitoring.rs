@@ -157,7 +157,7 @@ async fn metrics_count_operations_and_clients_add_no_series() {
     }
     for series in [
         "bts_requests_total{kind=\"take\"}",
-        "bts_commit_duration_seconds_count",
+        "bts_wal_sync_duration_seconds_count",
     ] {
         let zero = format!("{series} 0\n");
         assert!(after.contains(series) && !after.contains(&zero), "{after}");

@@ -1,4 +1,4 @@
-//! Runs the supervisor through random histories in which commits take time, fail, or are cut short by a crash.
+//! Runs the supervisor through random histories in which writes take time, fail, or are cut short by a crash.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ fn supervisor_pauses_between_slow_checks_for_space() {
         now = now + SPACE_CHECK_INTERVAL + SPACE_CHECK_INTERVAL;
         match job {
             Job::ProbeDisk => supervisor.on_disk_probed(now, Some(reserve.clone())),
-            Job::Commit(_) => supervisor.on_committed(now, None, reserve.clone()),
+            Job::Write(_) => supervisor.on_synced(now, None, reserve.clone()),
         }
         assert!(supervisor.next_job(now).is_none());
     }
@@ -158,10 +158,10 @@ impl World {
 
     fn end_job(&mut self, disk: DiskState) {
         match self.job.take() {
-            Some(Job::Commit(commit)) => {
-                self.store(commit);
+            Some(Job::Write(batch)) => {
+                self.store(batch);
                 let last = Some(self.wal.position);
-                self.supervisor.on_committed(self.now, last, disk.clone());
+                self.supervisor.on_synced(self.now, last, disk.clone());
             }
             Some(Job::ProbeDisk) => self.supervisor.on_disk_probed(self.now, Some(disk.clone())),
             None => return,
@@ -180,23 +180,23 @@ impl World {
         self.supervisor.on_restored(self.now, position, "".into());
     }
 
-    /// Ends the job without a result. A commit may nevertheless be durable.
+    /// Ends the job without a result. A batch may nevertheless be durable.
     fn interrupt_job(&mut self, is_durable: bool) -> Option<Job> {
         match self.job.take() {
-            Some(Job::Commit(commit)) if is_durable => self.store(commit),
+            Some(Job::Write(batch)) if is_durable => self.store(batch),
             other => return other,
         }
         None
     }
 
-    fn store(&mut self, commit: Commit) {
-        for (lsn, _) in commit.records {
+    fn store(&mut self, batch: WriteBatch) {
+        for (lsn, _) in batch.records {
             assert_eq!(lsn.0, self.wal.position.0 + 1, "no gap or stale record");
             self.wal.position = lsn;
         }
-        assert!(!commit.accepted || self.ever_accepted_by.len() >= 2);
-        self.wal.is_accepted |= commit.accepted;
-        self.wal.peers.extend(commit.peers.unwrap_or_default());
+        assert!(!batch.accepted || self.ever_accepted_by.len() >= 2);
+        self.wal.is_accepted |= batch.accepted;
+        self.wal.peers.extend(batch.peers.unwrap_or_default());
     }
 
     fn handshake(&mut self, peer: ReplicaId, has_grown: bool) {

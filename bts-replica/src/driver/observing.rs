@@ -25,8 +25,8 @@ pub(super) struct Observations {
     pub(super) usage: Usage,
     /// Time spent on received messages.
     pub(super) busy: Duration,
-    /// When the running commit began.
-    pub(super) commit_began: Option<Instant>,
+    /// When the store began to write the current batch.
+    pub(super) write_began: Option<Instant>,
     /// Since when the disk is low or full.
     disk_low_since: Option<Instant>,
     /// Number of requests, by their kind.
@@ -44,7 +44,7 @@ impl Observations {
             monitor,
             usage,
             busy: Duration::ZERO,
-            commit_began: None,
+            write_began: None,
             disk_low_since: None,
             requests: Default::default(),
             memory: ResidentMemory::default(),
@@ -110,13 +110,13 @@ where
 
     fn sample(&self) -> Sample {
         let requests = |kind: RequestKind| (kind.name(), self.observed.requests[kind as usize]);
-        let committing = self.observed.commit_began.map(|began| began.elapsed());
+        let writing_for = self.observed.write_began.map(|began| began.elapsed());
         Sample {
             at: Instant::now(),
             wal: self.supervisor.wal_verdict(),
             peers: self.peers.keys().copied().collect(),
             disk: self.supervisor.disk_state().clone(),
-            committing: committing.unwrap_or_default(),
+            writing_for: writing_for.unwrap_or_default(),
             usage: self.observed.usage,
             busy: self.observed.busy,
             requests: RequestKind::ALL.map(requests).into(),

@@ -82,20 +82,20 @@ where
         self.supervisor.append(&mut self.out);
         self.supervisor.save_peers(now, SAVE_PEERS_INTERVAL);
         if let Some(job) = self.supervisor.next_job(now) {
-            self.observed.commit_began = matches!(job, Job::Commit(_)).then(Instant::now);
+            self.observed.write_began = matches!(job, Job::Write(_)).then(Instant::now);
             self.writer.begin(job);
         }
     }
 
     pub(super) fn on_done(&mut self, done: Option<Done>) -> Result<(), StoreError> {
-        let commit_began = self.observed.commit_began.take();
+        let write_began = self.observed.write_began.take();
         match done {
-            Some(Done::Committed(last, disk, usage)) => {
+            Some(Done::Synced(last, disk, usage)) => {
                 self.observed.usage = usage;
-                if let Some(began) = commit_began {
-                    self.observed.monitor.on_commit(began.elapsed());
+                if let Some(began) = write_began {
+                    self.observed.monitor.on_wal_sync(began.elapsed());
                 }
-                self.supervisor.on_committed(self.now(), last, disk);
+                self.supervisor.on_synced(self.now(), last, disk);
             }
             Some(Done::Probed(disk)) => {
                 let disk =
@@ -135,7 +135,7 @@ where
         Ok(())
     }
 
-    /// Commits the remaining records, and closes the store.
+    /// Writes the remaining records, and closes the store.
     pub(crate) async fn close(mut self) -> Result<(), StoreError> {
         self.start_job();
         while self.supervisor.is_busy() {

@@ -1,5 +1,5 @@
-//! Tests of the driver with a store that can fail: the order of inputs, commits and syncs. The tests of the
-//! supervisor cover the acceptance of the write-ahead log, and crashes.
+//! Tests of the driver with a store that can fail: the order of inputs, writes and syncs. The tests of the supervisor cover the
+//! acceptance of the write-ahead log, and crashes.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use bts_core::ids::{ClusterId, Incarnation, Lsn};
 use bts_core::peer_wals::{KnownWal, Peers};
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{DiskState, Record};
-use bts_core::supervisor::Commit;
+use bts_core::supervisor::WriteBatch;
 use bts_link::LocalIdentity;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
@@ -30,7 +30,7 @@ async fn driver_reports_each_batch_once_after_its_sync() {
         lane.tell(Arrival::Peer(PEER, message()));
     }
     let peered = ["input", "input", "input"];
-    let synced = ["commit 3", "synced 3"];
+    let synced = ["write 3", "synced 3"];
     let expected = [&peered[..], &synced[..]].concat();
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
@@ -56,7 +56,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
             .collect()
     };
     let all = async {
-        while traced("input").len() < 10 || traced("commit").is_empty() {
+        while traced("input").len() < 10 || traced("write").is_empty() {
             tokio::task::yield_now().await;
         }
     };
@@ -68,12 +68,12 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
     expected.extend(["expensive input"; 5]);
     expected.swap(1, 5);
     assert_eq!(traced("input"), expected);
-    assert_eq!(traced("commit")[0], "commit 2", "the batch ends after it");
+    assert_eq!(traced("write")[0], "write 2", "the batch ends after it");
 }
 
 #[tokio::test]
 async fn driver_stops_without_acknowledging_if_the_store_fails() {
-    let (mut driver, trace) = driver(StoreFault::Commit);
+    let (mut driver, trace) = driver(StoreFault::Write);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.tell(Arrival::Peer(PEER, message()));
     let error = driver.run().await.expect_err("the store is broken");
@@ -104,13 +104,13 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
         "still full",
         "normal",
         "input",
-        "commit 1",
+        "write 1",
         "synced 1",
     ];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// the driver tells the machine that only the reserve is left. Then it makes empty commits, which free space, until enough
+/// the driver tells the machine that only the reserve is left. Then it writes empty batches, which free space, until enough
 /// is free.
 #[tokio::test]
 async fn driver_frees_space_when_the_store_uses_its_reserve() {
@@ -121,7 +121,7 @@ async fn driver_frees_space_when_the_store_uses_its_reserve() {
         ended = driver.run() => panic!("{ended:?}"),
         () = reached(&trace, 6) => {}
     }
-    let expected = ["input", "commit 1", "synced 1", "low", "commit 0", "normal"];
+    let expected = ["input", "write 1", "synced 1", "low", "write 0", "normal"];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
@@ -159,10 +159,10 @@ type Trace = Arc<Mutex<Vec<String>>>;
 #[derive(Clone, Copy, PartialEq)]
 enum StoreFault {
     Never,
-    Commit,
-    /// The first commit finds the disk full.
+    Write,
+    /// The first batch finds the disk full.
     Full,
-    /// After the first commit, only the reserve is left.
+    /// After the first batch, only the reserve is left.
     Short,
 }
 
@@ -215,23 +215,23 @@ impl Store for TracedStore {
         Ok(0)
     }
 
-    fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError> {
+    fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
         match std::mem::replace(&mut self.failing, StoreFault::Never) {
             StoreFault::Never => self.is_short = false,
             StoreFault::Short => self.is_short = true,
-            StoreFault::Commit => return Err(StoreError::Other("broken".into())),
+            StoreFault::Write => return Err(StoreError::Other("broken".into())),
             StoreFault::Full => {
                 let path = "store".into();
                 let source = std::io::ErrorKind::StorageFull.into();
                 return Err(StoreError::Full { path, source });
             }
         }
-        if let Some(known) = commit.peers.as_ref().and_then(|peers| peers.get(&PEER)) {
+        if let Some(known) = batch.peers.as_ref().and_then(|peers| peers.get(&PEER)) {
             say(&self.trace, format!("peer up to {}", known.position));
             return Ok(self.last);
         }
-        say(&self.trace, format!("commit {}", commit.records.len()));
-        self.last = commit.records.last().map(|(lsn, _)| *lsn).or(self.last);
+        say(&self.trace, format!("write {}", batch.records.len()));
+        self.last = batch.records.last().map(|(lsn, _)| *lsn).or(self.last);
         Ok(self.last)
     }
 

@@ -56,7 +56,11 @@ impl Metrics<'_> {
         let expiry = since_epoch(monitor.identity.not_after);
         self.gauge("bts_certificate_expiry_timestamp_seconds", help, expiry)?;
         let help = "Time to make a batch of records durable";
-        self.one("bts_commit_duration_seconds", help, &monitor.commit_seconds)
+        self.one(
+            "bts_wal_sync_duration_seconds",
+            help,
+            &monitor.wal_sync_seconds,
+        )
     }
 
     fn status(&mut self, monitor: &Monitor, status: &Status) -> Result {
@@ -130,7 +134,7 @@ impl Metrics<'_> {
         self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";
         self.gauge("bts_store_bytes", help, usage.bytes)?;
-        let help = "Free space for new tuples, at the last commit";
+        let help = "Free space for new tuples, at the last batch";
         let free = |bytes| self.gauge("bts_store_free_bytes", help, bytes);
         usage.free.map_or(Ok(()), free)
     }

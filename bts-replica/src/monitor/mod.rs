@@ -32,7 +32,7 @@ pub(crate) struct Monitor {
     identity: Identity,
     started: SystemTime,
     status: watch::Sender<Arc<Status>>,
-    commit_seconds: Histogram,
+    wal_sync_seconds: Histogram,
 }
 
 impl Monitor {
@@ -46,7 +46,7 @@ impl Monitor {
             started: SystemTime::now(),
             status: watch::Sender::new(Arc::new(status)),
             // From 0.125 ms to 4 s.
-            commit_seconds: Histogram::new(exponential_buckets(0.000_125, 2.0, 16)),
+            wal_sync_seconds: Histogram::new(exponential_buckets(0.000_125, 2.0, 16)),
         }
     }
 
@@ -60,8 +60,8 @@ impl Monitor {
         self.status.send_replace(Arc::new(status));
     }
 
-    pub(crate) fn on_commit(&self, took: Duration) {
-        self.commit_seconds.observe(took.as_secs_f64());
+    pub(crate) fn on_wal_sync(&self, took: Duration) {
+        self.wal_sync_seconds.observe(took.as_secs_f64());
     }
 
     fn status(&self) -> Arc<Status> {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::shared::WAL_REJECTED;
 use crate::store::Usage;
 
-/// Maximum age of the last sample, and maximum duration of a commit.
+/// Maximum age of the last sample, and maximum time to write and sync a batch.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The current phase of the replica's process.
@@ -36,8 +36,8 @@ pub(crate) struct Sample {
     /// Connected peers.
     pub(crate) peers: Vec<ReplicaId>,
     pub(crate) disk: DiskState,
-    /// The age of the commit in progress.
-    pub(crate) committing: Duration,
+    /// For how long the store has been writing the current batch.
+    pub(crate) writing_for: Duration,
     pub(crate) usage: Usage,
     /// Time spent on received messages.
     pub(crate) busy: Duration,
@@ -105,7 +105,7 @@ impl Sample {
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
             (self.wal == WalVerdict::Rejected, State::LostRecords),
-            (self.committing > STUCK_AFTER, State::DiskStalled),
+            (self.writing_for > STUCK_AFTER, State::DiskStalled),
             (self.disk.is_full(), State::DiskFull),
             (self.wal == WalVerdict::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
@@ -192,7 +192,7 @@ mod tests {
                 wal: WalVerdict::Accepted,
                 peers: Vec::new(),
                 disk,
-                committing: Duration::from_secs(seconds),
+                writing_for: Duration::from_secs(seconds),
                 usage: Usage::default(),
                 busy: Duration::ZERO,
                 requests: Vec::new(),

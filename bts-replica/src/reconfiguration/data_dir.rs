@@ -16,12 +16,12 @@ use bts_core::ids::Lsn;
 use bts_core::reconfiguration::{
     FileName, FileOp, PART_BYTES, Stored, decode_records, encode_records,
 };
-use bts_core::supervisor::Commit;
+use bts_core::supervisor::WriteBatch;
 
 use crate::store::{DiskStore, Store, StoreError, StoreIdentity, delete_files, io_error, sync_dir};
 
-/// Maximum number of bytes in one commit of an initial state.
-const COMMIT_BYTES: usize = 1 << 20;
+/// Maximum number of bytes in one batch of an initial state.
+const BATCH_BYTES: usize = 1 << 20;
 const STORE_PREFIX: &str = "configuration-";
 
 #[derive(Clone, Debug)]
@@ -163,16 +163,16 @@ impl DataDir {
 fn fill(dir: &Path, owner: &StoreIdentity, state: &[u8]) -> Result<(), StoreError> {
     let (mut store, _) = DiskStore::open(dir, owner)?;
     store.replay(&mut |log| log.for_each(drop))?;
-    let mut commit = Commit::default();
+    let mut batch = WriteBatch::default();
     for (lsn, record) in (1..).map(Lsn).zip(decode_records(state)) {
         let (record, bytes) = record.map_err(|error| StoreError::Other(error.to_string()))?;
-        commit.records.push((lsn, record));
-        commit.bytes += bytes.len();
-        if commit.bytes >= COMMIT_BYTES {
-            store.commit(std::mem::take(&mut commit))?;
+        batch.records.push((lsn, record));
+        batch.bytes += bytes.len();
+        if batch.bytes >= BATCH_BYTES {
+            store.write(std::mem::take(&mut batch))?;
         }
     }
-    store.commit(commit)?;
+    store.write(batch)?;
     store.close()
 }
 

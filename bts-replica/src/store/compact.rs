@@ -1,6 +1,6 @@
-//! Compaction: copies the live records of several old files to a new one, in small steps, so that no commit waits for it.
+//! Compaction: copies the live records of several old files to a new one, in small steps, so that no batch waits for it.
 //!
-//! The new file does not belong to the write-ahead log until a commit replaces the old files by it. So a crash before this commit
+//! The new file does not belong to the write-ahead log until a batch replaces the old files by it. So a crash before this batch
 //! loses nothing.
 
 use super::StoreError;

@@ -1,4 +1,4 @@
-//! The store on disk: an append-only log. One commit is one write and one sync.
+//! The store on disk: an append-only log. Each batch takes one write and one sync.
 
 #[cfg(test)]
 mod for_tests;
@@ -24,13 +24,13 @@ use super::replay::Replay;
 use super::segments::{Segments, WalDir};
 use super::space::DiskSpace;
 use super::wal_files::{Totals, WalFiles};
-use super::{Commit, Log, Store, StoreError, Usage};
+use super::{Log, Store, StoreError, Usage, WriteBatch};
 
-/// Maximum number of bytes of records in one commit. Longer commits are split.
-const COMMIT_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
-/// Maximum capacity of the buffer that is kept for the next commit.
+/// Maximum number of bytes of records in one batch. Longer batches are split.
+const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
+/// Maximum capacity of the buffer that is kept for the next batch.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Where the body of the frame begins in the buffer of a commit.
+/// Where the body of the frame begins in the buffer of a batch.
 const BODY: usize = HEADER_BYTES + FRAME_BYTES;
 
 #[derive(Debug)]
@@ -44,17 +44,16 @@ pub(crate) struct DiskStore {
     files: WalFiles,
     log: Writing,
     buffer: Vec<u8>,
-    /// The compaction that is under way. Its files then wait in `compacted`, until the next commit replaces the old files by
-    /// them.
+    /// The compaction that is under way. Its files then wait in `compacted`, until the next batch replaces the old files by them.
     compaction: Option<Compaction>,
     compacted: Option<Vec<(CompleteFile, LiveRecords)>>,
-    /// A file without records, which is obsolete after the next commit.
+    /// A file without records, which is obsolete after the next batch.
     emptied: Option<FileId>,
-    /// Bytes committed since the last step of a compaction.
+    /// Bytes written since the last step of a compaction.
     added: u64,
 }
 
-/// Whether commits are possible.
+/// Whether batches can be written.
 #[derive(Debug)]
 enum Writing {
     /// The store was opened for reading, or is closed.
@@ -115,7 +114,7 @@ impl DiskStore {
             tracing::warn!("{path}: cannot reserve disk space for a full disk: {error}");
         }
         store.dir.set_closed(None)?;
-        store.prepare_for_commits(examined)?;
+        store.prepare_for_writing(examined)?;
         let found = match (is_new, closed) {
             (true, _) => StateAtOpen::Created,
             (false, Some(_)) => StateAtOpen::Clean,
@@ -167,18 +166,18 @@ impl DiskStore {
         Ok(self.space.total())
     }
 
-    /// Prepares the log for commits.
-    fn prepare_for_commits(&mut self, examined: Examined) -> Result<(), StoreError> {
+    /// Prepares the log for writing.
+    fn prepare_for_writing(&mut self, examined: Examined) -> Result<(), StoreError> {
         if let Some(torn) = examined.torn {
             let path = self.log_dir.path.join(torn.file.to_string());
             tracing::warn!(
-                "{}: removed an incomplete commit at byte {}. This is normal after a crash: nothing in it had been \
+                "{}: removed an incomplete batch at byte {}. This is normal after a crash: nothing in it had been \
                  acknowledged",
                 path.display(),
                 torn.end
             );
         }
-        // Until the next file has a commit, a restart needs the file that contains the last commit.
+        // Until the next file has a batch, a restart needs the file that contains the last batch.
         let last = examined.last.file;
         let holds_records = examined
             .state
@@ -191,7 +190,7 @@ impl DiskStore {
         self.state = examined.state;
         let log_dir = self.log_dir.clone();
         let mut log = Segments::take(log_dir, self.salt, self.state.tail, examined.others)?;
-        log.rewrite_last_commit(examined.last, examined.last_begins, &self.state)?;
+        log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
         self.log = Writing::Open(Box::new(log));
         Ok(())
     }
@@ -205,7 +204,7 @@ impl DiskStore {
         Err(self.log_dir.damaged(self.state.tail.file, what))
     }
 
-    /// Closes the store after its last commit.
+    /// Closes the store after its last batch.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
         match std::mem::replace(&mut self.log, Writing::Never) {
             Writing::Open(_) => match self.dir.set_closed(Some(&self.closed())) {
@@ -222,7 +221,7 @@ impl DiskStore {
 
     fn closed(&self) -> Closed {
         Closed {
-            commits: self.state.commits,
+            batches: self.state.batches,
             hash: self.state.hash,
         }
     }
@@ -263,7 +262,7 @@ impl DiskStore {
         }
     }
 
-    /// Prevents further commits until the log has been replayed. Deletes the ballast if the disk is full.
+    /// Prevents further writes until the log has been replayed. Deletes the ballast if the disk is full.
     fn failed(&mut self, error: StoreError) -> StoreError {
         self.log = Writing::Failed;
         if matches!(error, StoreError::Full { .. }) {
@@ -272,27 +271,27 @@ impl DiskStore {
         error
     }
 
-    fn try_commit(&mut self, mut commit: Commit) -> Result<(), StoreError> {
-        let (obsolete, peers) = (std::mem::take(&mut commit.obsolete), commit.peers.take());
-        let mut written = Vec::with_capacity(commit.records.len());
-        for (lsn, record) in commit.records {
+    fn try_write(&mut self, mut batch: WriteBatch) -> Result<(), StoreError> {
+        let (obsolete, peers) = (std::mem::take(&mut batch.obsolete), batch.peers.take());
+        let mut written = Vec::with_capacity(batch.records.len());
+        for (lsn, record) in batch.records {
             let record = codec::encode(&record);
             format::push_record(&mut self.buffer, lsn.0, &record);
             written.push((lsn.0, record.len()));
-            if self.buffer.len() > COMMIT_BYTES_MAX {
-                self.write(&std::mem::take(&mut written), &[], Changes::default())?;
+            if self.buffer.len() > BATCH_BYTES_MAX {
+                self.write_buffer(&std::mem::take(&mut written), &[], Changes::default())?;
             }
         }
         let changes = Changes {
-            accepted: commit.accepted,
+            accepted: batch.accepted,
             peers,
             ..Changes::default()
         };
-        self.write(&written, &obsolete, changes)
+        self.write_buffer(&written, &obsolete, changes)
     }
 
-    /// Commits the records in the buffer, which have these numbers and lengths, together with other changes.
-    fn write(
+    /// Writes the records in the buffer, which have these numbers and lengths, together with other changes.
+    fn write_buffer(
         &mut self,
         records: &[(u64, usize)],
         obsolete: &[Lsn],
@@ -339,7 +338,7 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Returns the files that this commit makes obsolete.
+    /// Returns the files that this batch makes obsolete.
     fn forget(&mut self, last: Lsn) -> Vec<FileId> {
         let mut gone = match self.compacted.take() {
             Some(new) => self.files.replace(new),
@@ -351,18 +350,18 @@ impl DiskStore {
         gone
     }
 
-    /// Commits the content of the buffer, and these changes.
+    /// Writes the content of the buffer, and these changes.
     fn append(&mut self, buffer: &mut Vec<u8>, changes: Changes) -> Result<(), StoreError> {
         let Self { state, log, .. } = self;
         let Writing::Open(log) = log else {
             return Ok(());
         };
         buffer.extend(codec::encode(&changes));
-        let number = (state.commits + 1, state.hash);
+        let number = (state.batches + 1, state.hash);
         let at = log.tail().end;
         let hash = frame::finish(buffer, HEADER_BYTES, &log.binding(), at, number);
         log.append(buffer, state)?;
-        (state.commits, state.hash) = (number.0, hash);
+        (state.batches, state.hash) = (number.0, hash);
         (state.last, state.accepted) = (changes.last, changes.accepted);
         if let Some(peers) = changes.peers {
             state.peers = peers;
@@ -375,7 +374,7 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Makes the next file the current one. The last commit in the old file names the next file.
+    /// Makes the next file the current one. The last batch in the old file names the next file.
     fn rotate(&mut self) -> Result<(), StoreError> {
         let state = self.state.clone();
         let next = self.segments()?.prepare_next(&state)?;
@@ -397,7 +396,7 @@ impl DiskStore {
                 first,
                 last,
             });
-        // A file without records is obsolete when the next file has a commit.
+        // A file without records is obsolete when the next file has a batch.
         self.emptied = complete.is_none().then_some(self.state.tail.file);
         let log = self.segments()?;
         log.rotate();
@@ -425,7 +424,7 @@ impl Store for DiskStore {
             let found = examine(&self.log_dir)?;
             let examined =
                 found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is gone"))?;
-            self.prepare_for_commits(examined)?;
+            self.prepare_for_writing(examined)?;
         }
         self.buffer = new_buffer();
         self.discard();
@@ -437,12 +436,12 @@ impl Store for DiskStore {
         Ok(count)
     }
 
-    fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError> {
-        if commit.frees_space {
+    fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
+        if batch.frees_space {
             // If the ballast cannot be restored, the replica continues to refuse new entries.
             let _ = self.ballast.recreate();
         }
-        match self.try_commit(commit) {
+        match self.try_write(batch) {
             Ok(()) => Ok(Some(self.state.last).filter(|last| *last > Lsn(0))),
             Err(error) => Err(self.failed(error)),
         }

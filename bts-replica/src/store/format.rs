@@ -1,5 +1,5 @@
 //! The content of the write-ahead log: the identity of the store, its state, its files and its records. `frame.rs` defines how
-//! commits are stored.
+//! batches are stored.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ pub(super) const FORMAT: &str = "bts log 8";
 /// The first bytes of each file in any version.
 pub(super) const ANY_FORMAT: &str = "bts log ";
 
-/// Maximum length of a segment, unless its first commit is longer.
+/// Maximum length of a segment, unless its first batch is longer.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 8 << 20 };
 
 /// The hash of a frame, truncated to 16 bytes. It covers all earlier frames.
@@ -34,20 +34,20 @@ pub(crate) struct StoreIdentity {
 /// The kind of a file in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Kind {
-    /// A segment, to which commits are appended.
+    /// A segment, to which batches are appended.
     Log,
     /// The live records of several old segments.
     Kept,
 }
 
-/// A file of the log. It gets a new random number each time it is reused, so that its old content cannot be mistaken for commits.
+/// A file of the log. It gets a new random number each time it is reused, so that its old content cannot be mistaken for batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) struct FileId {
     pub(super) kind: Kind,
     pub(super) number: u64,
 }
 
-/// A file, and where its last commit ends.
+/// A file, and where its last batch ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tail {
     pub(super) file: FileId,
@@ -66,13 +66,13 @@ pub(super) struct CompleteFile {
     pub(super) last: Lsn,
 }
 
-/// The state of the store after its last commit.
+/// The state of the store after its last batch.
 #[derive(Clone, Debug)]
 pub(super) struct State {
     pub(super) identity: StoreIdentity,
     pub(super) incarnation: Incarnation,
-    /// The number of commits, and the hash of the last one. This hash covers all earlier commits.
-    pub(super) commits: u64,
+    /// The number of batches, and the hash of the last one. This hash covers all earlier batches.
+    pub(super) batches: u64,
     pub(super) hash: FrameHash,
     /// The number of the last record.
     pub(super) last: Lsn,
@@ -81,7 +81,7 @@ pub(super) struct State {
     pub(super) peers: Peers,
     /// The complete files, in the order of their records.
     pub(super) complete_files: Vec<CompleteFile>,
-    /// The file to which commits are appended.
+    /// The file to which batches are appended.
     pub(super) tail: Tail,
 }
 
@@ -97,8 +97,8 @@ impl State {
     }
 }
 
-/// The part of a commit besides its records. `None` means that nothing changed. The first commit in a file contains everything,
-/// so that no earlier file is needed to read it.
+/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a file contains everything, so
+/// that no earlier file is needed to read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changes {
     pub(super) last: Lsn,
@@ -106,7 +106,7 @@ pub(super) struct Changes {
     pub(super) identity: Option<(StoreIdentity, Incarnation)>,
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
-    /// The file of the next commit, if this is the last commit in its file.
+    /// The file of the next batch, if this is the last batch in its file.
     pub(super) next_file: Option<FileId>,
 }
 

@@ -1,10 +1,10 @@
-//! Frames. Each commit is one frame. The hash of a frame proves that it belongs to its file and position.
+//! Frames. Each batch is one frame. The hash of a frame proves that it belongs to its file and position.
 //!
 //! | bytes | content |
 //! |---|---|
 //! | 4 | `btsf` |
 //! | 4 | length of the body |
-//! | 8 | in a segment, the number of the commit; in a `kept-*` file, the number of the frame |
+//! | 8 | in a segment, the number of the batch; in a `kept-*` file, the number of the frame |
 //! | 16 | hash of the previous frame; 0 in the first frame of a `kept-*` file |
 //! | 16 | hash of the body |
 //! | 16 | hash of the frame: covers the store's salt, the file, the position in the file, and all fields above |
@@ -223,7 +223,7 @@ impl FrameReader {
         self.window.get(frame.body.clone()).unwrap_or_default()
     }
 
-    /// Returns whether an incomplete commit seems to begin here. After the last complete commit, the rest of the page is zero.
+    /// Returns whether an incomplete batch seems to begin here. After the last complete batch, the rest of the page is zero.
     pub(super) fn is_torn(&mut self, page_bytes: u64) -> io::Result<bool> {
         let at = self.at;
         if self.frame_header(at)?.is_some() {
@@ -236,8 +236,8 @@ impl FrameReader {
         Ok(self.window[range].iter().any(|byte| *byte != 0))
     }
 
-    /// Returns where a commit after `number` begins, if there is one further on. Then the commit at the current position is
-    /// damaged, not incomplete: no commit begins before the previous one is durable.
+    /// Returns where a batch after `number` begins, if there is one further on. Then the batch at the current position is damaged,
+    /// not incomplete: no batch begins before the previous one is durable.
     pub(super) fn later(&mut self, number: u64) -> io::Result<Option<u64>> {
         let mut at = self.at.next_multiple_of(ALIGNMENT as u64);
         let length = self.blob.length()?;

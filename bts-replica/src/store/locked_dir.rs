@@ -23,8 +23,8 @@ pub(crate) struct LockedDir {
 /// The state of a write-ahead log when it was closed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Closed {
-    pub(super) commits: u64,
-    /// The hash of the last commit, which covers all earlier ones.
+    pub(super) batches: u64,
+    /// The hash of the last batch, which covers all earlier ones.
     pub(super) hash: FrameHash,
 }
 

@@ -3,7 +3,7 @@
 use bts_core::ids::Lsn;
 use bts_core::replica::Unreplayable;
 
-use super::{Commit, Log, Store, StoreError};
+use super::{Log, Store, StoreError, WriteBatch};
 
 /// Discards all records. This is safe because a restart creates a new incarnation, which the peers refuse (A8). So the replica
 /// cannot return without its votes.
@@ -22,8 +22,8 @@ impl Store for MemoryStore {
         Ok(0)
     }
 
-    fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError> {
-        self.last = commit.records.last().map(|(lsn, _)| *lsn).or(self.last);
+    fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
+        self.last = batch.records.last().map(|(lsn, _)| *lsn).or(self.last);
         Ok(self.last)
     }
 

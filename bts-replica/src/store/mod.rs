@@ -1,5 +1,5 @@
-//! The store: the write-ahead log of a replica on disk (docs/storage.md). Each commit stores the records that arrived during the
-//! previous one, and deletes obsolete records.
+//! The store: the write-ahead log of a replica on disk (docs/storage.md). The store appends records in batches, and deletes
+//! obsolete records in the background.
 
 mod ballast;
 mod compact;
@@ -24,7 +24,7 @@ use std::{fs, io};
 
 use bts_core::ids::Lsn;
 use bts_core::replica::{DiskState, Record, Unreplayable};
-use bts_core::supervisor::Commit;
+use bts_core::supervisor::WriteBatch;
 
 pub(crate) use directory::sync_dir;
 use directory::{Directory, OsDirectory};
@@ -80,11 +80,11 @@ pub(crate) trait Store: Send + 'static {
     /// Passes all durable records to `read`, and returns their number. The store can be used when this has succeeded.
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError>;
 
-    /// Makes a commit durable, and returns the number of the last record in the log.
-    fn commit(&mut self, commit: Commit) -> Result<Option<Lsn>, StoreError>;
+    /// Writes and syncs a batch, and returns the number of the last record in the log.
+    fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError>;
 
-    /// Does a small part of the background work, such as preparing files for the next commits. Returns whether the caller should
-    /// call this again without waiting for the next commit.
+    /// Does a small part of the background work, such as preparing files for the next batches. Returns whether the caller should
+    /// call this again without waiting for the next batch.
     fn maintain(&mut self) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -107,6 +107,6 @@ pub(crate) trait Store: Send + 'static {
     /// Returns the error for records that cannot be replayed.
     fn unreplayable(&self, why: Unreplayable) -> StoreError;
 
-    /// Closes the store after its last commit.
+    /// Closes the store after its last batch.
     fn close(self: Box<Self>) -> Result<(), StoreError>;
 }

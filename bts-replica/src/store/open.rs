@@ -1,7 +1,7 @@
 //! Examines a write-ahead log at the start without changing it, and creates new logs.
 //!
-//! An incomplete commit at the end of the log is cut off, because it was not durable when the process or the host stopped. If a
-//! later commit follows, the commit was durable, and has been damaged since.
+//! An incomplete batch at the end of the log is cut off, because it was not durable when the process or the host stopped. If a
+//! later batch follows, the batch was durable, and has been damaged since.
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
@@ -28,23 +28,23 @@ const OLD_FORMAT: &str = "bts store 1";
 pub(super) struct Examined {
     pub(super) salt: Salt,
     pub(super) state: State,
-    /// Where the last commit ends, and where it begins.
+    /// Where the last batch ends, and where it begins.
     pub(super) last: Tail,
     pub(super) last_begins: u64,
-    /// Where an incomplete commit begins.
+    /// Where an incomplete batch begins.
     pub(super) torn: Option<Tail>,
     /// Files that are not part of the log.
     pub(super) others: Vec<String>,
 }
 
-/// A file that begins with an intact commit.
+/// A file that begins with an intact batch.
 struct NewestFile {
     reader: FrameReader,
     salt: Salt,
     first: Frame,
 }
 
-/// The last commit of a file names the file of the next one.
+/// The last batch of a file names the file of the next one.
 struct Rotation {
     next: FileId,
     records: Records,
@@ -101,12 +101,12 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
         return match rest {
             Some(name) => Err(log_dir.damaged(
                 name,
-                "no file of the write-ahead log begins with an intact commit",
+                "no file of the write-ahead log begins with an intact batch",
             )),
             None => Ok(None),
         };
     };
-    let (mut examined, rotation) = read_commits(log_dir, newest)?;
+    let (mut examined, rotation) = read_batches(log_dir, newest)?;
     if let Some(rotation) = rotation {
         follow(log_dir, &files, &mut examined, rotation)?;
     }
@@ -150,7 +150,7 @@ fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn Blob>, StoreError> {
     opened.map_err(log_dir.error(file, "open"))
 }
 
-/// Returns the file that begins with the latest commit. Ignores files that do not begin with an intact commit.
+/// Returns the file that begins with the latest batch. Ignores files that do not begin with an intact batch.
 fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
@@ -195,8 +195,8 @@ fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
     }
 }
 
-/// Reads all commits of a file. The result contains the state after the last one.
-fn read_commits(
+/// Reads all batches of a file. The result contains the state after the last one.
+fn read_batches(
     log_dir: &WalDir,
     newest: NewestFile,
 ) -> Result<(Examined, Option<Rotation>), StoreError> {
@@ -213,25 +213,25 @@ fn read_commits(
     let mut state = begin(changes, &first, file).ok_or_else(|| {
         log_dir.damaged(
             file,
-            "its first commit does not describe the write-ahead log",
+            "its first batch does not describe the write-ahead log",
         )
     })?;
     let mut last_begins = first.at;
     while let Some(frame) = reader.read().map_err(wrong.clone())? {
-        let follows = (frame.number, frame.previous) == (state.commits + 1, state.hash);
+        let follows = (frame.number, frame.previous) == (state.batches + 1, state.hash);
         if next_file.is_some() || !follows {
-            let what = format!("the commit at byte {} is out of order", frame.at);
+            let what = format!("the batch at byte {} is out of order", frame.at);
             return Err(log_dir.damaged(file, what));
         }
         let changes = read_changes(log_dir, &reader, &frame, &mut records)?;
-        (state.commits, state.hash) = (frame.number, frame.hash);
+        (state.batches, state.hash) = (frame.number, frame.hash);
         (state.last, state.accepted) = (changes.last, changes.accepted);
         state.tail.end = frame.end;
         state.complete_files = changes.complete_files.unwrap_or(state.complete_files);
         state.peers = changes.peers.unwrap_or(state.peers);
         (next_file, last_begins) = (changes.next_file, frame.at);
     }
-    refuse_later(log_dir, &mut reader, state.commits)?;
+    refuse_later(log_dir, &mut reader, state.batches)?;
     let last = state.tail;
     let is_torn = next_file.is_none() && reader.is_torn(PAGE_BYTES).map_err(wrong)?;
     let rotation = next_file.map(|next| Rotation { next, records });
@@ -251,7 +251,7 @@ fn begin(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
     Some(State {
         identity,
         incarnation,
-        commits: first.number,
+        batches: first.number,
         hash: first.hash,
         last: changes.last,
         accepted: changes.accepted,
@@ -264,7 +264,7 @@ fn begin(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
     })
 }
 
-/// Continues in the next file if it has no commit yet.
+/// Continues in the next file if it has no batch yet.
 fn follow(
     log_dir: &WalDir,
     files: &[FileId],
@@ -280,10 +280,10 @@ fn follow(
         file: next,
     };
     let mut reader = FrameReader::new(open(log_dir, next)?, binding);
-    refuse_later(log_dir, &mut reader, examined.state.commits)?;
+    refuse_later(log_dir, &mut reader, examined.state.batches)?;
     let end = HEADER_BYTES as u64;
     let tail = Tail { file: next, end };
-    // If the file was reused, old bytes follow. So only an intact header shows that a commit is incomplete.
+    // If the file was reused, old bytes follow. So only an intact header shows that a batch is incomplete.
     let is_torn = reader.is_torn(1).map_err(log_dir.error(next, "read"))?;
     examined.torn = is_torn.then_some(tail);
     let State {
@@ -296,25 +296,24 @@ fn follow(
     Ok(())
 }
 
-/// Fails if there is a later commit, because the commit at the position of the reader is damaged then.
+/// Fails if there is a later batch, because the batch at the position of the reader is damaged then.
 fn refuse_later(
     log_dir: &WalDir,
     reader: &mut FrameReader,
-    commits: u64,
+    batches: u64,
 ) -> Result<(), StoreError> {
     let (file, bad) = (reader.file(), reader.at());
-    match reader.later(commits).map_err(log_dir.error(file, "read"))? {
+    match reader.later(batches).map_err(log_dir.error(file, "read"))? {
         Some(at) => {
-            let what = format!(
-                "the commit at byte {bad} is damaged, but a later one follows at byte {at}"
-            );
+            let what =
+                format!("the batch at byte {bad} is damaged, but a later one follows at byte {at}");
             Err(log_dir.damaged(file, what))
         }
         None => Ok(()),
     }
 }
 
-/// Counts the records of a commit, and returns its other contents.
+/// Counts the records of a batch, and returns its other contents.
 fn read_changes(
     log_dir: &WalDir,
     reader: &FrameReader,
@@ -331,7 +330,7 @@ fn read_changes(
         codec::decode_peer(changes).ok()
     };
     read().ok_or_else(|| {
-        let what = format!("the commit at byte {} is invalid", frame.at);
+        let what = format!("the batch at byte {} is invalid", frame.at);
         log_dir.damaged(reader.file(), what)
     })
 }

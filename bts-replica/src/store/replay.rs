@@ -144,7 +144,7 @@ impl<'a> Replay<'a> {
         };
         let wrong = |what: &str| Err(self.log_dir.damaged(source.file, what));
         if seen.is_some_and(|(_, hash)| hash != source.hash) {
-            return wrong("its last commit is not the expected one");
+            return wrong("its last batch is not the expected one");
         }
         let Some(complete) = source.complete else {
             self.files.set_bytes(source.end);
@@ -161,7 +161,7 @@ impl<'a> Replay<'a> {
 impl Open {
     fn bad(&self, log_dir: &WalDir, what: &str) -> StoreError {
         let at = self.frame.as_ref().map_or(0, |frame| frame.at);
-        log_dir.damaged(self.source.file, format!("the commit at byte {at} {what}"))
+        log_dir.damaged(self.source.file, format!("the batch at byte {at} {what}"))
     }
 
     /// Returns the next record of the current frame, with its number and length.
@@ -197,7 +197,7 @@ impl Open {
             frame.end <= self.source.end && expected.is_none_or(|expected| expected == found)
         };
         let Some(frame) = read.filter(fits) else {
-            let what = format!("the commit at byte {at} is damaged");
+            let what = format!("the batch at byte {at} is damaged");
             return Err(log_dir.damaged(file, what));
         };
         self.seen = Some((frame.number, frame.hash));

@@ -1,6 +1,6 @@
 //! The segments of the write-ahead log: the current one, the next one, and old ones that are recycled.
 //!
-//! The store prepares the next segment before it is needed. It fills new segments with zeros ahead of the commits, a part at a
+//! The store prepares the next segment before it is needed. It fills new segments with zeros ahead of the batches, a part at a
 //! time. A sync is faster if the file does not grow, because the file system need not store a new length.
 
 use std::io;
@@ -18,7 +18,7 @@ use super::locked_dir::io_error;
 pub(super) const PAGE_BYTES: u64 = 4096;
 /// Number of zeros that are written at a time.
 const FILL_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 256 << 10 };
-/// When fewer zeros than this follow the last commit, more are written.
+/// When fewer zeros than this follow the last batch, more are written.
 const AHEAD_BYTES: u64 = FILL_BYTES / 2;
 /// After `maintain` has found no room to prepare files, it does not try again for this number of calls.
 const PAUSE: u32 = 64;
@@ -39,7 +39,7 @@ pub(super) struct WalDir {
 struct Segment {
     file: FileId,
     blob: Box<dyn Blob>,
-    /// Where the next commit goes.
+    /// Where the next batch goes.
     end: u64,
     /// How long the file is.
     length: u64,
@@ -175,12 +175,12 @@ impl Segments {
         Tail { file, end }
     }
 
-    /// Returns whether the current segment has no commit yet.
+    /// Returns whether the current segment has no batch yet.
     pub(super) fn is_fresh(&self) -> bool {
         self.active.is_fresh()
     }
 
-    /// Returns whether the current segment has room for a commit of this length.
+    /// Returns whether the current segment has room for a batch of this length.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.is_fresh() || self.active.end + bytes as u64 <= SEGMENT_BYTES - 2 * PAGE_BYTES
     }
@@ -225,20 +225,20 @@ impl Segments {
         Ok(file)
     }
 
-    /// Makes the next segment the current one. The last commit must have named it.
+    /// Makes the next segment the current one. The last batch must have named it.
     pub(super) fn rotate(&mut self) {
         if let Some(next) = self.next.take() {
             self.active = next;
         }
     }
 
-    /// Notes that these files do not belong to the log any more. The commit that removed them must be durable.
+    /// Notes that these files do not belong to the log any more. The batch that removed them must be durable.
     pub(super) fn retire(&mut self, files: impl IntoIterator<Item = FileId>) {
         self.retired
             .extend(files.into_iter().map(|file| file.to_string()));
     }
 
-    /// Prepares segments for the next commits. Deletes old files, or recycles them if the disk is not full.
+    /// Prepares segments for the next batches. Deletes old files, or recycles them if the disk is not full.
     pub(super) fn maintain(&mut self, state: &State, is_full: bool) -> Result<(), StoreError> {
         let prepared = match (self.delete_retired(is_full), self.pause) {
             (Ok(()), 0) => self.prepare_segments(state),
@@ -248,7 +248,7 @@ impl Segments {
             }
         };
         match prepared {
-            // The next commits may find room. If not, they report it themselves.
+            // The next batches may find room. If not, they report it themselves.
             Err(StoreError::Full { .. }) => self.pause = PAUSE,
             other => return other,
         }
@@ -296,9 +296,9 @@ impl Segments {
         Ok(())
     }
 
-    /// Writes the last commit again, and makes the log durable. After a crash of the process, the commit may exist only in the page
+    /// Writes the last batch again, and makes the log durable. After a crash of the process, the batch may exist only in the page
     /// cache. After a failed sync, the system may never write these pages unless they are written again.
-    pub(super) fn rewrite_last_commit(
+    pub(super) fn rewrite_last_batch(
         &mut self,
         last: Tail,
         from: u64,

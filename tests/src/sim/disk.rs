@@ -6,7 +6,7 @@ use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::Peers;
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Input, Record};
-use bts_core::supervisor::{Commit, Supervisor};
+use bts_core::supervisor::{Supervisor, WriteBatch};
 
 use crate::kit::rng::Rng;
 
@@ -93,11 +93,11 @@ impl Disk {
         copy
     }
 
-    /// Stores a commit, except for its obsolete records: see [`Self::mark_obsolete`].
-    pub fn store(&mut self, commit: Commit) {
-        self.append(commit.records);
-        self.store_peers(commit.peers);
-        self.is_accepted |= commit.accepted;
+    /// Stores a batch, except for its obsolete records: see [`Self::mark_obsolete`].
+    pub fn store(&mut self, batch: WriteBatch) {
+        self.append(batch.records);
+        self.store_peers(batch.peers);
+        self.is_accepted |= batch.accepted;
     }
 
     pub fn append(&mut self, records: Vec<(Lsn, Record)>) {
@@ -118,7 +118,7 @@ impl Disk {
     }
 
     /// Allows [`Self::clean`] to delete these records once the record `after` is durable. This can be earlier than the end of a
-    /// commit, because a part of a commit may survive a power failure.
+    /// batch, because a part of a batch may survive a power failure.
     pub fn mark_obsolete(&mut self, obsolete: &[Lsn], after: Lsn) {
         let pairs = obsolete.iter().map(|obsolete| (after, *obsolete));
         self.obsolete.extend(pairs);

@@ -30,7 +30,7 @@ impl World {
     /// Executes the jobs and actions of a replica's supervisor.
     pub(super) fn run_supervisor(&mut self, id: ReplicaId) {
         loop {
-            self.start_commit(id);
+            self.start_batch(id);
             let supervisor = self.node(id).supervisor.as_mut();
             match supervisor.and_then(Supervisor::next_action) {
                 Some(Action::Deliver(input)) => self.drive_machine(id, input),
@@ -88,7 +88,7 @@ impl World {
         }
         let doomed = node.doomed.take_if(|_| !out.records.is_empty());
         node.append(Time::from_micros(now_us), &mut out);
-        self.start_commit(id);
+        self.start_batch(id);
         if let Some(away_us) = doomed {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));

@@ -26,10 +26,10 @@ pub mod watch_check;
 pub mod workload;
 pub mod world;
 
+mod batches;
 mod change_check;
 mod change_state;
 mod changes;
-mod commits;
 mod contents;
 mod driver;
 mod faults;

@@ -44,7 +44,7 @@ impl World {
     }
 
     /// Keeps a random prefix of a replica's unsynced records. This covers the real store, in which all or nothing of the running
-    /// commit survives (`bts-replica/src/store/tests/crash.rs`).
+    /// batch survives (`bts-replica/src/store/tests/crash.rs`).
     pub(super) fn lose_some_unsynced(&mut self, id: ReplicaId) {
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
@@ -195,11 +195,11 @@ impl World {
     }
 
     /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that. All replicas must take part, and no commit may be running.
+    /// that. All replicas must take part, and no batch may be in flight.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {
-            assert!(node.commit.is_none(), "{of} is syncing");
+            assert!(node.batch.is_none(), "{of} is syncing");
             if *of == id {
                 node.disk = empty.clone();
             } else if let Some(supervisor) = &mut node.supervisor {

@@ -1,7 +1,7 @@
 //! The simulated cluster: replicas, clients, a network, and a virtual clock that jumps from event to event. A seed always
 //! produces the same run.
 //!
-//! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `commits` stores their records, `links`
+//! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `batches` stores their records, `links`
 //! changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
 //! reconfigurers, and `operations` records what clients do.
 
@@ -14,7 +14,7 @@ use bts_core::ids::{ClientRef, ReplicaId, Session};
 use bts_core::message::ReplyBody;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::Replica;
-use bts_core::supervisor::{Commit, Supervisor};
+use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
@@ -50,8 +50,8 @@ pub struct ReplicaNode {
     pub(super) work_limits: WorkLimits,
     /// `None` if the replica is faulty.
     pub(super) supervisor: Option<Supervisor<()>>,
-    /// The commit that the disk is syncing.
-    pub(super) commit: Option<Commit>,
+    /// The batch that the disk is syncing.
+    pub(super) batch: Option<WriteBatch>,
     /// A random number that is new at each restart.
     pub(super) run: u64,
     /// Whether it restarted without a part of its log.
@@ -168,7 +168,7 @@ impl World {
             correct,
             alive: true,
             supervisor: correct.then(|| disk.settled_supervisor(self.configuration.size())),
-            commit: None,
+            batch: None,
             run: 0,
             lost: false,
             disk,

@@ -3,7 +3,7 @@
 use super::{DiskStore, State};
 
 impl DiskStore {
-    /// Returns where the last commit ends.
+    /// Returns where the last batch ends.
     pub(in crate::store) fn end(&self) -> usize {
         self.state.tail.end as usize
     }
@@ -22,7 +22,7 @@ impl DiskStore {
         files.chain([self.tail_name()]).collect()
     }
 
-    /// Returns the name of the file to which commits are appended.
+    /// Returns the name of the file to which batches are appended.
     pub(in crate::store) fn tail_name(&self) -> String {
         self.state.tail.file.to_string()
     }

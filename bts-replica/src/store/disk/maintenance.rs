@@ -1,13 +1,13 @@
-//! Background work between two commits: compacts old files, and prepares files for the next commits. If the disk is full, it
-//! frees as much space as possible.
+//! Background work between two batches: compacts old files, and prepares files for the next batches. If the disk is full, it frees
+//! as much space as possible.
 
 use super::{DiskStore, Writing};
 use crate::store::compact::{Compaction, STEP_BYTES};
 use crate::store::format::SEGMENT_BYTES;
-use crate::store::{Commit, StoreError};
+use crate::store::{StoreError, WriteBatch};
 
 impl DiskStore {
-    /// Does the next step of the compaction, or begins a new one if enough was committed or the disk is full.
+    /// Does the next step of the compaction, or begins a new one if enough was written or the disk is full.
     fn compact(&mut self) -> Result<(), StoreError> {
         let is_short = self.space.is_short();
         let Some(compaction) = &mut self.compaction else {
@@ -48,13 +48,13 @@ impl DiskStore {
         }
     }
 
-    /// Returns whether there is more to do that should not wait for the next commit.
+    /// Returns whether there is more to do that should not wait for the next batch.
     pub(super) fn try_maintain(&mut self) -> Result<bool, StoreError> {
         self.compact()?;
         let is_short = self.space.is_short();
         if is_short && self.compacted.is_some() {
-            // The old files can only be removed after a commit that does not list them.
-            self.try_commit(Commit::default())?;
+            // The old files can only be removed after a batch that does not list them.
+            self.try_write(WriteBatch::default())?;
         }
         if let Writing::Open(log) = &mut self.log {
             log.maintain(&self.state, is_short)?;

@@ -1,5 +1,5 @@
-//! Crashes after every step of commits, of switches to another file, and of compactions. No acknowledged commit is lost. Other
-//! commits are there completely or not at all. The store can be used again.
+//! Crashes after every step of writes, of switches to another file, and of compactions. No acknowledged batch is lost. Other
+//! batches are there completely or not at all. The store can be used again.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ struct StoreModel {
     living: BTreeSet<u64>,
     dead: BTreeSet<u64>,
     next: u64,
-    /// The commit under way: its records, and those that it makes obsolete.
+    /// The batch under way: its records, and those that it makes obsolete.
     flight: Option<(std::ops::Range<u64>, Vec<Lsn>)>,
 }
 
@@ -50,21 +50,21 @@ impl CrashRun {
         open_in(&self.sim, self.lock.path())
     }
 
-    /// Makes this many commits. Returns early if one fails.
-    fn live(&mut self, commits: usize) -> Result<(), StoreError> {
-        for _ in 0..commits {
+    /// Writes this many batches. Returns early if one fails.
+    fn live(&mut self, batches: usize) -> Result<(), StoreError> {
+        for _ in 0..batches {
             let batch = self.batch();
             let Some(store) = &mut self.store else {
                 return Ok(());
             };
-            store.commit(batch)?;
+            store.write(batch)?;
             self.model.land();
             store.maintain()?;
         }
         Ok(())
     }
 
-    fn batch(&mut self) -> Commit {
+    fn batch(&mut self) -> WriteBatch {
         let Self { rng, model, .. } = self;
         let count = rng.random_range(0..9);
         let length = rng.random_range(8..900);
@@ -89,13 +89,13 @@ impl CrashRun {
         // After a replay, the replica reports obsolete records again.
         let there: BTreeSet<u64> = found.into_iter().collect();
         let dead = self.model.dead.intersection(&there).copied();
-        store.commit(obsolete(dead)).expect("it works again");
+        store.write(obsolete(dead)).expect("it works again");
         self.store = Some(store);
     }
 }
 
 impl StoreModel {
-    /// Adds the commit under way to the model.
+    /// Adds the batch under way to the model.
     fn land(&mut self) {
         let Some((records, obsolete)) = self.flight.take() else {
             return;
@@ -115,7 +115,7 @@ impl StoreModel {
             let added: Vec<u64> = there.range(self.next..).copied().collect();
             let whole: Vec<u64> = records.clone().collect();
             assert!(added.is_empty() || added == whole, "{added:?} of {whole:?}");
-            // A commit without records is only visible by the records that it removed.
+            // A batch without records is only visible by the records that it removed.
             let lost = self.living.iter().any(|lsn| !there.contains(lsn));
             match !added.is_empty() || lost {
                 true => self.land(),
@@ -129,9 +129,9 @@ impl StoreModel {
 }
 
 /// Returns the number of steps if nothing fails.
-fn steps(seed: u64, commits: usize) -> usize {
+fn steps(seed: u64, batches: usize) -> usize {
     let mut run = CrashRun::new(seed, Limits::default());
-    run.live(commits).expect("nothing fails");
+    run.live(batches).expect("nothing fails");
     let totals = run.store.as_ref().expect("it is open").totals();
     let names = run.sim.files().into_keys().collect::<Vec<_>>();
     for kind in ["log-", "kept-"] {
@@ -141,9 +141,9 @@ fn steps(seed: u64, commits: usize) -> usize {
     run.sim.steps()
 }
 
-fn stopped(seed: u64, commits: usize, limits: Limits) -> CrashRun {
+fn stopped(seed: u64, batches: usize, limits: Limits) -> CrashRun {
     let mut run = CrashRun::new(seed, limits);
-    let ended = run.live(commits);
+    let ended = run.live(batches);
     assert!(ended.is_err() || run.store.is_none(), "the power failed");
     run
 }
@@ -152,14 +152,14 @@ fn stopped(seed: u64, commits: usize, limits: Limits) -> CrashRun {
 #[test]
 fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
     for seed in 0..3 {
-        let commits = 60;
-        for stop in 0..steps(seed, commits) {
+        let batches = 60;
+        for stop in 0..steps(seed, batches) {
             let limits = Limits {
                 steps: Some(stop),
                 ..Limits::default()
             };
             for loss in 0..2 {
-                let mut run = stopped(seed, commits, limits);
+                let mut run = stopped(seed, batches, limits);
                 let left = run.sim.crash(loss + 7 * stop as u64);
                 run.restart(left);
                 run.sim.limit(Limits {
@@ -179,30 +179,30 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
 /// opens.
 #[test]
 fn crash_of_the_process_and_then_of_the_host() {
-    let (seed, commits) = (9, 60);
-    for stop in 0..steps(seed, commits) {
+    let (seed, batches) = (9, 60);
+    for stop in 0..steps(seed, batches) {
         let limits = Limits {
             steps: Some(stop),
             ..Limits::default()
         };
-        let mut run = stopped(seed, commits, limits);
+        let mut run = stopped(seed, batches, limits);
         run.restart(run.sim.killed());
         // The replica relies on these records now, so a power failure must not lose them.
         run.restart(run.sim.crash(stop as u64));
     }
 }
 
-/// After a failed sync, the store accepts no commits, and does not count the data as durable.
+/// After a failed sync, the store accepts no batches, and does not count the data as durable.
 #[test]
-fn store_accepts_no_commit_after_a_failed_sync() {
-    let (seed, commits) = (5, 40);
-    for stop in 1..=steps(seed, commits) {
+fn store_accepts_no_batch_after_a_failed_sync() {
+    let (seed, batches) = (5, 40);
+    for stop in 1..=steps(seed, batches) {
         let limits = Limits {
             bad_sync: Some(stop),
             ..Limits::default()
         };
         let mut run = CrashRun::new(seed, limits);
-        let ended = run.live(commits);
+        let ended = run.live(batches);
         if run.store.is_none() {
             continue;
         }
@@ -211,7 +211,7 @@ fn store_accepts_no_commit_after_a_failed_sync() {
         };
         assert!(matches!(error, StoreError::Sync { .. }), "{error}");
         let store = run.store.as_mut().expect("it is there");
-        let again = store.commit(batch([1_000_000], 10));
+        let again = store.write(batch([1_000_000], 10));
         assert!(again.is_err(), "nobody knows what is on the disk");
         run.restart(run.sim.killed());
         run.restart(run.sim.crash(stop as u64));

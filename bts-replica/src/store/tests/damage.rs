@@ -16,9 +16,9 @@ struct Sample {
     found: Vec<u64>,
     /// The files of the write-ahead log. The directory may contain others.
     needed: BTreeSet<String>,
-    /// The records without the last commit.
+    /// The records without the last batch.
     before: Vec<u64>,
-    /// The file that was written last, and where its last commit begins.
+    /// The file that was written last, and where its last batch begins.
     tail: (String, usize),
 }
 
@@ -33,7 +33,7 @@ fn sample() -> Sample {
     }
     let before = numbers(&mut store).expect("intact");
     let begin = store.end();
-    store.commit(batch([200], 900)).expect("room");
+    store.write(batch([200], 900)).expect("room");
     let found = numbers(&mut store).expect("intact");
     let tail = (store.tail_name(), begin);
     let needed = store.names();
@@ -91,7 +91,7 @@ fn refused(error: &StoreError) -> Option<Vec<u64>> {
     }
 }
 
-/// Bytes after the last commit of a file do not matter. All others are verified.
+/// Bytes after the last batch of a file do not matter. All others are verified.
 #[test]
 fn damage_of_any_byte_is_noticed_or_harmless() {
     let sample = sample();

@@ -1,4 +1,4 @@
-//! Tests with a full disk. Only the commit that finds no room is lost, and the store continues when there is room again. Before
+//! Tests with a full disk. Only the batch that finds no room is lost, and the store continues when there is room again. Before
 //! that, it reports that only its reserve is left.
 
 use bts_core::ids::Incarnation;
@@ -9,10 +9,10 @@ use super::sim::{Limits, Sim};
 use super::*;
 use crate::store::format::SEGMENT_BYTES;
 
-/// For each size of the disk, a commit that finds no room fails with the right error, and is there completely or not at all. All
-/// earlier commits are there. Later ones succeed when there is room again.
+/// For each size of the disk, a batch that finds no room fails with the right error, and is there completely or not at all. All
+/// earlier batches are there. Later ones succeed when there is room again.
 #[test]
-fn full_disk_fails_only_the_current_commit() {
+fn full_disk_fails_only_the_current_batch() {
     for room in (8_000..60_000).step_by(331) {
         let lock = directory();
         let sim = Sim::default();
@@ -24,7 +24,7 @@ fn full_disk_fails_only_the_current_commit() {
         sim.limit(limited);
         let mut next = 1;
         let error = loop {
-            match store.commit(batch(next..next + 3, 700)) {
+            match store.write(batch(next..next + 3, 700)) {
                 Ok(last) => assert_eq!(last, Some(Lsn(next + 2))),
                 Err(error) => break error,
             }
@@ -35,13 +35,13 @@ fn full_disk_fails_only_the_current_commit() {
         };
         assert!(matches!(error, StoreError::Full { .. }), "{error}");
         assert!(error.to_string().contains("cannot grow"), "{error}");
-        // The write-ahead log can be read while the disk is full. The failed commit is there if only the padding after it had no
+        // The write-ahead log can be read while the disk is full. The failed batch is there if only the padding after it had no
         // room.
         let durable = numbers(&mut store).expect("intact");
         next = 1 + durable.len() as u64;
         let all = (1..next).collect::<Vec<u64>>();
         assert!(durable == all && (next - 1) % 3 == 0, "{durable:?}");
-        let again = store.commit(batch(next..next + 40, 700));
+        let again = store.write(batch(next..next + 40, 700));
         assert!(matches!(again, Err(StoreError::Full { .. })), "{again:?}");
         sim.limit(Limits::default());
         assert_eq!(numbers(&mut store).expect("intact"), durable);
@@ -56,7 +56,7 @@ fn full_disk_fails_only_the_current_commit() {
         let all: Vec<u64> = (1..next + 3).collect();
         assert_eq!(numbers(&mut store).expect("intact"), all);
         drop(store);
-        // The file may still contain an incomplete commit.
+        // The file may still contain an incomplete batch.
         let mut store = open_in(&sim.crash(room as u64), lock.path()).expect("intact");
         assert_eq!(numbers(&mut store).expect("intact"), all);
     }
@@ -77,7 +77,7 @@ fn has_room(store: &mut DiskStore) -> bool {
     store.disk_state().expect("it is measured") == DiskState::Normal
 }
 
-/// Commits records until only the reserve is left. Returns the number of the last one.
+/// Writes records until only the reserve is left. Returns the number of the last one.
 fn fill(store: &mut DiskStore, mut next: u64) -> u64 {
     while has_room(store) {
         put(store, batch([next], 700));
@@ -86,17 +86,17 @@ fn fill(store: &mut DiskStore, mut next: u64) -> u64 {
     next - 1
 }
 
-/// Marks records as obsolete, and does all background work that should not wait for the next commit.
+/// Marks records as obsolete, and does all background work that should not wait for the next batch.
 fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
-    let batch = Commit {
+    let batch = WriteBatch {
         frees_space: true,
         ..obsolete(dead)
     };
-    store.commit(batch).expect("there is the reserve");
+    store.write(batch).expect("there is the reserve");
     while store.maintain().expect("there is the reserve") {}
 }
 
-/// if records of all files become obsolete, there is room for others without further commits.
+/// if records of all files become obsolete, there is room for others without further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
     let lock = directory();
@@ -176,14 +176,14 @@ fn disk_may_fill_up_during_compaction() {
     let mut store = open_in(&sim, lock.path()).expect("a new store");
     (1..=400).for_each(|lsn| put(&mut store, batch([lsn], 700)));
     let dead = (1..=400).filter(|lsn| lsn % 10 != 0);
-    store.commit(obsolete(dead)).expect("room");
+    store.write(obsolete(dead)).expect("room");
     let begins = (401..1000).find(|lsn| {
         put(&mut store, batch([*lsn], 700));
         on_disk(&sim, "kept-").1 > 0
     });
     let next = begins.expect("files are written anew") + 1;
     limit_to(&sim, on_disk(&sim, "").0);
-    let error = (next..).find_map(|lsn| store.commit(batch([lsn], 700)).err());
+    let error = (next..).find_map(|lsn| store.write(batch([lsn], 700)).err());
     assert!(matches!(error, Some(StoreError::Full { .. })), "{error:?}");
     let durable = numbers(&mut store).expect("intact");
     sim.limit(Limits::default());
@@ -194,20 +194,20 @@ fn disk_may_fill_up_during_compaction() {
     assert_eq!(numbers(&mut store).expect("intact"), durable);
 }
 
-/// Returns a commit without records, but with this many peers.
-fn of_peers(count: u16) -> Commit {
+/// Returns a batch without records, but with this many peers.
+fn of_peers(count: u16) -> WriteBatch {
     let known = KnownWal {
         incarnation: Incarnation(1),
         position: Lsn(1),
     };
     let known = |peer| (ReplicaId(peer), known);
-    Commit {
+    WriteBatch {
         peers: Some((0..count).map(known).collect()),
-        ..Commit::default()
+        ..WriteBatch::default()
     }
 }
 
-/// A peer that connects often causes commits without records. Files with only such commits are removed.
+/// A peer that connects often causes batches without records. Files with only such batches are removed.
 #[test]
 fn files_without_records_are_removed() {
     let (lock, sim) = (directory(), Sim::default());
@@ -221,33 +221,33 @@ fn files_without_records_are_removed() {
     assert!(files <= 3, "{files} files");
 }
 
-/// If there is no room for the first commit of a file, the state is in the last commit of the previous file, even if that file
-/// has no records.
+/// If there is no room for the first batch of a file, the state is in the last batch of the previous file, even if that file has
+/// no records.
 #[test]
-fn disk_may_fill_up_at_the_first_commit_of_a_file() {
+fn disk_may_fill_up_at_the_first_batch_of_a_file() {
     for sixth in 0..18 {
         let (lock, sim) = (directory(), Sim::default());
         let mut store = open_in(&sim, lock.path()).expect("a new store");
         put(&mut store, batch([1], 700));
-        let commits_in_a_file = |store: &mut DiskStore| {
+        let batches_in_a_file = |store: &mut DiskStore| {
             let file = store.tail_name();
-            let commits = (0..).take_while(|_| {
-                store.commit(of_peers(50)).expect("room");
+            let batches = (0..).take_while(|_| {
+                store.write(of_peers(50)).expect("room");
                 store.tail_name() == file
             });
-            commits.count()
+            batches.count()
         };
-        commits_in_a_file(&mut store);
+        batches_in_a_file(&mut store);
         let begin = store.end();
-        store.commit(of_peers(50)).expect("room");
+        store.write(of_peers(50)).expect("room");
         let length = store.end() - begin;
-        // The last call ended with the first commit of a new file. After this loop, that file has room for one more.
-        let commits = commits_in_a_file(&mut store) + 1;
-        for _ in 1..commits {
-            store.commit(of_peers(50)).expect("room");
+        // The last call ended with the first batch of a new file. After this loop, that file has room for one more.
+        let batches = batches_in_a_file(&mut store) + 1;
+        for _ in 1..batches {
+            store.write(of_peers(50)).expect("room");
         }
         limit_to(&sim, on_disk(&sim, "").0 + sixth * length / 6);
-        let error = (0..3).find_map(|_| store.commit(of_peers(50)).err());
+        let error = (0..3).find_map(|_| store.write(of_peers(50)).err());
         if error.is_some() {
             assert_eq!(numbers(&mut store).expect("intact"), [1]);
         }

@@ -12,7 +12,7 @@ use super::*;
 use crate::store::StateAtOpen;
 
 #[test]
-fn store_opened_again_has_what_was_committed() {
+fn store_opened_again_has_what_was_written() {
     let dir = directory();
     let path = dir.path().join("deep/data");
     let (mut store, found) = DiskStore::open(&path, &identity()).expect("a new store");
@@ -24,20 +24,20 @@ fn store_opened_again_has_what_was_committed() {
         incarnation: Incarnation(7),
         position: Lsn(8),
     };
-    let first = Commit {
+    let first = WriteBatch {
         peers: Some([(ReplicaId(1), known)].into()),
         ..batch(1..=3, 100)
     };
-    assert_eq!(store.commit(first).expect("room"), Some(Lsn(3)));
-    let accepted = Commit {
+    assert_eq!(store.write(first).expect("room"), Some(Lsn(3)));
+    let accepted = WriteBatch {
         accepted: true,
-        ..Commit::default()
+        ..WriteBatch::default()
     };
-    assert_eq!(store.commit(accepted).expect("room"), Some(Lsn(3)));
+    assert_eq!(store.write(accepted).expect("room"), Some(Lsn(3)));
     // Many records at once, and a very long one.
-    store.commit(batch(4..=1000, 300)).expect("room");
-    store.commit(batch([1001], 200_000)).expect("room");
-    store.commit(batch([1002], 20)).expect("room");
+    store.write(batch(4..=1000, 300)).expect("room");
+    store.write(batch([1001], 200_000)).expect("room");
+    store.write(batch([1002], 20)).expect("room");
     store.close().expect("closed");
     let (mut store, found) = DiskStore::open(&path, &identity()).expect("it was closed");
     assert_eq!(found, StateAtOpen::Clean);
@@ -106,9 +106,9 @@ fn store_is_created_again_after_an_interrupted_creation() {
     open(dir.path()).expect("made anew");
 }
 
-/// After random commits and restarts, the store contains all live records in order, and none that was never written.
+/// After random batches and restarts, the store contains all live records in order, and none that was never written.
 #[test]
-fn store_keeps_live_records_across_random_commits_and_restarts() {
+fn store_keeps_live_records_across_random_batches_and_restarts() {
     for seed in 0..6 {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = directory();
@@ -139,7 +139,7 @@ fn store_keeps_live_records_across_random_commits_and_restarts() {
                 store = open(dir.path()).expect("intact");
                 check(&mut store, &living, next);
                 let dead = (1..next).filter(|number| !living.contains(number));
-                store.commit(obsolete(dead)).expect("room");
+                store.write(obsolete(dead)).expect("room");
             }
         }
         check(&mut store, &living, next);

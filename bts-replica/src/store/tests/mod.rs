@@ -1,4 +1,4 @@
-//! Tests of the store: it keeps what was committed, and reports damage.
+//! Tests of the store: it keeps what was synced, and reports damage.
 
 mod crash;
 mod damage;
@@ -18,7 +18,7 @@ use bts_core::replica::Record;
 
 use super::format::FileId;
 use super::locked_dir::LockedDir;
-use super::{Commit, DiskStore, Store, StoreError, StoreIdentity};
+use super::{DiskStore, Store, StoreError, StoreIdentity, WriteBatch};
 
 use sim::Sim;
 
@@ -82,17 +82,17 @@ fn numbers(store: &mut DiskStore) -> Result<Vec<u64>, StoreError> {
     Ok(found)
 }
 
-fn batch(numbers: impl IntoIterator<Item = u64>, length: usize) -> Commit {
+fn batch(numbers: impl IntoIterator<Item = u64>, length: usize) -> WriteBatch {
     let record = |number| (Lsn(number), record(number, length));
-    Commit {
+    WriteBatch {
         records: numbers.into_iter().map(record).collect(),
-        ..Commit::default()
+        ..WriteBatch::default()
     }
 }
 
-/// Makes a commit, and does a part of the background work.
-fn put(store: &mut DiskStore, batch: Commit) {
-    store.commit(batch).expect("room");
+/// Writes a batch, and does a part of the background work.
+fn put(store: &mut DiskStore, batch: WriteBatch) {
+    store.write(batch).expect("room");
     store.maintain().expect("room");
 }
 
@@ -113,9 +113,9 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-fn obsolete(numbers: impl IntoIterator<Item = u64>) -> Commit {
-    Commit {
+fn obsolete(numbers: impl IntoIterator<Item = u64>) -> WriteBatch {
+    WriteBatch {
         obsolete: numbers.into_iter().map(Lsn).collect(),
-        ..Commit::default()
+        ..WriteBatch::default()
     }
 }

@@ -1,4 +1,4 @@
-//! Tests which commits at the end of a write-ahead log are cut off, and which are reported as damaged, byte by byte.
+//! Tests which batches at the end of a write-ahead log are cut off, and which are reported as damaged, byte by byte.
 
 use std::ops::Range;
 
@@ -9,18 +9,18 @@ struct Log {
     lock: tempfile::TempDir,
     name: String,
     bytes: Vec<u8>,
-    /// The position of each commit, and all records up to it.
-    commits: Vec<(Range<usize>, Vec<u64>)>,
+    /// The position of each batch, and all records up to it.
+    batches: Vec<(Range<usize>, Vec<u64>)>,
 }
 
-/// Creates a log. Its first commit has one record, the second has two, and so on.
-fn log(commits: u64, length: usize) -> Log {
+/// Creates a log. Its first batch has one record, the second has two, and so on.
+fn log(batches: u64, length: usize) -> Log {
     let (lock, sim) = (directory(), Sim::default());
     let mut store = open_in(&sim, lock.path()).expect("a new store");
     let (mut next, mut begin, mut stands) = (1, store.end(), Vec::new());
-    for count in 1..=commits {
+    for count in 1..=batches {
         let batch = batch(next..next + count, length);
-        store.commit(batch).expect("room");
+        store.write(batch).expect("room");
         next += count;
         let end = store.end();
         stands.push((begin..end, (1..next).collect()));
@@ -32,7 +32,7 @@ fn log(commits: u64, length: usize) -> Log {
         lock,
         name,
         bytes,
-        commits: stands,
+        batches: stands,
     }
 }
 
@@ -44,7 +44,7 @@ impl Log {
         let found = numbers(&mut store)?;
         // The log continues where it was cut off.
         let next = found.last().map_or(1, |last| last + 1);
-        store.commit(batch([next], 100)).expect("room");
+        store.write(batch([next], 100)).expect("room");
         drop(store);
         let mut store = open_in(&sim, self.lock.path())?;
         let grown = numbers(&mut store)?;
@@ -52,17 +52,17 @@ impl Log {
         Ok(found)
     }
 
-    fn before(&self, commit: usize) -> Vec<u64> {
-        let before = commit.checked_sub(1).map(|before| &self.commits[before].1);
+    fn before(&self, index: usize) -> Vec<u64> {
+        let before = index.checked_sub(1).map(|before| &self.batches[before].1);
         before.cloned().unwrap_or_default()
     }
 }
 
 /// From each position on, the bytes are missing, zero, or garbage.
 #[test]
-fn torn_tail_is_cut_off_at_the_last_whole_commit() {
+fn torn_tail_is_cut_off_at_the_last_whole_batch() {
     let log = log(3, 100);
-    for (commit, (range, whole)) in log.commits.iter().enumerate() {
+    for (index, (range, whole)) in log.batches.iter().enumerate() {
         for at in range.clone() {
             let cut = &log.bytes[..at];
             let mut zeros = log.bytes.clone();
@@ -70,13 +70,13 @@ fn torn_tail_is_cut_off_at_the_last_whole_commit() {
             let mut garbage = log.bytes.clone();
             garbage[at..].iter_mut().for_each(|byte| *byte ^= 0xa5);
             for bytes in [cut, &zeros, &garbage] {
-                let found = log.read(bytes).expect("a torn commit is no damage");
-                // The last bytes of a commit may be zeros anyway.
+                let found = log.read(bytes).expect("a torn batch is no damage");
+                // The last bytes of a batch may be zeros anyway.
                 let is_whole =
                     bytes == zeros && log.bytes[at..range.end].iter().all(|byte| *byte == 0);
                 let is_pad = at >= range.end - 7 && found == *whole;
                 assert!(
-                    found == log.before(commit) || is_whole || is_pad,
+                    found == log.before(index) || is_whole || is_pad,
                     "at {at}: {found:?}"
                 );
             }
@@ -85,11 +85,11 @@ fn torn_tail_is_cut_off_at_the_last_whole_commit() {
 }
 
 #[test]
-fn torn_commit_before_later_commits_is_damage() {
+fn torn_batch_before_later_batches_is_damage() {
     let log = log(4, 120);
     let (mut refused, mut cut) = (0, 0);
-    for (commit, (range, whole)) in log.commits.iter().enumerate() {
-        let is_last = commit + 1 == log.commits.len();
+    for (index, (range, whole)) in log.batches.iter().enumerate() {
+        let is_last = index + 1 == log.batches.len();
         for at in range.clone() {
             let mut bytes = log.bytes.clone();
             bytes[at] ^= 1 << (at % 8);
@@ -102,10 +102,10 @@ fn torn_commit_before_later_commits_is_damage() {
                     refused += 1;
                 }
                 Err(other) => panic!("{other}"),
-                Ok(found) if is_last && found == log.before(commit) => cut += 1,
+                Ok(found) if is_last && found == log.before(index) => cut += 1,
                 // The changed byte is in the padding.
                 Ok(found) => assert!(
-                    found == log.commits[3].1 && at >= range.end - 7,
+                    found == log.batches[3].1 && at >= range.end - 7,
                     "{whole:?}"
                 ),
             }
@@ -118,8 +118,8 @@ fn torn_commit_before_later_commits_is_damage() {
 #[test]
 fn torn_sectors_are_no_damage() {
     let log = log(6, 900);
-    let (range, whole) = log.commits.last().expect("six");
-    let before = log.before(log.commits.len() - 1);
+    let (range, whole) = log.batches.last().expect("six");
+    let before = log.before(log.batches.len() - 1);
     let first = range.start / 512;
     let last = range.end.div_ceil(512);
     for seed in 0..400_u64 {
