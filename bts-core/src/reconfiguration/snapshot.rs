@@ -75,8 +75,8 @@ impl SnapshotReader {
             if let Some(end) = record.end_of_session() {
                 ends.insert(end.session(), end.signed().clone());
             }
-            let folded = state.fold(lsn, record);
-            folded.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))?;
+            let replayed = state.replay(lsn, record, &mut ());
+            replayed.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))?;
         }
         Ok(Snapshot {
             replica,

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use super::collections::id_map::{HashedId, IdMap};
 use super::context::Context;
-use super::id_map::{HashedId, IdMap};
 use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::counters;
@@ -119,7 +119,7 @@ impl Collector {
                 Some(WaitsFor::Replacement) | None => {}
             }
         }
-        ctx.kernel.collect(collectable, &mut ctx.indexes);
+        ctx.kernel.collect(collectable, &mut ctx.derived);
         self.log_settled(ctx, &sessions);
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::collections::round_robin;
 use super::context::{Context, Deferred};
-use super::index::Shape;
-use super::round_robin;
+use super::derived::index::Shape;
 use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
 use crate::limits::READS_KEPT_PER_CLIENT_MAX;
 use crate::message::Refused;
@@ -57,7 +57,11 @@ impl DeferredForIndex {
     ) -> bool {
         let (from, request) = read;
         let chunk = ctx.options.limits.index_chunk;
-        if ctx.indexes.ensure_index(space, template, from.key, chunk) {
+        if ctx
+            .derived
+            .indexes
+            .ensure_index(space, template, from.key, chunk)
+        {
             return false;
         }
         if !self.has_room(&from, request) {
@@ -84,9 +88,9 @@ impl DeferredForIndex {
         self.due = ctx.now + PAUSE;
         let chunk = ctx.options.limits.index_chunk;
         if let (Some((space, shape)), Some(client)) = (&self.current, self.last_client)
-            && ctx.indexes.build_index(space, shape, client, chunk)
+            && ctx.derived.indexes.build_index(space, shape, client, chunk)
         {
-            let replaces = ctx.indexes.replaces_index(space, shape);
+            let replaces = ctx.derived.indexes.replaces_index(space, shape);
             self.on_complete(ctx.now, replaces);
         }
         true

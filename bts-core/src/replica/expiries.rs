@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::collections::remove_from;
 use super::context::Context;
 use super::instances::Instances;
 use super::timers::Timer;
@@ -212,14 +213,4 @@ fn vote(ctx: &mut Context, instances: &mut Instances, id: &VersionId, hash: Cont
     instances.advance(ctx, id);
     // Promises and proposals may have named the take request before this replica allowed it.
     ctx.deferred_for_entry.wake(id);
-}
-
-/// Removes a value from the set of a key, and the key if its set is then empty.
-fn remove_from<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: &V) {
-    if let Some(set) = sets.get_mut(key) {
-        set.remove(value);
-        if set.is_empty() {
-            sets.remove(key);
-        }
-    }
 }

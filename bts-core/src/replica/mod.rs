@@ -1,33 +1,33 @@
 //! The replica, a state machine. This file passes each input to its handler.
 //!
 //! - The `kernel` holds the durable state. Only the kernel can vote, sign, and mutate this state.
-//! - The `context` holds the kernel, and whatever else all handlers share. Handlers collect their effects in it.
+//! - The `derived` state follows from the durable state: the indexes, the journal, and the used quotas.
+//! - The `context` holds both, and whatever else all handlers share. Handlers collect their effects in it.
 //! - The *components* are the other fields of [`Replica`]. Each owns its state, and handles the messages that concern it.
 //! - The `handlers` handle all other messages.
 
 mod anti_entropy;
+mod collections;
 mod collector;
 mod context;
 mod deferred_for_index;
+mod derived;
 mod disclose;
 mod expiries;
 mod handlers;
-mod id_map;
-mod index;
 mod instances;
 pub(crate) mod kernel;
 mod options;
 mod outcome;
 mod outputs;
+mod present;
 mod quota;
 pub mod ranges;
 mod readers;
 mod report;
 mod restart;
-mod round_robin;
 mod streams;
 mod timers;
-mod usage;
 
 use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId};
 use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
@@ -42,6 +42,7 @@ use anti_entropy::AntiEntropy;
 use collector::Collector;
 use context::{Context, Deferred, Page};
 use deferred_for_index::{ANSWERS_AT_ONCE, DeferredForIndex};
+use derived::Derived;
 use expiries::Expiries;
 use handlers::{fetch, read, session};
 use instances::Instances;
@@ -95,10 +96,11 @@ pub struct Replica {
 impl Replica {
     /// Creates a replica without any entry.
     pub fn new(options: Options) -> Self {
-        Self::with_kernel(Kernel::new(&options), options)
+        let derived = Derived::new(&options.limits);
+        Self::with_state(Kernel::new(&options), derived, options)
     }
 
-    fn with_kernel(kernel: Kernel, options: Options) -> Self {
+    fn with_state(kernel: Kernel, derived: Derived, options: Options) -> Self {
         Self {
             instances: Instances::default(),
             readers: Readers::new(options.run),
@@ -107,7 +109,7 @@ impl Replica {
             expiries: Expiries::default(),
             deferred_for_index: DeferredForIndex::default(),
             anti_entropy: AntiEntropy::default(),
-            ctx: Context::new(kernel, options),
+            ctx: Context::new(kernel, derived, options),
         }
     }
 

@@ -73,7 +73,7 @@ impl Replica {
                 .take(1000)
                 .collect()
         };
-        let spaces = self.ctx.indexes.space_sizes();
+        let spaces = self.ctx.derived.indexes.space_sizes();
         let spaces = spaces.filter(|(name, _)| is_operator || policy.may_read(&to.key, name, None));
         // Evidence against `f` replicas fits into a reply.
         let evidence = self.ctx.rejections.evidence.values().cloned();

@@ -2,6 +2,7 @@
 //! checks, blocked operations and reservations are lost. The messages about pending instances are lost too, but clients and peers
 //! repeat them.
 
+use super::derived::Derived;
 use super::kernel::{Kernel, Logged, Record, Unreplayable, WalReader};
 use super::{Options, Outputs, Replica};
 use crate::counters;
@@ -29,8 +30,11 @@ impl Replica {
         log: impl IntoIterator<Item = (Lsn, Logged)>,
         out: &mut Outputs,
     ) -> Result<Self, Unreplayable> {
-        let (kernel, decisions) = Kernel::restore(&options, log)?;
-        let mut replica = Self::with_kernel(kernel, options);
+        let mut derived = Derived::new(&options.limits);
+        derived.begin_replay();
+        let (kernel, decisions) = Kernel::restore(&options, log, &mut derived)?;
+        derived.end_replay(kernel.state());
+        let mut replica = Self::with_state(kernel, derived, options);
         replica.ctx.now = now;
         for (lsn, id) in decisions {
             replica.streams.continue_after(lsn);

@@ -73,7 +73,7 @@ const MAY_ASSUME_VERIFIED: &[&str] = &[
     "content.rs",                        // expiry requests have no signature
     "client/operations/pending_take.rs", // the client has just signed the request
     "replica/kernel/restore.rs",         // the replica's own write-ahead log
-    "replica/kernel/state/packed.rs",    // the replica's own memory
+    "replica/present/packed.rs",         // the replica's own memory
     "reconfiguration/snapshot.rs",       // records that were verified in another snapshot
 ];
 

@@ -5,11 +5,12 @@
 //! what was dropped, and the other replicas are a quorum without this one.
 
 use super::Context;
-use crate::content::TakePayload;
+use crate::content::{HeldContent, TakePayload};
 use crate::counters;
 use crate::ids::{ClientRef, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
-use crate::replica::quota::{Quota, charge_of_replacement};
+use crate::replica::present::PresentContent;
+use crate::replica::quota::{Quota, charge_of, charge_of_replacement, surcharge};
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,7 +98,7 @@ impl Context {
 
     fn refuse_over_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
-        let used = self.state().quotas().used(quota);
+        let used = self.derived.quotas.used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
             Refused::Limit(match quota {
                 Quota::Own(key) => format!("client {key} may store at most {limit} bytes"),
@@ -116,7 +117,7 @@ impl Context {
             return None;
         }
         let limit = self.options.limits.stored_bytes_per_client;
-        let left = self.state().quotas().removed_replacements(&take.client);
+        let left = self.derived.quotas.removed_replacements(&take.client);
         if left.saturating_add(stored) > limit {
             return Some(Refused::Limit(format!(
                 "replicas keep at most {limit} bytes of replaced tuples for client {}; wait until they delete old ones",
@@ -128,7 +129,9 @@ impl Context {
             return self.refuse_bytes(own, stored);
         }
         // A swap moves the charge to its client. Without this check, two clients could store any amount.
-        let frees_own = self.state().quota_of(&take.id, &take.content) == Some(own);
+        let taken = self.state().find(&take.id, &take.content);
+        let quotas = &self.derived.quotas;
+        let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
         self.refuse_over_quota(own, stored).filter(|_| !frees_own)
     }
 
@@ -139,7 +142,14 @@ impl Context {
     }
 
     pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakePayload) -> bool {
-        let removed = self.state().charge(&take.id, &take.content).unwrap_or(0);
-        charge_of_replacement(take) > removed
+        let taken = self.state().find(&take.id, &take.content);
+        charge_of_replacement(take) > taken.map_or(0, PresentContent::charge)
+    }
+
+    /// Returns the bytes that will be charged for a content once it is inserted.
+    pub(in crate::replica) fn charge_of_new(&self, content: &HeldContent) -> u64 {
+        let charge = charge_of(&content.tuple, content.attributes.as_ref());
+        let others = self.state().content_count(&content.id);
+        u64::from(charge.saturating_add(surcharge(others)))
     }
 }

@@ -10,9 +10,9 @@ use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::Principal;
+use crate::replica::collections::usage::Usage;
 use crate::replica::kernel::{ForgottenClaims, Outgoing};
 use crate::replica::timers::Timer;
-use crate::replica::usage::Usage;
 use crate::time::{Span, Time};
 
 /// How long the replica waits for the votes of a decision that others have reported, before it fetches the decision.

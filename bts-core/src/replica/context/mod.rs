@@ -1,7 +1,7 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
 //! - facts: the options, the time, the connected peers, the live sessions (`sessions.rs`), and the disk (`capacity.rs`);
-//! - the kernel, which holds the durable state and sends all messages, and the indexes of this state;
+//! - the kernel, which holds the durable state and sends all messages, and the derived state;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
 //! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
 
@@ -13,7 +13,7 @@ mod sessions;
 
 use std::sync::Arc;
 
-use super::index::Indexes;
+use super::derived::Derived;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
@@ -43,7 +43,7 @@ pub(super) struct Context {
     pub(super) disk: DiskState,
 
     pub(super) kernel: Kernel,
-    pub(super) indexes: Indexes,
+    pub(super) derived: Derived,
     pub(super) verifier: Verifier,
 
     pub(super) effects: Effects,
@@ -58,13 +58,13 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(kernel: Kernel, options: Options) -> Self {
+    pub(super) fn new(kernel: Kernel, derived: Derived, options: Options) -> Self {
         let configuration = Arc::clone(&options.configuration);
         Self {
             size: configuration.size(),
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
-            indexes: Indexes::of(kernel.state()),
+            derived,
             kernel,
             effects: Effects::default(),
             fetches: Fetches::default(),

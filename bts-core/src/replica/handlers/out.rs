@@ -38,7 +38,7 @@ impl Replica {
         }
         let content = HeldContent::from_entry(entry);
         if self.ctx.state().lacks(&content.id, &content.hash) {
-            let bytes = self.ctx.state().charge_of_new(&content);
+            let bytes = self.ctx.charge_of_new(&content);
             if let Some(refused) = self.ctx.refuse_bytes(Quota::Own(from.key), bytes) {
                 return self.ctx.refuse(from, request, refused);
             }
@@ -173,7 +173,7 @@ impl Replica {
             return Ok(());
         }
         let creator = content.author();
-        let bytes = self.ctx.state().charge_of_new(&content);
+        let bytes = self.ctx.charge_of_new(&content);
         let mut copied_for = None;
         if self.ctx.refuse_bytes(Quota::Own(creator), bytes).is_some() {
             let key = match by {
@@ -208,7 +208,7 @@ impl Replica {
         }
         let ctx = &mut self.ctx;
         ctx.kernel
-            .insert(content.clone(), copied_for, &mut ctx.indexes);
+            .insert(content.clone(), copied_for, &mut ctx.derived);
         self.on_present(&content);
         self.instances.advance(&mut self.ctx, &content.id);
     }

@@ -106,7 +106,7 @@ impl Replica {
         self.instances
             .find_rival_votes(&mut self.ctx, decided.certificate());
         self.readers.announce_removal(&self.ctx, &current);
-        self.ctx.kernel.decide(next, &mut self.ctx.indexes);
+        self.ctx.kernel.decide(next, &mut self.ctx.derived);
         self.ctx.count(counters::DECIDED);
         self.applied(decided);
         self.ctx
@@ -158,7 +158,7 @@ impl Replica {
     /// Removes an entry without its decision. `id` is its current version.
     fn drop_entry(&mut self, id: &VersionId, forgotten: &ForgottenByWeakQuorum) {
         self.readers.announce_removal(&self.ctx, id);
-        self.ctx.kernel.skip(forgotten, &mut self.ctx.indexes);
+        self.ctx.kernel.skip(forgotten, &mut self.ctx.derived);
         self.ctx.count(counters::SKIPPED);
         self.skip_versions(id, u64::MAX);
     }

@@ -10,11 +10,11 @@ mod votes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::collections::id_map::IdMap;
+use super::collections::usage::Usage;
 use super::context::Context;
-use super::id_map::IdMap;
 use super::kernel::DurableState;
 use super::timers::Timer;
-use super::usage::Usage;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakePayload};

@@ -3,8 +3,8 @@
 //! when to check that.
 
 use super::Kernel;
+use super::observer::Observer;
 use super::record::Mutation;
-use super::state::Observer;
 use crate::ids::{ClientRef, ReplicaId, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
@@ -85,7 +85,7 @@ impl Kernel {
         let mut ended = RemovedRanges::default();
         for Collectable { id, is_swap } in decisions {
             if is_swap {
-                self.state.drop_decision(&id);
+                self.state.drop_decision(&id, observer);
             } else {
                 let (session, seq) = CreatorSession::of(&id);
                 ended.insert_range(&session, seq.0, seq.0);

@@ -19,6 +19,7 @@
 
 mod collect;
 mod expiry;
+mod observer;
 mod outbox;
 mod record;
 mod removal;
@@ -37,6 +38,7 @@ use crate::verified::{Verified, Verifier};
 
 pub(crate) use collect::WaitsFor;
 use expiry::AgreedExpiries;
+pub(crate) use observer::Observer;
 use outbox::Outbox;
 pub use outbox::Outgoing;
 pub(crate) use outbox::{DurableVote, EntryReply};
@@ -44,7 +46,7 @@ use record::Mutation;
 pub use record::Record;
 pub(crate) use removal::{DecisionOrder, ForgottenByWeakQuorum, ForgottenClaims};
 pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
-pub(crate) use state::{DurableState, Kept, Observer, PresentContent, VerifiedRecord};
+pub(crate) use state::{DurableState, Kept, VerifiedRecord};
 pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
 
 #[derive(Debug)]
@@ -73,7 +75,7 @@ impl Kernel {
             me: options.id,
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
-            state: DurableState::new(options.limits.journal_removals),
+            state: DurableState::default(),
             agreed_expiries: AgreedExpiries::default(),
             outbox: Outbox::default(),
         }
@@ -104,7 +106,7 @@ impl Kernel {
         self.log(&Mutation::Ended(end));
     }
 
-    /// Logs and applies a mutation that neither inserts nor removes contents.
+    /// Logs and applies a mutation that concerns no observer.
     fn log(&mut self, mutation: &Mutation) {
         self.log_observed(mutation, &mut ());
     }

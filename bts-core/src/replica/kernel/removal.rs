@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Kernel;
+use super::observer::Observer;
 use super::outbox::Outgoing;
 use super::record::Mutation;
-use super::state::Observer;
 use crate::content::DecidedTake;
 use crate::ids::{ClientRef, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::message::{Reply, ReplyBody};

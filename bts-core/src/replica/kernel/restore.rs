@@ -7,6 +7,7 @@ use thiserror::Error;
 
 use super::Kernel;
 use super::expiry::AgreedExpiries;
+use super::observer::Observer;
 use super::record::Record;
 use super::state::VerifiedRecord;
 use crate::configuration::Configuration;
@@ -74,32 +75,37 @@ impl Kernel {
     pub(crate) fn restore(
         options: &Options,
         log: impl IntoIterator<Item = (Lsn, Logged)>,
+        observer: &mut dyn Observer,
     ) -> Result<(Self, Vec<(Lsn, VersionId)>), Unreplayable> {
         let (mut kernel, mut decisions) = (Self::new(options), Vec::new());
         for (lsn, logged) in log {
             let decision = logged.0.as_ref().ok().and_then(VerifiedRecord::decision);
             decisions.extend(decision.map(|decided| (lsn, decided.id().clone())));
-            let replayed = kernel.replay(lsn, logged);
+            let replayed = kernel.replay(lsn, logged, observer);
             replayed.map_err(|why| Unreplayable { lsn, why })?;
         }
-        kernel.state.journal.end_replay();
         kernel.drop_leftovers();
         kernel.drop_unused_watermarks();
         kernel.agreed_expiries = AgreedExpiries::logged_in(&kernel.state);
         Ok((kernel, decisions))
     }
 
-    fn replay(&mut self, lsn: Lsn, Logged(record): Logged) -> Result<(), BadRecord> {
+    fn replay(
+        &mut self,
+        lsn: Lsn,
+        Logged(record): Logged,
+        observer: &mut dyn Observer,
+    ) -> Result<(), BadRecord> {
         let last = self.last_lsn();
         if lsn <= last {
             return Err(BadRecord::OutOfOrder(last));
         }
         self.outbox.on_replayed(lsn);
         if lsn.0 > last.0 + 1 {
-            self.state.journal.on_missing_record(Lsn(lsn.0 - 1));
+            observer.on_missing_record(Lsn(lsn.0 - 1));
         }
         self.state
-            .fold(lsn, record?)
+            .replay(lsn, record?, observer)
             .map_err(BadRecord::Contradicts)
     }
 }

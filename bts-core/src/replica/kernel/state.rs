@@ -3,10 +3,6 @@
 
 mod ended;
 mod forget;
-mod journal;
-mod packed;
-mod present;
-mod present_content;
 mod removed;
 mod replay;
 
@@ -14,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::observer::Observer;
 use super::record::Mutation;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
@@ -24,16 +21,12 @@ use crate::ids::{
     VersionId,
 };
 use crate::key;
-use crate::limits::DECISION_BYTES;
-use crate::replica::id_map::IdMap;
-use crate::replica::quota::{Quota, Quotas, charge_of, surcharge};
-use crate::replica::usage::Usage;
+use crate::replica::collections::id_map::IdMap;
+use crate::replica::collections::usage::Usage;
+use crate::replica::present::{Present, PresentContent};
 use crate::verified::Verified;
 
 use ended::Ends;
-use journal::Journal;
-use present::Present;
-pub(crate) use present_content::PresentContent;
 pub(crate) use removed::Kept;
 use removed::Removed;
 pub(crate) use replay::VerifiedRecord;
@@ -52,24 +45,10 @@ pub(crate) struct AcceptorState {
     logged: Vec<Lsn>,
 }
 
-/// An observer of the contents. The state reports each insertion and each removal to it, in order.
-pub(crate) trait Observer {
-    /// `content` is the unpacked form of `held`.
-    fn on_inserted(&mut self, held: &Arc<PresentContent>, content: &HeldContent);
-    fn on_removed(&mut self, held: &Arc<PresentContent>);
-}
-
-/// No observer.
-impl Observer for () {
-    fn on_inserted(&mut self, _: &Arc<PresentContent>, _: &HeldContent) {}
-    fn on_removed(&mut self, _: &Arc<PresentContent>) {}
-}
-
 /// The state that the write-ahead log restores.
 #[derive(Debug, Default)]
 pub(crate) struct DurableState {
     present: Present,
-    pub(crate) journal: Journal,
     /// Instances in which the replica has voted or promised something.
     acceptors: IdMap<Box<AcceptorState>>,
     /// The instances in which the replica has voted for a swap.
@@ -80,21 +59,12 @@ pub(crate) struct DurableState {
     /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientRef, (TakeNumber, Lsn)>,
     ends: Ends,
-    quotas: Quotas,
     /// Undecided first votes per client key.
     open_votes: Usage<PublicKey>,
     obsolete: Vec<Lsn>,
 }
 
 impl DurableState {
-    /// Creates an empty state whose journal keeps this many removed contents.
-    pub(super) fn new(journal_removals: usize) -> Self {
-        Self {
-            journal: Journal::new(journal_removals),
-            ..Self::default()
-        }
-    }
-
     /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed. Panics if it would break agreement.
     pub(super) fn apply(&mut self, lsn: Lsn, mutation: &Mutation, observer: &mut dyn Observer) {
         match mutation {
@@ -301,30 +271,17 @@ impl DurableState {
         self.present.after(after)
     }
 
-    /// Returns the bytes that are charged for a present content.
-    pub(crate) fn charge(&self, id: &VersionId, hash: &ContentHash) -> Option<u64> {
-        self.present.find(id, hash).map(PresentContent::charge)
+    /// Returns a present content in its packed form.
+    pub(crate) fn find(&self, id: &VersionId, hash: &ContentHash) -> Option<&PresentContent> {
+        self.present.find(id, hash)
     }
 
-    /// Returns the quota to which a present content is charged.
-    pub(in crate::replica) fn quota_of(&self, id: &VersionId, hash: &ContentHash) -> Option<Quota> {
-        Some(
-            self.quotas
-                .quota_of(self.present.find(id, hash)?.author(), hash),
-        )
+    /// Returns the number of contents with which a version is present.
+    pub(crate) fn content_count(&self, id: &VersionId) -> usize {
+        self.present.count(id)
     }
 
-    /// Returns the bytes that will be charged for a content once it is inserted.
-    pub(crate) fn charge_of_new(&self, content: &HeldContent) -> u64 {
-        let charge = charge_of(&content.tuple, content.attributes.as_ref());
-        let others = self.present.count(&content.id);
-        u64::from(charge.saturating_add(surcharge(others)))
-    }
-
-    pub(in crate::replica) fn quotas(&self) -> &Quotas {
-        &self.quotas
-    }
-
+    /// Returns the number of undecided first votes for take requests of this client key.
     pub(crate) fn open_votes_of(&self, client: &PublicKey) -> usize {
         self.open_votes.of(client)
     }
@@ -356,15 +313,8 @@ impl DurableState {
             "a removed entry is never inserted: {content:?}"
         );
         if let Some(held) = self.present.insert(content, lsn) {
-            observer.on_inserted(&held, content);
-            self.on_present(held, copied_for);
+            observer.on_inserted(&held, copied_for);
         }
-    }
-
-    fn on_present(&mut self, held: Arc<PresentContent>, copied_for: Option<PublicKey>) {
-        self.quotas
-            .add(held.author(), &held.hash(), held.charge(), copied_for);
-        self.journal.on_written(held);
     }
 
     fn first_vote(&mut self, lsn: Lsn, take: &Verified<TakePayload>) {
@@ -383,22 +333,21 @@ impl DurableState {
             "an entry is decided once: {id}"
         );
         if !self.present.has(id) && !key::is_unwritten(id) {
-            self.journal.on_irregular_removal(lsn);
+            observer.on_irregular_removal(lsn);
         }
         self.remove_present(lsn, id, observer);
         self.keep(decided, lsn);
+        observer.on_decision_kept(decided.take());
         if let Some(replacement) = decided.replacement() {
             self.insert(&replacement, lsn, None, observer);
         }
     }
 
     fn keep(&mut self, decided: &Arc<DecidedTake>, lsn: Lsn) {
-        let taker = decided.take().taker();
         self.removed.keep(decided, lsn);
         if !decided.take().is_expiry() {
-            self.ends.on_kept(taker);
+            self.ends.on_kept(decided.take().taker());
         }
-        self.quotas.charge(Quota::Own(taker.key), DECISION_BYTES);
     }
 
     /// Notes that these records are obsolete.
@@ -419,15 +368,10 @@ impl DurableState {
                 .into_values(),
         );
         for held in self.present.remove(&present) {
-            let charge = held.charge();
-            self.quotas.remove(held.author(), &held.hash(), charge);
-            if held.is_replacement() {
-                self.quotas.replacement_removed(held.author(), charge);
-            } else {
+            if !held.is_replacement() {
                 self.obsolete.push(held.written_at);
             }
-            observer.on_removed(&held);
-            self.journal.on_removed(lsn, held);
+            observer.on_removed(lsn, held);
         }
     }
 

@@ -9,8 +9,8 @@ mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::id_map::IdMap;
-use super::usage::Usage;
+use super::collections::id_map::IdMap;
+use super::collections::usage::Usage;
 use crate::codec;
 use crate::ids::{AbsenceCheckId, ClientRef, Lsn, PublicKey, SpaceName, VersionId};
 use crate::limits::{

@@ -11,9 +11,9 @@ use crate::counters;
 use crate::ids::{ContentHash, PublicKey, VersionId};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
+use crate::replica::collections::round_robin::in_turn;
 use crate::replica::context::Context;
 use crate::replica::kernel::EntryReply;
-use crate::replica::round_robin::in_turn;
 use crate::time::{Span, Time};
 
 /// Time between two rounds, for other work.

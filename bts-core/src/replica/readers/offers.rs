@@ -14,7 +14,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::{ClientRef, PublicKey, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
-use crate::replica::index::Projections;
+use crate::replica::derived::index::Projections;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 

@@ -12,7 +12,7 @@ use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, RequestId, SpaceNa
 use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
 use crate::replica::context::{Context, Deferred, Need, Page};
-use crate::replica::index::Viewer;
+use crate::replica::derived::index::Viewer;
 use crate::replica::kernel::EntryReply;
 use crate::template::Template;
 use crate::tuple::TupleError;
@@ -134,7 +134,7 @@ impl Readers {
         let sees = |attributes: Option<&Attributes>| {
             policy.may(&client.key, space, attributes, check.is_take)
         };
-        let journal = &ctx.state().journal;
+        let journal = &ctx.derived.journal;
         let sought = (space, template, check.is_take);
         check
             .since
@@ -163,6 +163,7 @@ impl Readers {
             (limits.page_entries, limits.reply_bytes)
         };
         let page = ctx
+            .derived
             .indexes
             .page(space, template, viewer, after, entries_max);
         let is_last = page.len() < entries_max;
@@ -306,7 +307,7 @@ impl Readers {
         let is_take = read.mode.is_take();
         let (sessions, now) = (self, ctx.now);
         let (mut found, mut free) = (Matches::default(), 0);
-        ctx.indexes.visit_matches(
+        ctx.derived.indexes.visit_matches(
             ctx.kernel.state(),
             (&read.space, &read.template),
             viewer,

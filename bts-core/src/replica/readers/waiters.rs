@@ -13,7 +13,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
 use crate::limits::{REPORTED_BLOCKED_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Blocked, ReadMode};
-use crate::replica::index::{Projections, TemplateIndex};
+use crate::replica::derived::index::{Projections, TemplateIndex};
 use crate::template::Template;
 
 /// A report lists at most this many blocked operations of one client key, so that one key cannot hide the others.

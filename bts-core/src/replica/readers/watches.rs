@@ -69,7 +69,7 @@ fn read_journal(
     cursor: Cursor,
 ) -> JournalPage {
     let (policy, limits) = (ctx.options.configuration.policy(), &ctx.options.limits);
-    let gap = ctx.state().journal.gap(&watch.space, cursor);
+    let gap = ctx.derived.journal.gap(&watch.space, cursor);
     let since = gap.unwrap_or(cursor.since);
     let mut page = JournalPage {
         from: Some(cursor),
@@ -80,7 +80,7 @@ fn read_journal(
     };
     let mut bytes = 0;
     for (count, item) in ctx
-        .state()
+        .derived
         .journal
         .after(&watch.space, cursor.after)
         .enumerate()

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::DurableState;
 use crate::ids::{ClientRef, Lsn, PublicKey, Session};
 use crate::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
+use crate::replica::collections::remove_from;
 
 /// The ended and the unended sessions of all client keys.
 #[derive(Debug, Default)]
@@ -94,13 +95,4 @@ impl DurableState {
 
 fn insert_into<T: Ord>(sets: &mut BTreeMap<PublicKey, BTreeSet<T>>, key: PublicKey, item: T) {
     sets.entry(key).or_default().insert(item);
-}
-
-fn remove_from<T: Ord>(sets: &mut BTreeMap<PublicKey, BTreeSet<T>>, key: &PublicKey, item: &T) {
-    if let Some(set) = sets.get_mut(key) {
-        set.remove(item);
-        if set.is_empty() {
-            sets.remove(key);
-        }
-    }
 }

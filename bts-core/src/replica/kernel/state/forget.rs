@@ -6,8 +6,6 @@ use std::ops::Range;
 
 use super::{DurableState, Kept, Observer};
 use crate::ids::{ClientRef, Lsn, Seq, TakeNumber, VersionId};
-use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
-use crate::replica::quota::{Quota, charge_of_replacement};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 impl DurableState {
@@ -95,15 +93,17 @@ impl DurableState {
 
     /// Drops a decision. This is not logged. If a replay finds the record of the decision, the replica keeps the decision a
     /// little longer.
-    pub(in crate::replica::kernel) fn drop_decision(&mut self, id: &VersionId) {
+    pub(in crate::replica::kernel) fn drop_decision(
+        &mut self,
+        id: &VersionId,
+        observer: &mut dyn Observer,
+    ) {
         let Some((decided, record)) = self.removed.drop_kept(id) else {
             return;
         };
         self.discard(vec![record]);
         let winner = decided.take().taker();
-        self.quotas.release(Quota::Own(winner.key), DECISION_BYTES);
-        self.quotas
-            .replacement_forgotten(winner.key, charge_of_replacement(decided.take()));
+        observer.on_decision_forgotten(decided.take());
         if !self.removed.has_won(&winner) {
             let idle = self.ends.on_last_forgotten(winner);
             self.discard(idle.into_iter().collect());
@@ -117,20 +117,18 @@ impl DurableState {
         ranges: &[(u64, u64)],
         observer: &mut dyn Observer,
     ) {
-        let mut is_news = false;
+        let mut has_new_ranges = false;
         let before = self.removed.ranges_of(session) as u64;
         for (first, last) in ranges {
             // The write-ahead log of another replica may name the same entries repeatedly.
             for (first, last) in self.removed.forget_range(session, *first, *last) {
-                is_news = true;
+                has_new_ranges = true;
                 self.purge(lsn, session, first, last, observer);
             }
         }
-        let quota = Quota::Own(session.creator);
         let after = self.removed.ranges_of(session) as u64;
-        self.quotas.charge(quota, after * FORGOTTEN_RANGE_BYTES);
-        self.quotas.release(quota, before * FORGOTTEN_RANGE_BYTES);
-        match is_news {
+        observer.on_ranges_changed(session.creator, before, after);
+        match has_new_ranges {
             true => self.removed.note_range_record(session, lsn),
             false => {
                 let count = ranges.len();
@@ -155,12 +153,12 @@ impl DurableState {
         let known: BTreeSet<_> = present.map(|id| id.at(0)).chain(kept).collect();
         let ended = known.iter().filter(|id| self.end_of(id).is_some()).count();
         if ended as u64 <= last - first {
-            self.journal.on_irregular_removal(lsn);
+            observer.on_irregular_removal(lsn);
         }
         for id in known {
             self.remove_present(lsn, &id, observer);
             if let Some(end) = self.end_of(&id).map(|kept| kept.decided.id().clone()) {
-                self.drop_decision(&end);
+                self.drop_decision(&end, observer);
             }
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::content::DecidedTake;
 use crate::ids::{ClientRef, Lsn, ReplicaSet, TakeNumber, VersionId};
-use crate::replica::id_map::IdMap;
+use crate::replica::collections::id_map::IdMap;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 /// A decision that is kept, and what peers have said about it.

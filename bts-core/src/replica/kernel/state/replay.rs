@@ -4,26 +4,26 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::DurableState;
-use super::present_content::PackedWritten;
+use super::{DurableState, Observer};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::content::{DecidedTake, EndPayload};
 use crate::ids::{Lsn, PublicKey, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::record::{Mutation, Record};
+use crate::replica::present::EntryToInsert;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
 /// A record that a [`Verifier`] has accepted.
 #[derive(Debug)]
-pub(crate) struct VerifiedRecord(Step);
+pub(crate) struct VerifiedRecord(Parsed);
 
 #[derive(Debug)]
-enum Step {
+enum Parsed {
     /// The same as [`Mutation::Entry`], but already packed. Most records of a large WAL are entries, and several threads can share
     /// this work.
-    Entry(PackedWritten, Option<PublicKey>),
+    Entry(EntryToInsert, Option<PublicKey>),
     Other(Mutation),
 }
 
@@ -39,13 +39,15 @@ impl VerifiedRecord {
         last: &mut Option<Arc<CreatorSession>>,
     ) -> Result<Self, InvalidMessage> {
         let Record::Entry(signed, copied_for) = record else {
-            return Ok(Self(Step::Other(Mutation::from_record(verifier, record)?)));
+            return Ok(Self(Parsed::Other(Mutation::from_record(
+                verifier, record,
+            )?)));
         };
         let entry = verifier.entry(signed)?;
         last.take_if(|session| session.seq_of(&entry.id).is_none());
         let session = last.get_or_insert_with(|| Arc::new(CreatorSession::of(&entry.id).0));
-        let packed = PackedWritten::pack(&entry, Arc::clone(session));
-        Ok(Self(Step::Entry(packed, copied_for)))
+        let packed = EntryToInsert::pack(&entry, Arc::clone(session));
+        Ok(Self(Parsed::Entry(packed, copied_for)))
     }
 
     pub(crate) fn decision(&self) -> Option<&DecidedTake> {
@@ -65,61 +67,65 @@ impl VerifiedRecord {
     /// Returns the mutation, unless the record is an entry.
     pub(in crate::replica::kernel) fn mutation(&self) -> Option<&Mutation> {
         match &self.0 {
-            Step::Entry(..) => None,
-            Step::Other(mutation) => Some(mutation),
+            Parsed::Entry(..) => None,
+            Parsed::Other(mutation) => Some(mutation),
         }
     }
 }
 
 /// How a replay treats a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Admitted {
-    /// The record is applied.
-    Fits,
-    /// The record is skipped. It depends on an obsolete record that was deleted, so it is obsolete too.
-    Leftover,
+enum ReplayAction {
+    Apply,
+    /// The record depends on an obsolete record that was deleted, so it is obsolete too.
+    Skip,
 }
 
 /// The reason why a record contradicts those before it.
 type Conflict = &'static str;
 
 impl DurableState {
-    /// Applies record `lsn`, unless it contradicts the records before it. The kernel never lends its state mutably. So other code
-    /// can call this only on a separate state, from which no vote can follow.
-    pub(crate) fn fold(&mut self, lsn: Lsn, record: VerifiedRecord) -> Result<(), Conflict> {
+    /// Applies record `lsn`, unless it contradicts the records before it. Code outside the kernel cannot borrow the kernel's state
+    /// mutably, so it can replay records only into a state of its own.
+    pub(crate) fn replay(
+        &mut self,
+        lsn: Lsn,
+        record: VerifiedRecord,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Conflict> {
         match record.0 {
-            Step::Entry(entry, copied_for) => {
+            Parsed::Entry(entry, copied_for) => {
                 self.undecided(&entry.id())?;
                 if let Some(held) = self.present.load(entry, lsn) {
-                    self.on_present(held, copied_for);
+                    observer.on_inserted(&held, copied_for);
                 }
             }
-            Step::Other(mutation) => match self.admits(&mutation)? {
-                Admitted::Fits => self.apply(lsn, &mutation, &mut ()),
-                Admitted::Leftover => self.obsolete.push(lsn),
+            Parsed::Other(mutation) => match self.action_for(&mutation)? {
+                ReplayAction::Apply => self.apply(lsn, &mutation, observer),
+                ReplayAction::Skip => self.obsolete.push(lsn),
             },
         }
         Ok(())
     }
 
     /// Returns how a replay treats a mutation. Obsolete records are deleted one by one, so any of them may be missing.
-    fn admits(&self, mutation: &Mutation) -> Result<Admitted, Conflict> {
+    fn action_for(&self, mutation: &Mutation) -> Result<ReplayAction, Conflict> {
         match mutation {
-            Mutation::Entry(content, _) => self.undecided(&content.id).map(|_| Admitted::Fits),
+            Mutation::Entry(content, _) => self.undecided(&content.id).map(|_| ReplayAction::Apply),
             Mutation::FirstVote(take) => {
                 let own = self.undecided(&take.id)?;
-                fits(own.may_first_vote(take.hash()).is_ok())
+                apply_if(own.may_first_vote(take.hash()).is_ok())
             }
             Mutation::Entered(promise, _) => {
                 let own = self.undecided(&promise.promise.id)?;
-                fits(promise.promise.ballot > own.promised())
+                apply_if(promise.promise.ballot > own.promised())
             }
             Mutation::PrepareVote(statement) => {
                 let Statement { id, ballot, hash } = statement;
                 let own = self.undecided(id)?;
                 match own.promised().cmp(ballot) {
-                    Ordering::Less => Ok(Admitted::Leftover),
-                    Ordering::Equal => fits(own.may_prepare(*ballot, *hash).is_ok()),
+                    Ordering::Less => Ok(ReplayAction::Skip),
+                    Ordering::Equal => apply_if(own.may_prepare(*ballot, *hash).is_ok()),
                     Ordering::Greater => Err(CONFLICTING_VOTE),
                 }
             }
@@ -130,17 +136,17 @@ impl DurableState {
                     .promised()
                     .cmp(&statement.ballot)
                 {
-                    Ordering::Less => Ok(Admitted::Leftover),
-                    Ordering::Equal => Ok(Admitted::Fits),
+                    Ordering::Less => Ok(ReplayAction::Skip),
+                    Ordering::Equal => Ok(ReplayAction::Apply),
                     Ordering::Greater => Err(CONFLICTING_VOTE),
                 }
             }
-            Mutation::Decided(decided) => self.undecided(decided.id()).map(|_| Admitted::Fits),
-            Mutation::Expired(id, hash) if !self.holds(id, hash) => Ok(Admitted::Leftover),
+            Mutation::Decided(decided) => self.undecided(decided.id()).map(|_| ReplayAction::Apply),
+            Mutation::Expired(id, hash) if !self.holds(id, hash) => Ok(ReplayAction::Skip),
             Mutation::Expired(..)
             | Mutation::Forgot(..)
             | Mutation::Settled(..)
-            | Mutation::Ended(_) => Ok(Admitted::Fits),
+            | Mutation::Ended(_) => Ok(ReplayAction::Apply),
         }
     }
 
@@ -153,9 +159,9 @@ impl DurableState {
     }
 }
 
-fn fits(does: bool) -> Result<Admitted, Conflict> {
-    match does {
-        true => Ok(Admitted::Fits),
+fn apply_if(is_allowed: bool) -> Result<ReplayAction, Conflict> {
+    match is_allowed {
+        true => Ok(ReplayAction::Apply),
         false => Err(CONFLICTING_VOTE),
     }
 }

@@ -1,5 +1,5 @@
 //! The indexes of all spaces. A search finds exactly the present contents that match a template and that the client may see
-//! . Indexes are derived from the durable state, and are built again after a restart.
+//!
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,15 +9,16 @@ use std::sync::Arc;
 use super::space::{Position, Positioned, SpaceIndex};
 use super::{Shape, Viewer};
 use crate::codec;
-use crate::content::{Attributes, HeldContent};
+use crate::content::Attributes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
-use crate::replica::kernel::{DurableState, Observer, PresentContent};
+use crate::replica::kernel::DurableState;
+use crate::replica::present::PresentContent;
 use crate::template::Template;
 use crate::tuple::Tuple;
 
 /// The index of each space that has present contents.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::replica) struct Indexes {
     spaces: BTreeMap<SpaceName, SpaceIndex<PresentContent>>,
 }
@@ -128,20 +129,18 @@ impl Indexes {
             .matches(template, viewer, start)
             .map(|held| (held.position(), held))
             .take_while(|((id_hash, _), _)| *id_hash >= start)
-            .filter(|((ring, _), _)| after.is_none_or(|after| *ring > after))
+            .filter(|((id_hash, _), _)| after.is_none_or(|after| *id_hash > after))
             .map(|((id_hash, hash), held)| (id_hash, held.id(), hash))
             .take(limit)
             .collect()
     }
-}
 
-impl Observer for Indexes {
-    fn on_inserted(&mut self, held: &Arc<PresentContent>, content: &HeldContent) {
+    pub(in crate::replica) fn insert(&mut self, held: &Arc<PresentContent>) {
         let index = self.spaces.entry(held.space().clone()).or_default();
-        index.insert(held, &content.tuple, content.attributes.as_ref());
+        index.insert(held);
     }
 
-    fn on_removed(&mut self, held: &Arc<PresentContent>) {
+    pub(in crate::replica) fn remove(&mut self, held: &Arc<PresentContent>) {
         let index = self.spaces.get_mut(held.space());
         let index = index.expect("each present content is indexed");
         index.remove(held);

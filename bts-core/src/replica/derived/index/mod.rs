@@ -13,15 +13,15 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, FieldType, Tuple};
 
-pub(super) use audience::Viewer;
-pub(super) use spaces::Indexes;
+pub(in crate::replica) use audience::Viewer;
+pub(in crate::replica) use spaces::Indexes;
 
 /// The kind of each field of a template: value, type or wildcard. Types are part of the shape and not of the projection, because
 /// an integer can match two types.
 ///
 /// Templates with only wildcards have the empty shape, whatever their length. So one index is enough to list a whole space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Shape(Vec<Binding>);
+pub(in crate::replica) struct Shape(Vec<Binding>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Binding {
@@ -31,7 +31,7 @@ enum Binding {
 }
 
 impl Shape {
-    pub(super) fn of(template: &Template) -> Self {
+    pub(in crate::replica) fn of(template: &Template) -> Self {
         let bound = |pattern: &Pattern| match pattern {
             Pattern::Exact(_) => Binding::Exact,
             Pattern::Typed(field_type) => Binding::Typed(*field_type),
@@ -55,7 +55,7 @@ impl Shape {
 
     /// Returns the projection of a template. The template matches a tuple if [`Projections::on`] returns the same projection for
     /// this shape.
-    pub(super) fn project_template(&self, template: &Template) -> Digest {
+    pub(in crate::replica) fn project_template(&self, template: &Template) -> Digest {
         let exact = template
             .patterns()
             .iter()
@@ -106,7 +106,7 @@ impl Short {
 
 /// An index that finds the templates of blocked operations that match a tuple.
 #[derive(Debug)]
-pub(super) struct TemplateIndex<K> {
+pub(in crate::replica) struct TemplateIndex<K> {
     shapes: BTreeMap<Shape, BTreeMap<Digest, BTreeSet<K>>>,
 }
 
@@ -119,7 +119,7 @@ impl<K> Default for TemplateIndex<K> {
 }
 
 impl<K: Ord + Clone> TemplateIndex<K> {
-    pub(super) fn insert(&mut self, template: &Template, key: K) {
+    pub(in crate::replica) fn insert(&mut self, template: &Template, key: K) {
         let shape = Shape::of(template);
         let projection = shape.project_template(template);
         self.shapes
@@ -130,7 +130,7 @@ impl<K: Ord + Clone> TemplateIndex<K> {
             .insert(key);
     }
 
-    pub(super) fn remove(&mut self, template: &Template, key: &K) {
+    pub(in crate::replica) fn remove(&mut self, template: &Template, key: &K) {
         let shape = Shape::of(template);
         let projection = shape.project_template(template);
         let Some(projections) = self.shapes.get_mut(&shape) else {
@@ -147,20 +147,20 @@ impl<K: Ord + Clone> TemplateIndex<K> {
         }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::replica) fn is_empty(&self) -> bool {
         self.shapes.is_empty()
     }
 
-    pub(super) fn shapes(&self) -> usize {
+    pub(in crate::replica) fn shapes(&self) -> usize {
         self.shapes.len()
     }
 
-    pub(super) fn has_shape(&self, template: &Template) -> bool {
+    pub(in crate::replica) fn has_shape(&self, template: &Template) -> bool {
         self.shapes.contains_key(&Shape::of(template))
     }
 
     /// Returns the keys of all templates that match the tuple, in one group for each template.
-    pub(super) fn matching(&self, tuple: &mut Projections<'_>) -> Vec<&BTreeSet<K>> {
+    pub(in crate::replica) fn matching(&self, tuple: &mut Projections<'_>) -> Vec<&BTreeSet<K>> {
         let shapes = self.shapes.iter();
         let found = shapes.filter_map(|(shape, keys)| keys.get(&tuple.on(shape)?));
         found.collect()
@@ -169,14 +169,14 @@ impl<K: Ord + Clone> TemplateIndex<K> {
 
 /// A tuple with a cache of its projections. The cache saves work, because many clients wait with the same few shapes.
 #[derive(Debug)]
-pub(super) struct Projections<'a> {
+pub(in crate::replica) struct Projections<'a> {
     tuple: &'a Tuple,
     fields: Vec<Option<Short>>,
     known: BTreeMap<Shape, Digest>,
 }
 
 impl<'a> Projections<'a> {
-    pub(super) fn of(tuple: &'a Tuple) -> Self {
+    pub(in crate::replica) fn of(tuple: &'a Tuple) -> Self {
         Self {
             tuple,
             fields: vec![None; tuple.arity()],

@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use crate::ids::{ClientRef, PublicKey, RequestId, Session};
 
 /// Returns the waiting requests. Those of the client key after `last`, which was served last, come first.
-pub(super) fn in_turn<T>(
+pub(in crate::replica) fn in_turn<T>(
     waiting: &BTreeMap<(ClientRef, RequestId), T>,
     last: Option<PublicKey>,
 ) -> impl Iterator<Item = (&(ClientRef, RequestId), &T)> {

@@ -69,10 +69,6 @@ impl Random {
 #[derive(Debug)]
 struct Item(u64, Tuple, Option<Attributes>);
 
-fn insert(index: &mut SpaceIndex<Item>, item: &Arc<Item>) {
-    index.insert(item, &item.1, item.2.as_ref());
-}
-
 /// A client that no access list names.
 const ANYBODY: Viewer = Viewer {
     key: PublicKey([99; 32]),
@@ -113,7 +109,7 @@ fn index_h1_agrees_with_a_scan() {
                 index.remove(there.as_ref().unwrap_or(&item));
             }
             _ if !scan.contains_key(&position) => {
-                insert(&mut index, &item);
+                index.insert(&item);
                 scan.insert(position, item);
             }
             _ => {}
@@ -155,7 +151,7 @@ fn index_built_in_chunks_equals_one_built_at_once() {
             match there.remove(&item.position()) {
                 Some(item) => all.into_iter().for_each(|index| index.remove(&item)),
                 None => {
-                    all.into_iter().for_each(|index| insert(index, &item));
+                    all.into_iter().for_each(|index| index.insert(&item));
                     there.insert(item.position(), item);
                 }
             }
@@ -187,7 +183,7 @@ fn index_of_a_large_space_is_built_in_chunks() {
     let add = |index: &mut SpaceIndex<Item>, i: u64, bytes: usize| {
         let fields = [i.into(), Field::Bytes(vec![0; bytes])];
         let item = Arc::new(Item(i, fields.into_iter().collect(), None));
-        insert(index, &item);
+        index.insert(&item);
     };
     (0..10).for_each(|i| add(&mut index, i, 0));
     let [all, typed, other]: [Template; 3] = [
@@ -244,7 +240,7 @@ fn index_h3_keeps_a_bounded_number_of_shapes() {
 fn add_items(index: &mut SpaceIndex<Item>, numbers: Range<u64>) {
     for number in numbers {
         let tuple = [number.into()].into_iter().collect();
-        insert(index, &Arc::new(Item(number, tuple, None)));
+        index.insert(&Arc::new(Item(number, tuple, None)));
     }
 }
 

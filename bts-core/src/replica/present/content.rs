@@ -1,5 +1,5 @@
-//! Present contents in memory. Each one is stored once, in packed form. The order of ids and the indexes of its space only point
-//! to it. These contents take most of the memory of a replica that is full of entries.
+//! One present content in memory. Contents take most of a replica's memory, so each is stored once, in packed form. The indexes
+//! and the journal only point to it.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -23,9 +23,9 @@ pub(crate) struct PresentContent {
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
     pub(super) charge: u32,
-    pub(super) expires: bool,
+    pub(in crate::replica) expires: bool,
     /// The record that wrote the content. For a replacement, this is the record of its decision.
-    pub(super) written_at: Lsn,
+    pub(in crate::replica) written_at: Lsn,
     pub(super) packed: Packed,
 }
 
@@ -36,18 +36,21 @@ pub(super) enum Packed {
     Replacement(Arc<CreatorSession>, Arc<DecidedTake>),
 }
 
-/// An entry that was packed before it is inserted. During a replay, other threads can do that.
+/// A packed entry that is not inserted yet. During a replay, several threads pack entries in parallel.
 #[derive(Debug)]
-pub(super) struct PackedWritten {
+pub(in crate::replica) struct EntryToInsert {
     pub(super) entry: PackedEntry,
     pub(super) id_hash_head: u64,
     pub(super) charge: u32,
     pub(super) expires: bool,
 }
 
-impl PackedWritten {
+impl EntryToInsert {
     /// Packs an entry of this session.
-    pub(super) fn pack(entry: &Verified<EntryPayload>, session: Arc<CreatorSession>) -> Self {
+    pub(in crate::replica) fn pack(
+        entry: &Verified<EntryPayload>,
+        session: Arc<CreatorSession>,
+    ) -> Self {
         let encoded = codec::encode(&entry.id);
         Self {
             id_hash_head: id_hash(&encoded).head(),
@@ -57,7 +60,7 @@ impl PackedWritten {
         }
     }
 
-    pub(super) fn id(&self) -> VersionId {
+    pub(in crate::replica) fn id(&self) -> VersionId {
         self.entry.id()
     }
 }
@@ -92,12 +95,12 @@ impl PresentContent {
         }
     }
 
-    pub(super) fn is_replacement(&self) -> bool {
+    pub(crate) fn is_replacement(&self) -> bool {
         matches!(self.packed, Packed::Replacement(..))
     }
 
     /// Returns the session that wrote the entry, and the entry's counter.
-    pub(super) fn place_in_session(&self) -> (&Arc<CreatorSession>, Seq) {
+    pub(super) fn session_and_seq(&self) -> (&Arc<CreatorSession>, Seq) {
         match &self.packed {
             Packed::Entry(entry) => (entry.session(), entry.seq()),
             Packed::Replacement(session, swap) => (session, swap.id().seq()),
@@ -135,7 +138,7 @@ impl PresentContent {
     }
 
     pub(crate) fn space(&self) -> &SpaceName {
-        &self.place_in_session().0.space
+        &self.session_and_seq().0.space
     }
 
     pub(crate) fn id_hash_head(&self) -> u64 {

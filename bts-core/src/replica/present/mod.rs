@@ -1,37 +1,44 @@
-//! All present contents, in the order of their ids.
+//! The container of all present contents, in the order of their ids. It is a plain data structure: the kernel decides what to
+//! insert and remove.
+
+mod content;
+mod packed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
-use super::present_content::{At, ById, HASHES, IdKey, Packed, PackedWritten, PresentContent};
 use crate::codec;
 use crate::content::{Attributes, ContentProof, HeldContent};
 use crate::hash::id_hash;
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, Session, VersionId};
-use crate::replica::id_map::IdMap;
+use crate::replica::collections::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
 use crate::replica::ranges::CreatorSession;
+
+pub(super) use content::EntryToInsert;
+pub(crate) use content::PresentContent;
+use content::{At, ById, HASHES, IdKey, Packed};
 
 #[derive(Debug, Default)]
 pub(super) struct Present {
     /// The first content of each entry, by session and counter.
-    sessions: BTreeMap<Arc<CreatorSession>, Written>,
+    sessions: BTreeMap<Arc<CreatorSession>, SessionEntries>,
     /// Further contents of entries, which prove that their creators are faulty.
     others: BTreeSet<ById>,
     /// The number of contents of each entry that has more than one.
-    many: IdMap<usize>,
+    content_counts: IdMap<usize>,
     entries: u64,
 }
 
 /// The entries of one session. Many sessions write only one.
 #[derive(Debug)]
-enum Written {
+enum SessionEntries {
     One(Seq, Arc<PresentContent>),
     Many(BTreeMap<Seq, Arc<PresentContent>>),
 }
 
-impl Written {
+impl SessionEntries {
     fn get(&self, seq: Seq) -> Option<&Arc<PresentContent>> {
         match self {
             Self::One(one, held) => (*one == seq).then_some(held),
@@ -88,7 +95,7 @@ impl Present {
         let others = self.count(id);
         let (id_hash_head, charge, packed) = match &content.proof {
             ContentProof::Entry(entry) => {
-                let written = PackedWritten::pack(entry, self.session_of(id));
+                let written = EntryToInsert::pack(entry, self.session_of(id));
                 (
                     written.id_hash_head,
                     written.charge,
@@ -110,17 +117,17 @@ impl Present {
             written_at,
             packed,
         });
-        self.place(Arc::clone(&held));
+        self.link(Arc::clone(&held));
         Some(held)
     }
 
     /// Adds a packed entry during a replay, and returns it. Returns `None` if it is already present.
     pub(super) fn load(
         &mut self,
-        written: PackedWritten,
+        written: EntryToInsert,
         written_at: Lsn,
     ) -> Option<Arc<PresentContent>> {
-        let PackedWritten {
+        let EntryToInsert {
             mut entry,
             id_hash_head,
             charge,
@@ -147,32 +154,33 @@ impl Present {
             written_at,
             packed: Packed::Entry(entry),
         });
-        self.place(Arc::clone(&held));
+        self.link(Arc::clone(&held));
         Some(held)
     }
 
     /// Returns the number of contents of an entry, without looking at each of them.
     pub(super) fn count(&self, id: &VersionId) -> usize {
-        self.many
+        self.content_counts
             .get(id)
             .copied()
             .unwrap_or(usize::from(self.has(id)))
     }
 
-    fn place(&mut self, held: Arc<PresentContent>) {
-        self.entries += u64::from(held.is_first);
+    fn link(&mut self, held: Arc<PresentContent>) {
         if !held.is_first {
-            *self.many.get_or_insert_with(&held.id(), || 1) += 1;
-        }
-        if !held.is_first {
+            *self.content_counts.get_or_insert_with(&held.id(), || 1) += 1;
             self.others.insert(ById(held));
             return;
         }
-        let (session, seq) = held.place_in_session();
+        self.entries += 1;
+        let (session, seq) = held.session_and_seq();
         let session = Arc::clone(session);
         match self.sessions.get_mut(&session) {
             Some(written) => written.insert(seq, held),
-            None => drop(self.sessions.insert(session, Written::One(seq, held))),
+            None => drop(
+                self.sessions
+                    .insert(session, SessionEntries::One(seq, held)),
+            ),
         }
     }
 
@@ -200,22 +208,22 @@ impl Present {
     pub(super) fn remove(&mut self, id: &VersionId) -> Vec<Arc<PresentContent>> {
         let gone: Vec<_> = self.shared(id).cloned().collect();
         for held in &gone {
-            self.unplace(held);
+            self.unlink(held);
         }
         if !gone.is_empty() {
             self.entries -= 1;
         }
-        self.many.remove(id);
+        self.content_counts.remove(id);
         gone
     }
 
-    fn unplace(&mut self, held: &Arc<PresentContent>) {
+    fn unlink(&mut self, held: &Arc<PresentContent>) {
         if !held.is_first {
             let at: &dyn IdKey = &**held;
             self.others.remove(at);
             return;
         }
-        let (session, seq) = held.place_in_session();
+        let (session, seq) = held.session_and_seq();
         let written = self.sessions.get_mut(session);
         if written.is_some_and(|written| written.remove(seq)) {
             self.sessions.remove(session);
@@ -298,7 +306,7 @@ impl Present {
             let (seq, version) = (*seq, after?.version());
             let rest = self.sessions.get(session)?.range(seq..=Seq(u64::MAX));
             let is_after = move |held: &&Arc<PresentContent>| {
-                held.place_in_session().1 != seq || held.version() > version
+                held.session_and_seq().1 != seq || held.version() > version
             };
             Some(rest.filter(is_after))
         });
@@ -324,7 +332,7 @@ impl Present {
 
     pub(super) fn all(&self) -> impl Iterator<Item = &Arc<PresentContent>> {
         ordered(
-            self.sessions.values().flat_map(Written::all),
+            self.sessions.values().flat_map(SessionEntries::all),
             self.others.iter(),
         )
     }

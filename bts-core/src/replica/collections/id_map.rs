@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use crate::ids::VersionId;
 
 #[derive(Debug)]
-pub(super) struct IdMap<V>(BTreeMap<HashedId, V>);
+pub(in crate::replica) struct IdMap<V>(BTreeMap<HashedId, V>);
 
 /// An id that is compared by its short hash first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct HashedId {
+pub(in crate::replica) struct HashedId {
     short_hash: u64,
     id: VersionId,
 }
 
 impl HashedId {
-    pub(super) fn id(&self) -> &VersionId {
+    pub(in crate::replica) fn id(&self) -> &VersionId {
         &self.id
     }
 }
@@ -113,34 +113,38 @@ impl<V> Default for IdMap<V> {
 }
 
 impl<V> IdMap<V> {
-    pub(super) fn get(&self, id: &VersionId) -> Option<&V> {
+    pub(in crate::replica) fn get(&self, id: &VersionId) -> Option<&V> {
         let at = At(id.short_hash(), id);
         self.0.get::<dyn Hashed>(&at)
     }
 
-    pub(super) fn get_mut(&mut self, id: &VersionId) -> Option<&mut V> {
+    pub(in crate::replica) fn get_mut(&mut self, id: &VersionId) -> Option<&mut V> {
         let at = At(id.short_hash(), id);
         self.0.get_mut::<dyn Hashed>(&at)
     }
 
-    pub(super) fn contains_key(&self, id: &VersionId) -> bool {
+    pub(in crate::replica) fn contains_key(&self, id: &VersionId) -> bool {
         self.get(id).is_some()
     }
 
-    pub(super) fn insert(&mut self, id: VersionId, value: V) -> Option<V> {
+    pub(in crate::replica) fn insert(&mut self, id: VersionId, value: V) -> Option<V> {
         self.0.insert(id.into(), value)
     }
 
-    pub(super) fn get_or_insert_with(&mut self, id: &VersionId, new: impl FnOnce() -> V) -> &mut V {
+    pub(in crate::replica) fn get_or_insert_with(
+        &mut self,
+        id: &VersionId,
+        new: impl FnOnce() -> V,
+    ) -> &mut V {
         self.0.entry(id.clone().into()).or_insert_with(new)
     }
 
-    pub(super) fn remove(&mut self, id: &VersionId) -> Option<V> {
+    pub(in crate::replica) fn remove(&mut self, id: &VersionId) -> Option<V> {
         let at = At(id.short_hash(), id);
         self.0.remove::<dyn Hashed>(&at)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = &VersionId> {
+    pub(in crate::replica) fn keys(&self) -> impl Iterator<Item = &VersionId> {
         self.0.keys().map(HashedId::id)
     }
 }

@@ -88,16 +88,19 @@ impl<T: Positioned> SpaceIndex<T> {
         self.all.len()
     }
 
-    /// Adds a content that has this tuple and these attributes.
-    pub(super) fn insert(&mut self, item: &Arc<T>, tuple: &Tuple, attributes: Option<&Attributes>) {
-        let mut tuple = Projections::of(tuple);
+    pub(super) fn insert(&mut self, item: &Arc<T>) {
+        self.all.insert(Indexed::new((), item));
+        if self.shapes.is_empty() {
+            return;
+        }
+        let (tuple, attributes) = item.body();
+        let mut tuple = Projections::of(&tuple);
         for (shape, index) in &mut self.shapes {
-            let keys = keys(shape, &mut tuple, attributes);
+            let keys = keys(shape, &mut tuple, attributes.as_ref());
             index
                 .positions
                 .extend(keys.map(|key| Indexed::new(key, item)));
         }
-        self.all.insert(Indexed::new((), item));
     }
 
     pub(super) fn remove(&mut self, item: &Arc<T>) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 /// The usage of each client or peer. A usage of 0 is not stored.
 #[derive(Debug)]
-pub(super) struct Usage<K>(BTreeMap<K, usize>);
+pub(in crate::replica) struct Usage<K>(BTreeMap<K, usize>);
 
 impl<K> Default for Usage<K> {
     fn default() -> Self {
@@ -13,18 +13,18 @@ impl<K> Default for Usage<K> {
 }
 
 impl<K: Ord> Usage<K> {
-    pub(super) fn of(&self, user: &K) -> usize {
+    pub(in crate::replica) fn of(&self, user: &K) -> usize {
         self.0.get(user).copied().unwrap_or(0)
     }
 
-    pub(super) fn add(&mut self, user: K, many: usize) {
+    pub(in crate::replica) fn add(&mut self, user: K, many: usize) {
         if many > 0 {
             *self.0.entry(user).or_default() += many;
         }
     }
 
     /// Subtracts an amount that was added before.
-    pub(super) fn release(&mut self, user: &K, many: usize) {
+    pub(in crate::replica) fn release(&mut self, user: &K, many: usize) {
         if let Some(used) = self.0.get_mut(user) {
             *used -= many;
             if *used == 0 {

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use super::present_content::PresentContent;
 use crate::content::Attributes;
 use crate::ids::{Lsn, SpaceName};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
 use crate::message::{Cursor, Position};
+use crate::replica::present::PresentContent;
 use crate::template::Template;
 
 #[derive(Debug, Default)]
@@ -184,20 +184,20 @@ impl Journal {
     }
 
     /// Notes that a replay lacks this record, which was deleted as obsolete.
-    pub(in crate::replica::kernel) fn on_missing_record(&mut self, lsn: Lsn) {
+    pub(super) fn on_missing_record(&mut self, lsn: Lsn) {
         self.is_replay_incomplete = true;
         self.replay_watermark = lsn;
     }
 
-    /// Notes that a record removes something other than the version that its decision names. If earlier records are missing, the
-    /// record may have had another effect before the restart.
+    /// Notes that a record removes a version whose own decision it does not contain. If the replay lacks earlier records, this
+    /// record may have removed another version before the restart. So the journal is complete only after it.
     pub(super) fn on_irregular_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
             self.replay_watermark = lsn;
         }
     }
 
-    pub(in crate::replica::kernel) fn end_replay(&mut self) {
+    pub(super) fn end_replay(&mut self) {
         self.is_replay_incomplete = false;
     }
 

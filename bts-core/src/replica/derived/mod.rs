@@ -1,0 +1,96 @@
+//! The derived state: views that follow from the durable state, and that no vote depends on. The kernel reports each mutation to
+//! them. A restart rebuilds them while it replays the write-ahead log.
+
+pub(super) mod index;
+mod journal;
+
+use std::sync::Arc;
+
+use super::kernel::{DurableState, Observer};
+use super::options::Limits;
+use super::present::PresentContent;
+use super::quota::{Quota, Quotas, charge_of_replacement};
+use crate::content::TakePayload;
+use crate::ids::{Lsn, PublicKey};
+use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
+
+use index::Indexes;
+use journal::Journal;
+
+#[derive(Debug)]
+pub(super) struct Derived {
+    pub(super) indexes: Indexes,
+    pub(super) journal: Journal,
+    pub(super) quotas: Quotas,
+    /// Whether a replay is running. The indexes are built at its end, which is much faster than one content at a time.
+    is_replaying: bool,
+}
+
+impl Derived {
+    /// Creates the views of an empty state.
+    pub(super) fn new(limits: &Limits) -> Self {
+        Self {
+            indexes: Indexes::default(),
+            journal: Journal::new(limits.journal_removals),
+            quotas: Quotas::default(),
+            is_replaying: false,
+        }
+    }
+
+    pub(super) fn begin_replay(&mut self) {
+        self.is_replaying = true;
+    }
+
+    pub(super) fn end_replay(&mut self, state: &DurableState) {
+        self.is_replaying = false;
+        self.indexes = Indexes::of(state);
+        self.journal.end_replay();
+    }
+}
+
+impl Observer for Derived {
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, copied_for: Option<PublicKey>) {
+        if !self.is_replaying {
+            self.indexes.insert(held);
+        }
+        self.quotas
+            .add(held.author(), &held.hash(), held.charge(), copied_for);
+        self.journal.on_written(Arc::clone(held));
+    }
+
+    fn on_removed(&mut self, lsn: Lsn, held: Arc<PresentContent>) {
+        if !self.is_replaying {
+            self.indexes.remove(&held);
+        }
+        let (author, charge) = (held.author(), held.charge());
+        self.quotas.remove(author, &held.hash(), charge);
+        if held.is_replacement() {
+            self.quotas.replacement_removed(author, charge);
+        }
+        self.journal.on_removed(lsn, held);
+    }
+
+    fn on_decision_kept(&mut self, take: &TakePayload) {
+        self.quotas.charge(Quota::Own(take.client), DECISION_BYTES);
+    }
+
+    fn on_decision_forgotten(&mut self, take: &TakePayload) {
+        self.quotas.release(Quota::Own(take.client), DECISION_BYTES);
+        self.quotas
+            .replacement_forgotten(take.client, charge_of_replacement(take));
+    }
+
+    fn on_ranges_changed(&mut self, creator: PublicKey, before: u64, after: u64) {
+        let quota = Quota::Own(creator);
+        self.quotas.charge(quota, after * FORGOTTEN_RANGE_BYTES);
+        self.quotas.release(quota, before * FORGOTTEN_RANGE_BYTES);
+    }
+
+    fn on_missing_record(&mut self, lsn: Lsn) {
+        self.journal.on_missing_record(lsn);
+    }
+
+    fn on_irregular_removal(&mut self, lsn: Lsn) {
+        self.journal.on_irregular_removal(lsn);
+    }
+}

@@ -1,0 +1,34 @@
+//! The interface through which the kernel reports mutations of the durable state.
+
+use std::sync::Arc;
+
+use crate::content::TakePayload;
+use crate::ids::{Lsn, PublicKey};
+use crate::replica::present::PresentContent;
+
+/// Receives the mutations of the durable state, in order. An observer cannot influence them.
+pub(crate) trait Observer {
+    /// A content became present. `copied_for` is the client key that is charged instead of the author, if any.
+    fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copied_for: Option<PublicKey>) {}
+
+    /// The record `lsn` removed a content.
+    fn on_removed(&mut self, _lsn: Lsn, _held: Arc<PresentContent>) {}
+
+    /// This take request has won, and the replica keeps the decision.
+    fn on_decision_kept(&mut self, _take: &TakePayload) {}
+
+    /// The replica no longer keeps the decision for this take request.
+    fn on_decision_forgotten(&mut self, _take: &TakePayload) {}
+
+    /// The number of ranges that the forgotten entries of one of this creator's sessions form has changed.
+    fn on_ranges_changed(&mut self, _creator: PublicKey, _before: u64, _after: u64) {}
+
+    /// A replay lacks this record, which was deleted as obsolete.
+    fn on_missing_record(&mut self, _lsn: Lsn) {}
+
+    /// This record may remove a version whose own decision it does not contain.
+    fn on_irregular_removal(&mut self, _lsn: Lsn) {}
+}
+
+/// Ignores all mutations.
+impl Observer for () {}
