@@ -1,7 +1,7 @@
 //! Schedules garbage collection: asks the kernel in batches which decisions can be forgotten, and asks peers about
 //! decisions that the replica has kept for a long time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::collections::id_map::{HashedId, IdMap};
@@ -28,8 +28,6 @@ const ASK_BATCH_MAX: usize = 64;
 pub(super) struct Collector {
     /// Decisions whose state has changed since the last check.
     changed: BTreeSet<HashedId>,
-    /// The settled watermark that the client of each session reported.
-    watermarks: BTreeMap<ClientRef, TakeNumber>,
     /// Decisions that wait for peers or for the winner: when to ask peers next, and the current interval between requests.
     asked: IdMap<(Time, Span)>,
     due: BTreeSet<(Time, HashedId)>,
@@ -38,13 +36,11 @@ pub(super) struct Collector {
 impl Collector {
     /// Raises a client's watermark: its take requests with numbers less than `below` are settled.
     pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientRef, below: TakeNumber) {
-        let known = self.watermarks.entry(client).or_default();
-        if below <= *known {
-            return;
-        }
         // Decisions below the previous watermark were checked when they were applied.
-        let before = std::mem::replace(known, below);
-        self.check_won(ctx, &client, before..below);
+        let settled = ctx.kernel.note_settled(client, below);
+        if !settled.is_empty() {
+            self.check_won(ctx, &client, settled);
+        }
     }
 
     /// Checks the decisions that a client won by take requests with these numbers.
@@ -58,24 +54,6 @@ impl Collector {
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
-    /// Returns the settled watermark that a client has reported.
-    pub(super) fn settled_by(&self, client: &ClientRef) -> TakeNumber {
-        let watermark = self.watermarks.get(client);
-        watermark.copied().unwrap_or_default()
-    }
-
-    fn has_won_below(&self, ctx: &Context, client: &ClientRef, below: TakeNumber) -> bool {
-        let all = TakeNumber(0)..below;
-        ctx.state().won_between(client, all).next().is_some()
-    }
-
-    /// Drops a disconnected client's settled watermark, unless the replica keeps a decision that the client won.
-    pub(super) fn forget_session(&mut self, ctx: &Context, client: &ClientRef) {
-        if !ctx.state().has_won(client) {
-            self.watermarks.remove(client);
-        }
-    }
-
     /// Checks a decision after `FORGET_AFTER`, together with others.
     pub(super) fn check_soon(&mut self, ctx: &mut Context, id: VersionId) {
         self.changed.insert(id.into());
@@ -84,7 +62,7 @@ impl Collector {
 
     /// Checks a decision after its state or its replacement has changed.
     pub(super) fn check(&mut self, ctx: &mut Context, id: VersionId) {
-        match self.waits_for(ctx, &id) {
+        match ctx.kernel.waits_for(&id) {
             Some(WaitsFor::Nothing(_) | WaitsFor::Disk) => self.check_soon(ctx, id),
             Some(WaitsFor::Peers) => {
                 let id = HashedId::from(id);
@@ -99,7 +77,7 @@ impl Collector {
     /// Forgets the decisions that nobody needs, and asks peers about old ones.
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
         let mut collectable = Vec::new();
-        let mut sessions = BTreeSet::new();
+        let mut winners = BTreeSet::new();
         for _ in 0..FORGET_BATCH_MAX {
             let Some(id) = self.changed.pop_first() else {
                 break;
@@ -107,8 +85,8 @@ impl Collector {
             let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
             };
-            sessions.insert(kept.decided.take().taker());
-            match self.waits_for(ctx, id.id()) {
+            winners.insert(kept.decided.take().taker());
+            match ctx.kernel.waits_for(id.id()) {
                 Some(WaitsFor::Nothing(decision)) => {
                     ctx.count(counters::FORGOTTEN);
                     self.ask_no_more(id.id());
@@ -120,7 +98,7 @@ impl Collector {
             }
         }
         ctx.kernel.collect(collectable, &mut ctx.derived);
-        self.log_settled(ctx, &sessions);
+        log_watermarks(ctx, winners);
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);
         let more = (!self.changed.is_empty()).then(|| ctx.now + FORGET_AFTER);
@@ -133,25 +111,6 @@ impl Collector {
     pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &VersionId, from: ReplicaId) {
         ctx.kernel.note_applied_by(id, [from]);
         self.check(ctx, id.clone());
-    }
-
-    fn waits_for(&self, ctx: &Context, id: &VersionId) -> Option<WaitsFor> {
-        ctx.kernel.waits_for(id, |winner| self.settled_by(winner))
-    }
-
-    /// Logs the settled watermark of each session that won a kept decision. Its client may never reconnect.
-    fn log_settled(&mut self, ctx: &mut Context, sessions: &BTreeSet<ClientRef>) {
-        for session in sessions {
-            let settled = self.settled_by(session);
-            let is_news = settled > ctx.state().settled(session);
-            if is_news && self.has_won_below(ctx, session, settled) {
-                ctx.kernel.settle(*session, settled);
-            }
-            if !ctx.sessions.connected().contains(session) {
-                self.forget_session(ctx, session);
-            }
-        }
-        ctx.kernel.drop_unused_watermarks();
     }
 
     fn ask_later(&mut self, ctx: &mut Context, id: HashedId) {
@@ -185,7 +144,7 @@ impl Collector {
             let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
             };
-            if !matches!(self.waits_for(ctx, id.id()), Some(WaitsFor::Peers)) {
+            if !matches!(ctx.kernel.waits_for(id.id()), Some(WaitsFor::Peers)) {
                 self.check_soon(ctx, id.into());
                 continue;
             }
@@ -200,4 +159,15 @@ impl Collector {
             self.ask_at(ctx, id, after.doubled(1).min(ASK_AFTER_MAX));
         }
     }
+}
+
+/// Logs the watermarks of these winners, and drops those that no kept decision needs.
+fn log_watermarks(ctx: &mut Context, winners: BTreeSet<ClientRef>) {
+    for winner in winners {
+        ctx.kernel.log_watermark(winner);
+        if !ctx.sessions.connected().contains(&winner) {
+            ctx.kernel.drop_reported_watermark(&winner);
+        }
+    }
+    ctx.kernel.drop_unused_watermarks();
 }

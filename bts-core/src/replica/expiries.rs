@@ -1,17 +1,18 @@
-//! Expiry. Replicas first agree that a content has expired, as in Bracha's reliable broadcast. Then each of them
-//! votes for the same take request. If a replica voted by its own clock, the entry would be contested there until the other
-//! clocks catch up.
+//! The timers of contents with a TTL. When a timer runs out, the replica announces the expiry to its peers. The
+//! kernel counts the announcements. After `q` of them, each replica votes for the same take request. If a replica voted by its own
+//! clock instead, the entry would be contested there until the other clocks catch up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::collections::remove_from;
 use super::context::Context;
 use super::instances::Instances;
+use super::kernel::ExpiryStep;
 use super::timers::Timer;
 use crate::content::HeldContent;
 use crate::counters;
 use crate::expiry::Expiry;
-use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
+use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::message::PeerMessage;
 use crate::time::{Span, Time};
 
@@ -23,7 +24,7 @@ const BATCH_MAX: usize = 128;
 /// Minimum time between two batches of one author.
 const BATCH_PAUSE: Span = Span::from_millis(20);
 
-/// The timers and the announcements of all present contents that expire.
+/// The timers of all present contents that expire.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// An entry has several contents only if its creator is faulty.
@@ -41,8 +42,6 @@ struct ExpiryState {
     /// When the replica next tells its peers that the content has expired. `None` until the parent is gone.
     due: Option<Time>,
     expiry: Expiry,
-    /// The replicas that have announced the expiry, possibly including this one.
-    announced_by: ReplicaSet,
 }
 
 impl Expiries {
@@ -69,7 +68,6 @@ impl Expiries {
             author: content.author(),
             due: None,
             expiry: expiry.clone(),
-            announced_by: ReplicaSet::default(),
         });
         if ctx.state().has_announced_expiry(id, &hash) {
             self.schedule(ctx, id, hash, ctx.now);
@@ -118,7 +116,7 @@ impl Expiries {
         }
     }
 
-    /// Counts a replica's announcement that a content has expired. Echoes it after `f+1` announcements, and votes after `q`.
+    /// Handles a replica's announcement that a content has expired.
     pub(super) fn on_expired(
         &mut self,
         ctx: &mut Context,
@@ -127,16 +125,10 @@ impl Expiries {
         id: &VersionId,
         hash: ContentHash,
     ) {
-        let (me, size) = (ctx.options.id, ctx.size);
-        let Some(state) = self.get_mut(id, hash) else {
-            return;
-        };
-        state.announced_by.insert(from);
-        let announced_by = state.announced_by;
-        if announced_by.len() >= size.weak_quorum() && !announced_by.contains(me) {
-            self.announce(ctx, instances, id, hash);
-        } else if ctx.kernel.agree_on_expiry(id, hash, announced_by) {
-            vote(ctx, instances, id, hash);
+        match ctx.kernel.count_expiry(from, id, hash) {
+            ExpiryStep::Wait => {}
+            ExpiryStep::Echo => self.announce(ctx, instances, id, hash),
+            ExpiryStep::Vote => vote(ctx, instances, id, hash),
         }
     }
 

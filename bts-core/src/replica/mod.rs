@@ -316,7 +316,7 @@ impl Replica {
             .deferred_for_entry
             .forget(Principal::Client(client));
         self.deferred_for_index.forget(client);
-        self.collector.forget_session(&self.ctx, &client);
+        self.ctx.kernel.drop_reported_watermark(&client);
     }
 
     fn on_disk_state(&mut self, disk: DiskState) {

@@ -11,7 +11,7 @@ use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::Principal;
 use crate::replica::collections::usage::Usage;
-use crate::replica::kernel::{ForgottenClaims, Outgoing};
+use crate::replica::kernel::Outgoing;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 
@@ -30,8 +30,6 @@ struct Fetch {
     by: Principal,
     tries: u32,
     again_at: Time,
-    /// The `Forgotten` answers to this fetch. The kernel counts them.
-    forgotten: ForgottenClaims,
 }
 
 #[derive(Debug, Default)]
@@ -39,7 +37,7 @@ pub(in crate::replica) struct Fetches {
     open: BTreeMap<FetchTarget, Fetch>,
     /// The number of open fetches that each client key or peer has caused. It is limited.
     open_of: Usage<PublicKey>,
-    /// Peers whose streams of decisions are paused until there is room for more fetches.
+    /// Peers whose streams of decisions are paused until they may cause more fetches.
     pub(in crate::replica) paused: ReplicaSet,
 }
 
@@ -56,18 +54,6 @@ impl Fetches {
         let least = FetchTarget::Content(id.clone(), ContentHash(Digest([0; 32])));
         let from = self.open.range(least..).map(|(key, _)| key);
         from.take_while(move |key| matches!(key, FetchTarget::Content(of, _) if of == id))
-    }
-
-    /// Returns the `Forgotten` answers to the fetch of a decision.
-    pub(in crate::replica) fn claims(&self, key: &FetchTarget) -> Option<&ForgottenClaims> {
-        self.open.get(key).map(|fetch| &fetch.forgotten)
-    }
-
-    pub(in crate::replica) fn claims_mut(
-        &mut self,
-        key: &FetchTarget,
-    ) -> Option<&mut ForgottenClaims> {
-        self.open.get_mut(key).map(|fetch| &mut fetch.forgotten)
     }
 }
 
@@ -141,7 +127,6 @@ impl Context {
             by,
             tries: 0,
             again_at,
-            forgotten: BTreeMap::new(),
         };
         self.fetches.open.insert(key.clone(), fetch);
         self.effects.arm(Timer::Fetch(key), again_at);
@@ -152,6 +137,9 @@ impl Context {
         let Some(fetch) = self.fetches.open.remove(key) else {
             return;
         };
+        if let FetchTarget::Decision(id) = key {
+            self.kernel.drop_forgotten_claims(id);
+        }
         let Some(account) = self.key_of(fetch.by) else {
             return;
         };

@@ -11,7 +11,7 @@ use crate::ids::{ReplicaId, VersionId};
 use crate::key;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::replica::context::{Deferred, Need};
-use crate::replica::kernel::{DecisionOrder, ForgottenByWeakQuorum};
+use crate::replica::kernel::DecisionOrder;
 use crate::replica::timers::Timer;
 use crate::replica::{Principal, Replica};
 use crate::time::Span;
@@ -62,18 +62,20 @@ impl Replica {
         if self.ctx.state().is_known(id) {
             self.ctx.fetch(key.clone(), Principal::Replica(from));
         }
-        if let Some(claims) = self.ctx.fetches.claims_mut(&key) {
-            claims.insert(from, until);
+        // The limit on open fetches also limits the memory for claims.
+        if self.ctx.fetches.contains(&key) {
+            self.ctx.kernel.note_forgotten_claim(from, id, until);
         }
         let current = self.ctx.state().current(id);
-        match self.forgotten_from(id).filter(|it| it.is_fully_removed()) {
-            Some(forgotten) if *id == current => self.drop_entry(id, &forgotten),
-            // Some peers may still keep the decision about the current version, if its winner has not settled it.
-            Some(_) => self
-                .ctx
-                .fetch(FetchTarget::Decision(current), Principal::Replica(from)),
+        if !self.ctx.kernel.is_forgotten_by_peers(id) {
             // A later decision may have waited for this claim.
-            None => self.ctx.deferred_for_entry.wake(id),
+            self.ctx.deferred_for_entry.wake(id);
+        } else if *id == current {
+            self.drop_entry(id);
+        } else {
+            // Some peers may still keep the decision about the current version, if its winner has not settled it.
+            let earlier = FetchTarget::Decision(current);
+            self.ctx.fetch(earlier, Principal::Replica(from));
         }
     }
 
@@ -97,8 +99,7 @@ impl Replica {
     fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
         let id = decided.id();
         let current = self.ctx.state().current(id);
-        let forgotten = self.forgotten_from(&current);
-        let next = match self.ctx.kernel.order_of(decided, forgotten.as_ref()) {
+        let next = match self.ctx.kernel.order_of(decided) {
             DecisionOrder::Past => return Applied::Done,
             DecisionOrder::Early => return Applied::Lacks(current),
             DecisionOrder::Next(next) => next,
@@ -149,16 +150,10 @@ impl Replica {
         }
     }
 
-    /// Returns the proof that `f+1` peers have forgotten the decision about this version, if they have said so.
-    fn forgotten_from(&self, id: &VersionId) -> Option<ForgottenByWeakQuorum> {
-        let claims = self.ctx.fetches.claims(&FetchTarget::Decision(id.clone()));
-        self.ctx.kernel.count_forgotten(id, claims?)
-    }
-
     /// Removes an entry without its decision. `id` is its current version.
-    fn drop_entry(&mut self, id: &VersionId, forgotten: &ForgottenByWeakQuorum) {
+    fn drop_entry(&mut self, id: &VersionId) {
         self.readers.announce_removal(&self.ctx, id);
-        self.ctx.kernel.skip(forgotten, &mut self.ctx.derived);
+        self.ctx.kernel.skip(id, &mut self.ctx.derived);
         self.ctx.count(counters::SKIPPED);
         self.skip_versions(id, u64::MAX);
     }

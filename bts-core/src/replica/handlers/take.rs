@@ -8,7 +8,6 @@ use crate::ids::{ClientRef, RequestId, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
-use crate::replica::collector::Collector;
 use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::kernel::{AllowedTake, FirstVoteOutcome};
 use crate::replica::{Principal, Replica};
@@ -116,7 +115,7 @@ impl Replica {
             let why = "a client can only send takes that it signed".to_owned();
             return Err(Refused::Malformed(why).into());
         }
-        match over_limit(&self.ctx, &self.collector, &take) {
+        match over_limit(&self.ctx, &take) {
             Some(refused) => Err(refused.into()),
             None => Ok(allowed),
         }
@@ -167,11 +166,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, w
 
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
 /// votes, because refusing one is always safe (C6).
-fn over_limit(
-    ctx: &Context,
-    collector: &Collector,
-    take: &Verified<TakePayload>,
-) -> Option<Refused> {
+fn over_limit(ctx: &Context, take: &Verified<TakePayload>) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;
     }
@@ -179,7 +174,7 @@ fn over_limit(
         return Some(refusal);
     }
     let limits = &ctx.options.limits;
-    let settled = collector.settled_by(&take.taker());
+    let settled = ctx.kernel.reported_watermark(&take.taker());
     if take.number.0 >= settled.0.saturating_add(UNSETTLED_TAKES_MAX) {
         let why = format!("at most {UNSETTLED_TAKES_MAX} unfinished takes for each session");
         return Some(Refused::Limit(why));

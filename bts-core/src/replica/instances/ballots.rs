@@ -51,7 +51,8 @@ impl Instances {
         pending.votes_due = None;
         pending.repeat_at = Some(repeat_at);
         pending.own = None;
-        ctx.repeat_promise(id, &ctx.peers());
+        let peers = ctx.peers();
+        repeat_promise(ctx, id, &peers);
         self.add_promise(ctx, signed, takes);
     }
 
@@ -89,7 +90,7 @@ impl Instances {
         if ctx.state().is_removed(&id) {
             return send_outcome(ctx, from, &id);
         }
-        let verified = ctx.takes_of(by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
+        let verified = verify_takes(ctx, by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
         let lacking = verified.iter().filter(|take| !ctx.kernel.is_votable(take));
         let lacking: Vec<_> = lacking.map(|take| take.content).collect();
@@ -235,35 +236,33 @@ impl Instances {
     }
 }
 
-impl Context {
-    /// Resends the latest promise in an instance to peers, unchanged.
-    pub(super) fn repeat_promise(&mut self, id: &VersionId, to: &[ReplicaId]) {
-        let state = self.state().acceptor_state(id);
-        if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
-            let message = PeerMessage::Promise {
-                promise: promise.promise.signed().clone(),
-                takes: takes.iter().map(|take| take.signed().clone()).collect(),
-            };
-            self.send_peers(to, &message);
-        }
+/// Resends the latest promise in an instance to peers, unchanged.
+pub(super) fn repeat_promise(ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
+    let state = ctx.state().acceptor_state(id);
+    if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
+        let message = PeerMessage::Promise {
+            promise: promise.promise.signed().clone(),
+            takes: takes.iter().map(|take| take.signed().clone()).collect(),
+        };
+        ctx.send_peers(to, &message);
     }
+}
 
-    /// Verifies the take requests that came with a message. Returns the valid ones for this entry, and reports the others.
-    pub(super) fn takes_of(
-        &mut self,
-        by: Principal,
-        id: &VersionId,
-        takes: &[SignedBytes],
-        limit: usize,
-    ) -> Vec<Verified<TakePayload>> {
-        let mut verified = Vec::new();
-        for take in takes.iter().take(limit) {
-            match self.verifier.take(take.clone()) {
-                Ok(take) if take.id == *id => verified.push(take),
-                Ok(_) => self.report_invalid(by, InvalidMessage::WrongInstance),
-                Err(invalid) => self.report_invalid(by, invalid),
-            }
+/// Verifies the take requests that came with a message. Returns the valid ones for this entry, and reports the others.
+pub(super) fn verify_takes(
+    ctx: &mut Context,
+    by: Principal,
+    id: &VersionId,
+    takes: &[SignedBytes],
+    limit: usize,
+) -> Vec<Verified<TakePayload>> {
+    let mut verified = Vec::new();
+    for take in takes.iter().take(limit) {
+        match ctx.verifier.take(take.clone()) {
+            Ok(take) if take.id == *id => verified.push(take),
+            Ok(_) => ctx.report_invalid(by, InvalidMessage::WrongInstance),
+            Err(invalid) => ctx.report_invalid(by, invalid),
         }
-        verified
     }
+    verified
 }

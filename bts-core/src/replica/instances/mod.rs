@@ -24,6 +24,7 @@ use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
 
+use ballots::repeat_promise;
 use pending::{Opener, Pending};
 use votes::UnsentVotes;
 
@@ -196,7 +197,7 @@ impl Instances {
 
     /// Resends this replica's promise, proposal and votes in an instance to peers.
     pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
-        ctx.repeat_promise(id, to);
+        repeat_promise(ctx, id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.repeat_votes(id, to);
     }

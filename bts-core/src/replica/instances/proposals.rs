@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Instances;
+use super::ballots::{repeat_promise, verify_takes};
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
@@ -58,10 +59,10 @@ impl Instances {
             return send_outcome(ctx, from, id);
         }
         if ballot < ctx.state().promised(id) {
-            return ctx.repeat_promise(id, &[from]);
+            return repeat_promise(ctx, id, &[from]);
         }
         let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
-        let takes = ctx.takes_of(by, id, &proposal.takes, limit);
+        let takes = verify_takes(ctx, by, id, &proposal.takes, limit);
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
         let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);

@@ -2,6 +2,8 @@
 //! when `f+1` peers have forgotten it. It keeps the decision of a swap while the replacement is present. `collector.rs` decides
 //! when to check that.
 
+use std::ops::Range;
+
 use super::Kernel;
 use super::observer::Observer;
 use super::record::Mutation;
@@ -45,13 +47,42 @@ impl Kernel {
         }
     }
 
-    /// Returns why the decision about this version is still kept, or `None` if it is not kept. `settled_by` returns the settled
-    /// watermark that a client has reported.
-    pub(crate) fn waits_for(
-        &self,
-        id: &VersionId,
-        settled_by: impl FnOnce(&ClientRef) -> TakeNumber,
-    ) -> Option<WaitsFor> {
+    /// Notes that a client knows the outcomes of its take requests with numbers below `below`. Returns the numbers that
+    /// this newly settles.
+    pub(crate) fn note_settled(
+        &mut self,
+        client: ClientRef,
+        below: TakeNumber,
+    ) -> Range<TakeNumber> {
+        let watermark = self.reported_watermarks.entry(client).or_default();
+        let before = std::mem::replace(watermark, below.max(*watermark));
+        before..below
+    }
+
+    /// Returns the highest settled watermark that a client has reported since this replica started.
+    pub(crate) fn reported_watermark(&self, client: &ClientRef) -> TakeNumber {
+        let watermark = self.reported_watermarks.get(client);
+        watermark.copied().unwrap_or_default()
+    }
+
+    /// Logs the reported watermark of a client if it settles a kept decision, because the client may never report it again.
+    pub(crate) fn log_watermark(&mut self, client: ClientRef) {
+        let reported = self.reported_watermark(&client);
+        let won = || self.state.won_between(&client, TakeNumber(0)..reported);
+        if reported > self.state.settled(&client) && won().next().is_some() {
+            self.log(&Mutation::Settled(client, reported));
+        }
+    }
+
+    /// Drops the reported watermark of a disconnected client, unless the replica keeps a decision that the client has won.
+    pub(crate) fn drop_reported_watermark(&mut self, client: &ClientRef) {
+        if !self.state.has_won(client) {
+            self.reported_watermarks.remove(client);
+        }
+    }
+
+    /// Returns why the decision about this version is still kept, or `None` if it is not kept.
+    pub(crate) fn waits_for(&self, id: &VersionId) -> Option<WaitsFor> {
         let kept = self.state.kept(id)?;
         if kept.lsn > self.durable_lsn() {
             return Some(WaitsFor::Disk);
@@ -62,15 +93,17 @@ impl Kernel {
             return Some(WaitsFor::Replacement);
         }
         let (winner, size) = (take.taker(), self.configuration().size());
-        let settled = settled_by(&winner).max(self.state.settled(&winner));
+        let settled = self
+            .reported_watermark(&winner)
+            .max(self.state.settled(&winner));
         // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
         let is_excluded = !self.configuration().policy().admits(&winner.key);
         let has_ended = take.is_expiry() || is_excluded || self.state.has_ended(&winner);
         let is_settled = take.number < settled || has_ended;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= size.all_but_f();
-        let by_others = kept.forgot.len() >= size.weak_quorum();
-        Some(match by_others || (is_settled && is_logged) {
+        let is_forgotten_by_peers = kept.forgot.len() >= size.weak_quorum();
+        Some(match is_forgotten_by_peers || (is_settled && is_logged) {
             true => WaitsFor::Nothing(Collectable {
                 id: id.clone(),
                 is_swap,
@@ -101,7 +134,7 @@ impl Kernel {
         }
     }
 
-    /// Drops the settled watermarks of sessions that have won no kept decision, and releases all obsolete records.
+    /// Drops the logged watermarks of sessions that have won no kept decision, and releases all obsolete records.
     pub(crate) fn drop_unused_watermarks(&mut self) {
         self.state.drop_unused_watermarks();
         self.outbox.discard(self.state.take_obsolete());

@@ -13,9 +13,8 @@
 //! Three deletions are not logged, because a restart repeats them or can do without them: of forgotten swaps, of unused watermarks,
 //! and of votes about versions that were skipped.
 //!
-//! The kernel trusts its callers in three ways. They report correctly which records the driver has synced. They report correctly
-//! what a peer or a client has said without a signature. They name an expiry in a promise only after `q` replicas have announced
-//! it.
+//! The kernel counts all quorums itself. It trusts its callers to report correctly who sent an unsigned message, and which records
+//! are synced. It also trusts them to name an expiry in a promise only if `q` replicas have announced it or voted for it.
 
 mod collect;
 mod expiry;
@@ -27,6 +26,7 @@ mod restore;
 mod state;
 mod voting;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::options::Options;
@@ -37,14 +37,16 @@ use crate::ids::{ClientRef, PublicKey, ReplicaId, TakeNumber};
 use crate::verified::{Verified, Verifier};
 
 pub(crate) use collect::WaitsFor;
-use expiry::AgreedExpiries;
+pub(crate) use expiry::ExpiryStep;
+use expiry::ExpiryTallies;
 pub(crate) use observer::Observer;
 use outbox::Outbox;
 pub use outbox::Outgoing;
 pub(crate) use outbox::{DurableVote, EntryReply};
 use record::Mutation;
 pub use record::Record;
-pub(crate) use removal::{DecisionOrder, ForgottenByWeakQuorum, ForgottenClaims};
+pub(crate) use removal::DecisionOrder;
+use removal::ForgottenClaims;
 pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
 pub(crate) use state::{DurableState, Kept, VerifiedRecord};
 pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
@@ -55,8 +57,11 @@ pub(crate) struct Kernel {
     signer: Signer,
     verifier: Verifier,
     state: DurableState,
-    agreed_expiries: AgreedExpiries,
     outbox: Outbox,
+    // The following fields hold what others have said without a signature. A restart loses them, which only causes delays.
+    expiry_tallies: ExpiryTallies,
+    forgotten_claims: ForgottenClaims,
+    reported_watermarks: BTreeMap<ClientRef, TakeNumber>,
 }
 
 impl Kernel {
@@ -76,8 +81,10 @@ impl Kernel {
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             state: DurableState::default(),
-            agreed_expiries: AgreedExpiries::default(),
             outbox: Outbox::default(),
+            expiry_tallies: ExpiryTallies::default(),
+            forgotten_claims: ForgottenClaims::new(),
+            reported_watermarks: BTreeMap::new(),
         }
     }
 
@@ -94,11 +101,6 @@ impl Kernel {
         observer: &mut dyn Observer,
     ) {
         self.log_observed(&Mutation::Entry(content, copied_for), observer);
-    }
-
-    /// Stores the settled watermark of a session.
-    pub(crate) fn settle(&mut self, session: ClientRef, below: TakeNumber) {
-        self.log(&Mutation::Settled(session, below));
     }
 
     /// Stores the end of a session.

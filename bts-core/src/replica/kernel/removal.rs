@@ -13,26 +13,9 @@ use crate::message::{Reply, ReplyBody};
 use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
 
-/// For each peer, the version below which it claims to have forgotten the decisions.
-pub(crate) type ForgottenClaims = BTreeMap<ReplicaId, u64>;
-
-/// Proof that `f+1` peers have forgotten the decisions about the versions in `from..until`. One of these peers is
-/// correct, so the decisions exist, and their winners know of them.
-pub(crate) struct ForgottenByWeakQuorum {
-    from: VersionId,
-    until: u64,
-}
-
-impl ForgottenByWeakQuorum {
-    /// Returns whether the decision that ended the entry is among the forgotten ones.
-    pub(crate) fn is_fully_removed(&self) -> bool {
-        self.until == u64::MAX
-    }
-
-    fn covers(&self, from: &VersionId, until: u64) -> bool {
-        self.from == *from && self.until >= until
-    }
-}
+/// For each version whose decision the replica is fetching: the peers that say they have forgotten this decision, each with the
+/// first later version whose decision it has not forgotten.
+pub(super) type ForgottenClaims = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
 
 /// The place of a decision in the order of its entry's versions (R-4.5a).
 pub(crate) enum DecisionOrder {
@@ -47,25 +30,24 @@ pub(crate) enum DecisionOrder {
 pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
-    /// Counts the claims about the version `from`. Returns `None` if there are fewer than `f+1`.
-    pub(crate) fn count_forgotten(
-        &self,
-        from: &VersionId,
-        claims: &ForgottenClaims,
-    ) -> Option<ForgottenByWeakQuorum> {
-        let size = self.configuration().size();
-        let until = reached_by(size.weak_quorum(), claims.values().copied())?;
-        let from = from.clone();
-        Some(ForgottenByWeakQuorum { from, until })
+    /// Notes that a peer says it has forgotten the decisions about the versions from `id` to before `until`.
+    pub(crate) fn note_forgotten_claim(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
+        let claims = self.forgotten_claims.entry(id.clone()).or_default();
+        claims.insert(from, until);
     }
 
-    /// Classifies a decision as already applied, next, or too early. `forgotten` can bridge the gap between the current version and
-    /// that of the decision.
-    pub(crate) fn order_of(
-        &self,
-        decided: &Arc<DecidedTake>,
-        forgotten: Option<&ForgottenByWeakQuorum>,
-    ) -> DecisionOrder {
+    /// Drops the claims about a version whose decision the replica no longer fetches.
+    pub(crate) fn drop_forgotten_claims(&mut self, id: &VersionId) {
+        self.forgotten_claims.remove(id);
+    }
+
+    /// Returns whether `f+1` peers have forgotten all decisions from this version on, including the one that ended the entry.
+    pub(crate) fn is_forgotten_by_peers(&self, id: &VersionId) -> bool {
+        self.forgotten_until(id) == Some(u64::MAX)
+    }
+
+    /// Returns whether a decision is already applied, next, or too early.
+    pub(crate) fn order_of(&self, decided: &Arc<DecidedTake>) -> DecisionOrder {
         let id = decided.id();
         if let Some(known) = self.state.decision(id) {
             assert_eq!(
@@ -79,8 +61,8 @@ impl Kernel {
             return DecisionOrder::Past;
         }
         let current = self.state.current(id);
-        let is_bridged = forgotten.is_some_and(|it| it.covers(&current, id.version()));
-        match current == *id || is_bridged {
+        let are_earlier_forgotten = self.forgotten_until(&current) >= Some(id.version());
+        match current == *id || are_earlier_forgotten {
             true => DecisionOrder::Next(NextDecision(Arc::clone(decided))),
             false => DecisionOrder::Early,
         }
@@ -94,18 +76,16 @@ impl Kernel {
     ) {
         let id = decided.id();
         assert!(!self.state.is_removed(id), "{id} is removed only once");
-        self.agreed_expiries.remove(&self.state.current(id));
+        self.expiry_tallies.remove(&self.state.current(id));
         self.log_observed(&Mutation::Decided(decided), observer);
     }
 
-    /// Removes an entry without a decision. The proof must cover all versions from the current one on.
-    pub(crate) fn skip(&mut self, forgotten: &ForgottenByWeakQuorum, observer: &mut dyn Observer) {
-        let current = self.state.current(&forgotten.from);
-        assert!(
-            forgotten.covers(&current, u64::MAX),
-            "{current} may be needed"
-        );
-        self.agreed_expiries.remove(&current);
+    /// Removes an entry without a decision. Panics unless `f+1` peers have forgotten all decisions from its current version on.
+    pub(crate) fn skip(&mut self, id: &VersionId, observer: &mut dyn Observer) {
+        let current = self.state.current(id);
+        let is_forgotten = self.is_forgotten_by_peers(&current);
+        assert!(is_forgotten, "{current} is skipped only after it has ended");
+        self.expiry_tallies.remove(&current);
         let (session, seq) = CreatorSession::of(&current);
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
     }
@@ -129,5 +109,13 @@ impl Kernel {
     /// Drops the votes and promises about versions that were skipped. This is not logged, because a restart drops them too.
     pub(crate) fn drop_leftovers(&mut self) {
         self.state.drop_leftovers();
+    }
+
+    /// Returns the version before which `f+1` peers have forgotten all decisions from `id` on. One of these peers is correct, so
+    /// the decisions exist, and their winners know of them.
+    fn forgotten_until(&self, id: &VersionId) -> Option<u64> {
+        let size = self.configuration().size();
+        let claims = self.forgotten_claims.get(id)?;
+        reached_by(size.weak_quorum(), claims.values().copied())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::Kernel;
-use super::expiry::AgreedExpiries;
+use super::expiry::ExpiryTallies;
 use super::observer::Observer;
 use super::record::Record;
 use super::state::VerifiedRecord;
@@ -86,7 +86,7 @@ impl Kernel {
         }
         kernel.drop_leftovers();
         kernel.drop_unused_watermarks();
-        kernel.agreed_expiries = AgreedExpiries::logged_in(&kernel.state);
+        kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state);
         Ok((kernel, decisions))
     }
 

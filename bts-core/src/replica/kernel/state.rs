@@ -178,16 +178,6 @@ impl DurableState {
         expiring.map(|held| (held.id(), held.hash())).collect()
     }
 
-    /// Returns the author of a content, if the content is present and expires.
-    pub(super) fn author_of_expiring(
-        &self,
-        id: &VersionId,
-        hash: &ContentHash,
-    ) -> Option<PublicKey> {
-        let expiring = self.present.find(id, hash).filter(|held| held.expires);
-        expiring.map(PresentContent::author)
-    }
-
     /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
     pub(crate) fn lacks(&self, id: &VersionId, hash: &ContentHash) -> bool {
         !self.is_removed(id) && !self.holds(id, hash)

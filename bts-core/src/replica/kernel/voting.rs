@@ -173,7 +173,7 @@ impl Kernel {
     }
 
     fn is_premature(&self, take: &TakePayload) -> bool {
-        take.is_expiry() && !self.agreed_expiries.contains(take)
+        take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }
 }
 
