@@ -112,7 +112,7 @@ impl Snapshot {
 
     /// Returns the decisions that the replica kept.
     pub(super) fn decided(&self) -> impl Iterator<Item = &Arc<DecidedTake>> {
-        self.state.numbered(Lsn(0)).map(|(_, kept)| &kept.decided)
+        self.state.kept_from(Lsn(0)).map(|(_, kept)| &kept.decided)
     }
 
     /// Returns the present contents of version 0. The decisions contain those of later versions.

@@ -14,9 +14,9 @@ use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
 /// Delay for checking decisions in batches.
-const FORGET_AFTER: Span = Span::from_millis(100);
+const COLLECT_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
-const FORGET_BATCH_MAX: usize = 4096;
+const COLLECT_BATCH_MAX: usize = 4096;
 /// The replica asks its peers about a decision that it has kept for this long. The time doubles with each request.
 const ASK_AFTER: Span = Span::from_millis(5_000);
 /// The longest time between two requests about one decision.
@@ -54,10 +54,10 @@ impl Collector {
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
-    /// Checks a decision after `FORGET_AFTER`, together with others.
+    /// Checks a decision after `COLLECT_AFTER`, together with others.
     pub(super) fn check_soon(&mut self, ctx: &mut Context, id: VersionId) {
         self.changed.insert(id.into());
-        ctx.effects.arm(Timer::Forget, ctx.now + FORGET_AFTER);
+        ctx.effects.arm(Timer::Collect, ctx.now + COLLECT_AFTER);
     }
 
     /// Checks a decision after its state or its replacement has changed.
@@ -78,7 +78,7 @@ impl Collector {
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
         let mut collectable = Vec::new();
         let mut winners = BTreeSet::new();
-        for _ in 0..FORGET_BATCH_MAX {
+        for _ in 0..COLLECT_BATCH_MAX {
             let Some(id) = self.changed.pop_first() else {
                 break;
             };
@@ -89,7 +89,7 @@ impl Collector {
             match ctx.kernel.waits_for(id.id()) {
                 Some(WaitsFor::Nothing(decision)) => {
                     ctx.count(counters::FORGOTTEN);
-                    self.ask_no_more(id.id());
+                    self.cancel_request(id.id());
                     collectable.push(decision);
                 }
                 Some(WaitsFor::Disk) => self.check_soon(ctx, id.into()),
@@ -101,9 +101,9 @@ impl Collector {
         log_watermarks(ctx, winners);
         self.ask_due(ctx);
         let next = self.due.first().map(|(at, _)| *at);
-        let more = (!self.changed.is_empty()).then(|| ctx.now + FORGET_AFTER);
+        let more = (!self.changed.is_empty()).then(|| ctx.now + COLLECT_AFTER);
         if let Some(at) = next.into_iter().chain(more).min() {
-            ctx.effects.arm(Timer::Forget, at);
+            ctx.effects.arm(Timer::Collect, at);
         }
     }
 
@@ -123,10 +123,10 @@ impl Collector {
         let at = ctx.now + after;
         self.due.insert((at, id.clone()));
         self.asked.insert(id.into(), (at, after));
-        ctx.effects.arm(Timer::Forget, at);
+        ctx.effects.arm(Timer::Collect, at);
     }
 
-    fn ask_no_more(&mut self, id: &VersionId) {
+    fn cancel_request(&mut self, id: &VersionId) {
         if let Some((at, _)) = self.asked.remove(id) {
             self.due.remove(&(at, id.clone().into()));
         }
@@ -140,7 +140,7 @@ impl Collector {
                 return;
             };
             let after = self.asked.get(id.id()).map_or(ASK_AFTER, |(_, a)| *a);
-            self.ask_no_more(id.id());
+            self.cancel_request(id.id());
             let Some(kept) = ctx.state().kept(id.id()) else {
                 continue;
             };

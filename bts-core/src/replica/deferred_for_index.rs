@@ -64,7 +64,7 @@ impl DeferredForIndex {
         {
             return false;
         }
-        if !self.has_room(&from, request) {
+        if !self.may_wait(&from, request) {
             let why = format!(
                 "at most {READS_KEPT_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
             );
@@ -90,27 +90,30 @@ impl DeferredForIndex {
         if let (Some((space, shape)), Some(client)) = (&self.current, self.last_client)
             && ctx.derived.indexes.build_index(space, shape, client, chunk)
         {
-            let replaces = ctx.derived.indexes.replaces_index(space, shape);
-            self.on_complete(ctx.now, replaces);
+            let has_evicted = ctx.derived.indexes.has_evicted(space, shape);
+            self.on_complete(ctx.now, has_evicted);
         }
         true
     }
 
-    /// Returns whether the next index has to wait. No index may be replaced before the reads that waited for it are answered.
+    /// Returns whether the next index has to wait. It could evict an index whose reads are not answered yet.
     fn is_busy(&self) -> bool {
         self.current.is_some() || !self.ready.is_empty()
     }
 
     /// Returns whether one more read of this client key may wait.
-    fn has_room(&self, from: &ClientRef, request: RequestId) -> bool {
-        let (first, last) = (of(from.key, Session(0)), of(from.key, Session(u64::MAX)));
+    fn may_wait(&self, from: &ClientRef, request: RequestId) -> bool {
+        let (first, last) = (
+            client(from.key, Session(0)),
+            client(from.key, Session(u64::MAX)),
+        );
         let range = (first, RequestId(0))..=(last, RequestId(u64::MAX));
         let is_kept = self.kept.contains_key(&(*from, request));
         is_kept || self.kept.range(range).count() < READS_KEPT_PER_CLIENT_MAX
     }
 
     fn keep(&mut self, read: WaitingRead, wanted: Wanted, message: Deferred) {
-        self.drop_one(&read);
+        self.remove(&read);
         self.by_index
             .entry(wanted.clone())
             .or_default()
@@ -120,16 +123,16 @@ impl DeferredForIndex {
 
     /// Drops a read that its client has cancelled.
     pub(super) fn cancel(&mut self, from: ClientRef, request: RequestId) {
-        self.drop_one(&(from, request));
+        self.remove(&(from, request));
     }
 
-    pub(super) fn forget(&mut self, from: ClientRef) {
+    pub(super) fn drop_session(&mut self, from: ClientRef) {
         let range = (from, RequestId(0))..=(from, RequestId(u64::MAX));
         let gone: Vec<_> = self.kept.range(range).map(|(read, _)| *read).collect();
-        gone.iter().for_each(|read| drop(self.drop_one(read)));
+        gone.iter().for_each(|read| drop(self.remove(read)));
     }
 
-    fn drop_one(&mut self, read: &WaitingRead) -> Option<Deferred> {
+    fn remove(&mut self, read: &WaitingRead) -> Option<Deferred> {
         let (wanted, message) = self.kept.remove(read)?;
         if let Some(reads) = self.by_index.get_mut(&wanted) {
             reads.remove(read);
@@ -148,8 +151,8 @@ impl DeferredForIndex {
 
     /// Notes that the current index is complete. If it has evicted another index, the client uses more template shapes than there
     /// may be indexes. Such a client could keep the replica busy with building, so its next index has to wait.
-    fn on_complete(&mut self, now: Time, replaces: bool) {
-        if let Some(key) = self.last_client.filter(|_| replaces) {
+    fn on_complete(&mut self, now: Time, has_evicted: bool) {
+        if let Some(key) = self.last_client.filter(|_| has_evicted) {
             let took = (now + PAUSE).since(self.began);
             self.cooldowns
                 .insert(key, now + took.times(COOLDOWN_FACTOR));
@@ -163,7 +166,7 @@ impl DeferredForIndex {
     pub(super) fn next_ready(&mut self) -> Option<Deferred> {
         loop {
             let read = self.ready.pop_front()?;
-            if let Some(message) = self.drop_one(&read) {
+            if let Some(message) = self.remove(&read) {
                 return Some(message);
             }
         }
@@ -186,6 +189,6 @@ impl DeferredForIndex {
     }
 }
 
-fn of(key: PublicKey, session: Session) -> ClientRef {
+fn client(key: PublicKey, session: Session) -> ClientRef {
     ClientRef { key, session }
 }

@@ -128,7 +128,7 @@ impl Replica {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::ClientConnected(client) => {
-                self.deferred_for_index.forget(client);
+                self.deferred_for_index.drop_session(client);
                 self.ctx.sessions.connect(client);
                 self.readers.connect(client, self.ctx.now);
             }
@@ -163,7 +163,7 @@ impl Replica {
                 self.instances.on_urgent(&mut self.ctx, &id);
             }
             if let Some(decided) = self.instances.next_decided() {
-                self.decide_or_wait(Principal::Replica(self.ctx.options.id), &decided);
+                self.apply_or_defer(Principal::Replica(self.ctx.options.id), &decided);
             } else if let Some(message) = self.ctx.deferred_for_entry.next() {
                 self.on_deferred(message);
             } else if !self.instances.send_votes(&mut self.ctx) {
@@ -176,7 +176,7 @@ impl Replica {
         match message {
             Deferred::Peer(from, message) => self.on_peer(from, message),
             Deferred::Client(from, request, body) => {
-                if !self.ctx.refuse_unlogged(from, request, &body) {
+                if !self.ctx.refuse_if_disk_full(from, request, &body) {
                     self.dispatch(from, request, body);
                 }
             }
@@ -206,7 +206,7 @@ impl Replica {
 
     fn on_client(&mut self, from: ClientRef, message: ClientRequest) {
         let ctx = &mut self.ctx;
-        if !ctx.refuse_unlogged(from, message.request, &message.body) {
+        if !ctx.refuse_if_disk_full(from, message.request, &message.body) {
             self.collector.on_settled(ctx, from, message.settled_below);
             self.dispatch(from, message.request, message.body);
         }
@@ -261,7 +261,7 @@ impl Replica {
     }
 
     fn on_peer(&mut self, from: ReplicaId, message: PeerMessage) {
-        if self.ctx.drops_unlogged(&message) {
+        if self.ctx.drop_if_disk_full(&message) {
             return;
         }
         let ctx = &mut self.ctx;
@@ -314,8 +314,8 @@ impl Replica {
         self.readers.disconnect(client, self.ctx.now);
         self.ctx
             .deferred_for_entry
-            .forget(Principal::Client(client));
-        self.deferred_for_index.forget(client);
+            .drop_sender(Principal::Client(client));
+        self.deferred_for_index.drop_session(client);
         self.ctx.kernel.drop_reported_watermark(&client);
     }
 
@@ -360,7 +360,7 @@ impl Replica {
                     ctx.on_fetch_timer(&key, fetch::has_fetched(ctx, &self.instances, &key));
                 }
                 Timer::Expiry(author) => self.expiries.on_timer(ctx, &mut self.instances, author),
-                Timer::Forget => self.collector.on_timer(ctx),
+                Timer::Collect => self.collector.on_timer(ctx),
                 Timer::Instance(id) if ctx.state().is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }

@@ -10,7 +10,10 @@ pub(super) fn send_outcome(ctx: &mut Context, to: ReplicaId, id: &VersionId) {
     if to == ctx.options.id {
         return;
     }
-    let kept = ctx.state().next_kept(id).or_else(|| ctx.state().end_of(id));
+    let kept = ctx
+        .state()
+        .next_kept(id)
+        .or_else(|| ctx.state().final_decision(id));
     let until = kept.map_or(u64::MAX, |kept| kept.decided.id().version());
     let forgotten = PeerMessage::Forgotten {
         id: id.clone(),

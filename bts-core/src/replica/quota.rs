@@ -44,21 +44,21 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. Charges it to `copied_for` if that is set, and otherwise to `charged`.
+    /// Counts a content that became present. Charges it to `copied_for` if that is set, and otherwise to its author.
     pub(super) fn add(
         &mut self,
-        charged: PublicKey,
+        author: PublicKey,
         content: &ContentHash,
         bytes: u64,
         copied_for: Option<PublicKey>,
     ) {
         self.copies.extend(copied_for.map(|key| (*content, key)));
-        self.charge(self.quota_of(charged, content), bytes);
+        self.charge(self.quota_of(author, content), bytes);
     }
 
     /// Releases a content that was removed.
-    pub(super) fn remove(&mut self, charged: PublicKey, content: &ContentHash, bytes: u64) {
-        self.release(self.quota_of(charged, content), bytes);
+    pub(super) fn remove(&mut self, author: PublicKey, content: &ContentHash, bytes: u64) {
+        self.release(self.quota_of(author, content), bytes);
         self.copies.remove(content);
     }
 
@@ -86,9 +86,9 @@ impl Quotas {
         }
     }
 
-    pub(super) fn quota_of(&self, charged: PublicKey, content: &ContentHash) -> Quota {
+    pub(super) fn quota_of(&self, author: PublicKey, content: &ContentHash) -> Quota {
         let copied_for = self.copies.get(content).copied();
-        copied_for.map_or(Quota::Own(charged), Quota::Copies)
+        copied_for.map_or(Quota::Own(author), Quota::Copies)
     }
 }
 

@@ -193,8 +193,12 @@ mod tests {
                 (0..66).for_each(|seq| {
                     assert_eq!(ranges.contains(&session().id(seq)), set.contains(&seq));
                 });
-                let told = ranges.ranges_of(&session());
-                assert!(told.windows(2).all(|pair| pair[0].1 + 1 < pair[1].0));
+                let counted_by_client = ranges.ranges_of(&session());
+                assert!(
+                    counted_by_client
+                        .windows(2)
+                        .all(|pair| pair[0].1 + 1 < pair[1].0)
+                );
             }
         }
     }

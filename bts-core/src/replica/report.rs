@@ -1,4 +1,4 @@
-//! The report of a replica about itself.
+//! The replica's status report.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ impl Replica {
 
     /// Returns the entries whose decisions are kept, and their winners.
     pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientRef)> {
-        let kept = self.ctx.state().numbered(Lsn(0));
+        let kept = self.ctx.state().kept_from(Lsn(0));
         kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
     }
 
@@ -39,9 +39,9 @@ impl Replica {
         StatusReport {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             uptime_us: self.ctx.now.as_micros(),
-            entries: self.ctx.state().entries(),
+            entries: self.ctx.state().entry_count(),
             spaces: Vec::new(),
-            kept_decisions: self.ctx.state().removed(),
+            kept_decisions: self.ctx.state().kept_count(),
             waiters: self.readers.blocked() as u64,
             blocked: Vec::new(),
             sessions: self.ctx.sessions.connected().len() as u64,

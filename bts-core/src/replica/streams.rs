@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Principal;
+use super::collections::usage::Usage;
 use super::collector::Collector;
 use super::context::{Context, EXPECT_WITHIN, FetchOutcome};
 use super::kernel::Kept;
@@ -16,9 +17,10 @@ use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::Span;
 
-/// Delay before the replica reports the end of its stream and write-ahead log. Peers use the report to detect lost messages and
-/// rollbacks of this log. The report is repeated twice, at growing intervals.
+/// Delay before the replica announces its position: the last numbers of its stream and of its write-ahead log. Peers use them to
+/// detect lost messages, and rollbacks of this log.
 const POSITION_AFTER: Span = Span::from_millis(500);
+/// How often the replica announces a position, at growing intervals.
 const POSITION_TIMES: u32 = 3;
 /// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
 const ANNOUNCE_MORE_AFTER: Span = Span::from_millis(10);
@@ -37,8 +39,8 @@ pub(super) struct Streams {
     /// The announcements of peers for decisions that this replica has not applied yet.
     early: BTreeMap<VersionId, BTreeMap<ReplicaId, TakeHash>>,
     /// The number of early announcements from each peer.
-    early_of: BTreeMap<ReplicaId, usize>,
-    /// How many more times the replica announces the end of its stream.
+    early_of: Usage<ReplicaId>,
+    /// How many more times the replica announces its position.
     positions_left: u32,
 }
 
@@ -46,30 +48,6 @@ impl Streams {
     /// Returns the number after the last decision that was received from this peer.
     pub(super) fn expected_next(&self, peer: ReplicaId) -> u64 {
         self.received.get(&peer).copied().unwrap_or(0)
-    }
-
-    fn take_early(&mut self, id: &VersionId) -> BTreeMap<ReplicaId, TakeHash> {
-        let early = self.early.remove(id).unwrap_or_default();
-        for peer in early.keys() {
-            if let Some(count) = self.early_of.get_mut(peer) {
-                *count -= 1;
-            }
-        }
-        early
-    }
-
-    fn note_early(&mut self, peer: ReplicaId, id: &VersionId, hash: TakeHash) {
-        let count = self.early_of.entry(peer).or_default();
-        if *count < EARLY_MAX
-            && self
-                .early
-                .entry(id.clone())
-                .or_default()
-                .insert(peer, hash)
-                .is_none()
-        {
-            *count += 1;
-        }
     }
 
     /// Continues this replica's stream after a restart. `last` is the record of the last decision.
@@ -90,7 +68,7 @@ impl Streams {
     }
 
     /// Notes that this replica will not apply decisions about these versions of an entry.
-    pub(super) fn expect_no_more(&mut self, from: &VersionId, until: u64) {
+    pub(super) fn on_skipped(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));
         let early: Vec<_> = early.map(|(id, _)| id.clone()).collect();
         for id in early {
@@ -192,7 +170,7 @@ impl Streams {
         self.announce_position_soon(ctx);
     }
 
-    /// Sends connected peers the decisions that were applied since the last time.
+    /// Sends each connected peer the next batch of decisions that it has not been sent yet.
     pub(super) fn on_announce_timer(&mut self, ctx: &mut Context) {
         self.resume_paused(ctx);
         let batch = ctx.options.limits.applied_batch;
@@ -202,7 +180,7 @@ impl Streams {
             let item = |(number, kept): (Lsn, &Kept)| {
                 (number.0, kept.decided.id().clone(), kept.decided.hash())
             };
-            let unsent = ctx.state().numbered(Lsn(sent.0 + 1)).map(item);
+            let unsent = ctx.state().kept_from(Lsn(sent.0 + 1)).map(item);
             let items: Vec<_> = unsent.take(batch).collect();
             let Some((last, _, _)) = items.last() else {
                 continue;
@@ -219,7 +197,7 @@ impl Streams {
         }
     }
 
-    /// Schedules the announcement of the end of this replica's stream and write-ahead log.
+    /// Schedules the announcement of this replica's position.
     pub(super) fn announce_position_soon(&mut self, ctx: &mut Context) {
         if self.positions_left < POSITION_TIMES {
             self.positions_left = POSITION_TIMES;
@@ -227,7 +205,7 @@ impl Streams {
         }
     }
 
-    /// Announces to connected peers the end of this replica's stream and write-ahead log.
+    /// Announces this replica's position to connected peers.
     pub(super) fn on_position_timer(&mut self, ctx: &mut Context) {
         let Some(left) = self.positions_left.checked_sub(1) else {
             return;
@@ -239,6 +217,22 @@ impl Streams {
         if left > 0 {
             let after = POSITION_AFTER.doubled(POSITION_TIMES - left);
             ctx.effects.arm(Timer::Position, ctx.now + after);
+        }
+    }
+
+    fn take_early(&mut self, id: &VersionId) -> BTreeMap<ReplicaId, TakeHash> {
+        let early = self.early.remove(id).unwrap_or_default();
+        for peer in early.keys() {
+            self.early_of.release(peer, 1);
+        }
+        early
+    }
+
+    fn note_early(&mut self, peer: ReplicaId, id: &VersionId, hash: TakeHash) {
+        if self.early_of.of(&peer) < EARLY_MAX {
+            let early = self.early.entry(id.clone()).or_default();
+            let is_new = early.insert(peer, hash).is_none();
+            self.early_of.add(peer, usize::from(is_new));
         }
     }
 }

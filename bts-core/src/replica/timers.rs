@@ -15,8 +15,10 @@ pub(super) enum Timer {
     MaybeRemoved(ReplicaId),
     /// Announces the expired contents of this author.
     Expiry(PublicKey),
+    /// Repeats a fetch.
     Fetch(FetchTarget),
-    Forget,
+    /// Forgets the decisions that nobody needs.
+    Collect,
     /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
     Instance(HashedId),
     /// Offers an entry to further blocked `in`s.
@@ -40,7 +42,7 @@ impl Timer {
             Self::MaybeRemoved(_) => "asking whether entries were removed",
             Self::Expiry(_) => "expiry",
             Self::Fetch(_) => "repetition of a fetch",
-            Self::Forget => "decisions to forget",
+            Self::Collect => "decisions to forget",
             Self::Instance(_) => "ballot timeout",
             Self::Offer(_) => "offer to a blocked in",
             Self::Position => "position in the stream",

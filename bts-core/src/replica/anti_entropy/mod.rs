@@ -48,7 +48,7 @@ pub(super) struct AntiEntropy {
 }
 
 impl AntiEntropy {
-    /// Starts a pass at full speed with a peer that connected, or because the disk has room again.
+    /// Starts a pass at full speed with a peer.
     pub(super) fn start_pass(&mut self, ctx: &mut Context, peer: ReplicaId) {
         self.passes.entry(peer).or_default().start();
         self.continue_at(ctx, peer, ctx.now + CATCH_UP_AFTER);
@@ -72,7 +72,7 @@ impl AntiEntropy {
         };
         self.last = Some(peer);
         let pass = self.passes.entry(peer).or_default();
-        if !pass.is_fast && matches!(pass.stage, Stage::Nothing) {
+        if !pass.is_fast && matches!(pass.stage, Stage::Idle) {
             self.send_digest(ctx, peer, 0);
         }
         ctx.effects
@@ -89,11 +89,11 @@ impl AntiEntropy {
             return ctx.effects.arm(Timer::Pass(peer), pass.due);
         }
         match &mut pass.stage {
-            Stage::Nothing if !pass.is_fast => {}
-            Stage::Nothing if !pass.maybe_removed.is_empty() => {
+            Stage::Idle if !pass.is_fast => {}
+            Stage::Idle if !pass.maybe_removed.is_empty() => {
                 self.continue_at(ctx, peer, ctx.now + IN_FLIGHT);
             }
-            Stage::Nothing => self.send_digest(ctx, peer, 0),
+            Stage::Idle => self.send_digest(ctx, peer, 0),
             Stage::Answer { tries, .. } => {
                 let tries = (*tries + 1).min(ANSWER_DOUBLINGS_MAX);
                 self.send_digest(ctx, peer, tries);
@@ -107,7 +107,7 @@ impl AntiEntropy {
                     let asked = fetching.asked.iter().cloned().collect();
                     return self.request(ctx, peer, asked);
                 }
-                fetching.lacked += fetching.asked.len() as u64;
+                fetching.unfetched += fetching.asked.len() as u64;
                 fetching.asked.clear();
                 self.fetch_missing(ctx, peer);
             }
@@ -120,7 +120,7 @@ impl AntiEntropy {
             return;
         };
         if pass.after.is_none() {
-            pass.began_with = ctx.state().entries();
+            pass.began_with = ctx.state().entry_count();
         }
         let range = OwnRange::new(ctx.state(), pass.after.as_ref(), None);
         let digest = PeerMessage::RangeDigest(range.digest());
@@ -188,11 +188,13 @@ impl AntiEntropy {
             }
             let missing = items.into_iter();
             let missing =
-                missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.has_room(id));
-            // Without room for new entries, nothing is fetched. A new pass begins when there is room again.
+                missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.may_fetch(id));
+            // While the disk is low or full, the replica fetches nothing. Afterwards it starts a new pass.
             match ctx.disk {
                 DiskState::Normal => fetching.waiting = own_share_first(missing, share, shares),
-                DiskState::Low(_) | DiskState::Full(_) => fetching.lacked = missing.count() as u64,
+                DiskState::Low(_) | DiskState::Full(_) => {
+                    fetching.unfetched = missing.count() as u64
+                }
             }
         }
         let is_in_flight = !pass.is_fast && !fetching.waiting.is_empty();
@@ -212,10 +214,11 @@ impl AntiEntropy {
             return;
         };
         let mut fetching = std::mem::take(fetching);
-        let got = fetching.note_received(ctx.state());
-        if got > 0 {
+        let fetched = fetching.note_received(ctx.state());
+        if fetched > 0 {
             pass.due = ctx.now + FETCH_WITHIN;
-            ctx.effects.count(counters::FETCHED_BY_ANTI_ENTROPY, got);
+            ctx.effects
+                .count(counters::FETCHED_BY_ANTI_ENTROPY, fetched);
         }
         let is_elsewhere = |item: &Item| self.passes.values().any(|other| other.fetches(item));
         let requests = fetching.next_requests(ctx.state(), ctx.now, is_elsewhere);
@@ -246,7 +249,7 @@ impl AntiEntropy {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;
         };
-        pass.stage = Stage::Nothing;
+        pass.stage = Stage::Idle;
         let next_at = pass.end_range(range, ctx.now);
         if pass.is_fast {
             self.continue_at(ctx, peer, next_at);
@@ -257,7 +260,7 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the other entries of a creator, because its quota had no room for an entry that the peer sent.
+    /// Skips the other entries of a creator, because an entry that the peer sent has exceeded its quota.
     pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &VersionId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_creator_of(id);
@@ -271,7 +274,7 @@ impl AntiEntropy {
             && let Stage::Contents(fetching) = &mut pass.stage
             && fetching.asked.remove(&(id, hash))
         {
-            fetching.lacked += 1;
+            fetching.unfetched += 1;
             self.answered.insert(from);
         }
     }

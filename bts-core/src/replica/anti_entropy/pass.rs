@@ -33,7 +33,7 @@ pub(super) struct Pass {
     /// Whether the pass runs at full speed. Otherwise it runs in the background.
     pub(super) is_fast: bool,
     /// Whether another pass at full speed follows.
-    again: bool,
+    must_repeat: bool,
     /// Repetitions since the peer connected, at most [`REPEATS_MAX`].
     repeats: u32,
     /// The end of the last range that was compared, or `None` before the first.
@@ -42,11 +42,12 @@ pub(super) struct Pass {
     pub(super) began_with: u64,
     /// Number of local entries that this pass has compared.
     pub(super) passed: u64,
-    /// Missing contents that this pass has fetched (`got`), and those that it could not fetch (`lacked`).
-    got: u64,
-    lacked: u64,
+    /// Number of missing contents that this pass has fetched.
+    fetched: u64,
+    /// Number of missing contents that this pass could not fetch.
+    unfetched: u64,
     /// Creators whose quotas are full at this replica. Their other entries are not fetched in this pass.
-    without_room: BTreeSet<PublicKey>,
+    over_quota: BTreeSet<PublicKey>,
     /// The number of fruitless ranges in a row. See [`FRUITLESS_MAX`].
     fruitless: u32,
     pub(super) stage: Stage,
@@ -68,7 +69,7 @@ pub(super) struct Pass {
 #[derive(Debug, Default)]
 pub(super) enum Stage {
     #[default]
-    Nothing,
+    Idle,
     /// The answer about the range that ends at `to`.
     Answer { to: Option<VersionId>, tries: u32 },
     /// The missing contents of a range.
@@ -82,9 +83,9 @@ pub(super) struct Fetching {
     pub(super) upto: Option<VersionId>,
     pub(super) waiting: VecDeque<Item>,
     pub(super) asked: BTreeSet<Item>,
-    pub(super) got: u64,
+    pub(super) fetched: u64,
     /// Contents that could not be fetched.
-    pub(super) lacked: u64,
+    pub(super) unfetched: u64,
     pub(super) tries: u32,
     /// When the replica stopped asking this peer, because it fetches all missing contents from others.
     pub(super) waits_since: Option<Time>,
@@ -105,7 +106,7 @@ impl Pass {
         self.complete_at = None;
         self.is_caught_up = false;
         self.repeats = 0;
-        self.again = self.is_fast && self.after.is_some();
+        self.must_repeat = self.is_fast && self.after.is_some();
         if !self.is_fast {
             self.rewind();
         }
@@ -116,15 +117,15 @@ impl Pass {
     fn rewind(&mut self) {
         self.after = None;
         self.passed = 0;
-        self.got = 0;
-        self.lacked = 0;
+        self.fetched = 0;
+        self.unfetched = 0;
         self.fruitless = 0;
-        self.without_room.clear();
+        self.over_quota.clear();
     }
 
     /// Drops the open requests to the peer, because the connection ended.
     pub(super) fn interrupt(&mut self) {
-        self.stage = Stage::Nothing;
+        self.stage = Stage::Idle;
         self.maybe_removed = MaybeRemoved::default();
     }
 
@@ -162,9 +163,9 @@ impl Pass {
         may
     }
 
-    /// Returns whether the quota to which this entry is charged has had room in this pass.
-    pub(super) fn has_room(&self, id: &VersionId) -> bool {
-        charged_to(id).is_none_or(|creator| !self.without_room.contains(creator))
+    /// Returns false if this pass has found that the quota for this entry is full.
+    pub(super) fn may_fetch(&self, id: &VersionId) -> bool {
+        charged_to(id).is_none_or(|creator| !self.over_quota.contains(creator))
     }
 
     /// Skips the entries of a creator whose quota is full, for the rest of this pass. The replica would refuse them, and they would
@@ -173,7 +174,7 @@ impl Pass {
         let Some(creator) = charged_to(id) else {
             return;
         };
-        self.without_room.insert(*creator);
+        self.over_quota.insert(*creator);
         if let Stage::Contents(fetching) = &mut self.stage {
             let is_of_others = |item: &Item| charged_to(&item.0) != Some(creator);
             fetching.asked.retain(is_of_others);
@@ -183,9 +184,9 @@ impl Pass {
 
     /// Ends a range. Returns when the next one may begin.
     pub(super) fn end_range(&mut self, range: Fetching, now: Time) -> Time {
-        self.got += range.got;
-        self.lacked += range.lacked;
-        self.fruitless = match range.got == 0 && range.lacked > 0 {
+        self.fetched += range.fetched;
+        self.unfetched += range.unfetched;
+        self.fruitless = match range.fetched == 0 && range.unfetched > 0 {
             true => self.fruitless + 1,
             false => 0,
         };
@@ -204,14 +205,14 @@ impl Pass {
 
     /// Ends the pass after its last range, and decides whether another one follows at full speed.
     fn end(&mut self, now: Time) {
-        let is_complete = self.lacked == 0;
+        let is_complete = self.unfetched == 0;
         if is_complete {
             self.complete_at = Some(now);
         }
-        let repeat = !is_complete && self.got > 0 && self.repeats < REPEATS_MAX;
+        let repeat = !is_complete && self.fetched > 0 && self.repeats < REPEATS_MAX;
         self.repeats += u32::from(repeat);
-        self.is_fast &= repeat || self.again;
-        self.again = false;
+        self.is_fast &= repeat || self.must_repeat;
+        self.must_repeat = false;
         self.rewind();
     }
 
@@ -222,16 +223,16 @@ impl Pass {
     }
 
     pub(super) fn progress(&self, peer: ReplicaId) -> AntiEntropyProgress {
-        let (got, fetching) = match &self.stage {
-            Stage::Contents(now) => (now.got, now.waiting.len() + now.asked.len()),
-            Stage::Nothing | Stage::Answer { .. } => (0, 0),
+        let (fetched, fetching) = match &self.stage {
+            Stage::Contents(range) => (range.fetched, range.waiting.len() + range.asked.len()),
+            Stage::Idle | Stage::Answer { .. } => (0, 0),
         };
         AntiEntropyProgress {
             peer,
             is_caught_up: self.is_caught_up,
             began_with: self.began_with,
             passed: self.passed,
-            fetched: self.got + got,
+            fetched: self.fetched + fetched,
             fetching: fetching as u64,
             maybe_removed: self.maybe_removed.len() as u64,
             complete_at_us: self.complete_at.map(Time::as_micros),
@@ -245,16 +246,16 @@ impl Fetching {
     pub(super) fn note_received(&mut self, state: &DurableState) -> u64 {
         let before = self.asked.len();
         self.asked.retain(|(id, hash)| state.lacks(id, hash));
-        let got = (before - self.asked.len()) as u64;
-        if got > 0 {
-            self.got += got;
+        let fetched = (before - self.asked.len()) as u64;
+        if fetched > 0 {
+            self.fetched += fetched;
             self.tries = 0;
         }
-        if self.got == 0 && self.lacked >= FETCHES_AT_ONCE as u64 {
-            self.lacked += self.waiting.len() as u64;
+        if self.fetched == 0 && self.unfetched >= FETCHES_AT_ONCE as u64 {
+            self.unfetched += self.waiting.len() as u64;
             self.waiting.clear();
         }
-        got
+        fetched
     }
 
     /// Returns the contents to request next. If a content is being fetched from another peer, it is left to that peer for a
@@ -270,8 +271,8 @@ impl Fetching {
             .is_some_and(|since| since + IN_FLIGHT <= now);
         // If the peer has sent nothing yet, contents that it does not have also count towards `FETCHES_AT_ONCE`. So a peer that
         // sends nothing is asked for at most this many.
-        let tried = match self.got {
-            0 => usize::try_from(self.lacked).unwrap_or(usize::MAX),
+        let tried = match self.fetched {
+            0 => usize::try_from(self.unfetched).unwrap_or(usize::MAX),
             _ => 0,
         };
         let (mut requests, mut elsewhere) = (Vec::new(), Vec::new());
@@ -303,10 +304,10 @@ impl MaybeRemoved {
         self.waiting.len() + self.asked.len()
     }
 
-    /// Adds entries, as many as there is room for.
+    /// Adds entries, up to `MAYBE_REMOVED_MAX` in total.
     pub(super) fn add(&mut self, ids: Vec<VersionId>) {
-        let room = MAYBE_REMOVED_MAX.saturating_sub(self.waiting.len());
-        self.waiting.extend(ids.into_iter().take(room));
+        let free = MAYBE_REMOVED_MAX.saturating_sub(self.waiting.len());
+        self.waiting.extend(ids.into_iter().take(free));
     }
 
     /// Returns the entries to ask about next. If all entries of the last request are still present, they were not removed, and the

@@ -58,7 +58,7 @@ impl Context {
     }
 
     /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
-    pub(in crate::replica) fn refuse_unlogged(
+    pub(in crate::replica) fn refuse_if_disk_full(
         &mut self,
         from: ClientRef,
         request: RequestId,
@@ -79,7 +79,7 @@ impl Context {
     }
 
     /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only answers fetches and digests.
-    pub(in crate::replica) fn drops_unlogged(&mut self, message: &PeerMessage) -> bool {
+    pub(in crate::replica) fn drop_if_disk_full(&mut self, message: &PeerMessage) -> bool {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
         let drops = !self.can_log() && !is_request;
         if drops {
@@ -89,14 +89,14 @@ impl Context {
     }
 
     /// Returns a refusal if `bytes` more do not fit on the disk or in this quota.
-    pub(in crate::replica) fn refuse_bytes(&self, quota: Quota, bytes: u64) -> Option<Refused> {
+    pub(in crate::replica) fn check_fits(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         if let DiskState::Low(why) = &self.disk {
             return Some(Refused::DiskFull(why.clone()));
         }
-        self.refuse_over_quota(quota, bytes)
+        self.check_quota(quota, bytes)
     }
 
-    fn refuse_over_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
+    fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
         let used = self.derived.quotas.used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
@@ -111,7 +111,7 @@ impl Context {
 
     /// Returns a refusal if the replacement of a take request does not fit. Also refuses a swap if kept decisions contain too many
     /// earlier replacements of its client. Requests without a replacement are never refused, because they free space.
-    pub(in crate::replica) fn refuse_growth(&self, take: &TakePayload) -> Option<Refused> {
+    pub(in crate::replica) fn check_replacement_fits(&self, take: &TakePayload) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
             return None;
@@ -126,13 +126,13 @@ impl Context {
         }
         let own = Quota::Own(take.client);
         if self.stores_more_than_it_removes(take) {
-            return self.refuse_bytes(own, stored);
+            return self.check_fits(own, stored);
         }
         // A swap moves the charge to its client. Without this check, two clients could store any amount.
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
-        self.refuse_over_quota(own, stored).filter(|_| !frees_own)
+        self.check_quota(own, stored).filter(|_| !frees_own)
     }
 
     /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,

@@ -62,7 +62,7 @@ pub(in crate::replica) enum Need {
 
 impl Context {
     /// Defers a message until the entry `id` arrives or ends. Fetches or speeds up what the message needs.
-    pub(in crate::replica) fn wait(&mut self, id: &VersionId, need: Need, message: Deferred) {
+    pub(in crate::replica) fn defer(&mut self, id: &VersionId, need: Need, message: Deferred) {
         let by = message.sender();
         self.deferred_for_entry.keep(id, message);
         match need {
@@ -185,7 +185,7 @@ impl DeferredForEntry {
         self.ready.pop_front()
     }
 
-    pub(in crate::replica) fn forget(&mut self, sender: Principal) {
+    pub(in crate::replica) fn drop_sender(&mut self, sender: Principal) {
         let key = SenderKey::from(sender);
         let Some(order) = self.order.get_mut(&key) else {
             return;
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_oldest_of_the_sender_makes_room() {
+    fn deferred_oldest_of_the_sender_is_dropped() {
         let mut deferred = DeferredForEntry::default();
         deferred.keep(&id(0), resume(2, 7));
         let count = DEFERRED_PER_SENDER_MAX as u64 + 1;
@@ -307,7 +307,7 @@ mod tests {
     fn deferred_of_a_sender_is_forgotten_whole() {
         let mut deferred = DeferredForEntry::default();
         (0..9).for_each(|seq| deferred.keep(&id(seq % 2), resume(1, seq)));
-        deferred.forget(Principal::Replica(ReplicaId(1)));
+        deferred.drop_sender(Principal::Replica(ReplicaId(1)));
         assert!(deferred.order.is_empty() && deferred.waiting.is_empty());
     }
 }

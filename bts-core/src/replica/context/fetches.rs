@@ -42,8 +42,8 @@ pub(in crate::replica) struct Fetches {
 }
 
 impl Fetches {
-    pub(in crate::replica) fn contains(&self, key: &FetchTarget) -> bool {
-        self.open.contains_key(key)
+    pub(in crate::replica) fn contains(&self, target: &FetchTarget) -> bool {
+        self.open.contains_key(target)
     }
 
     /// Returns the open fetches for contents of an entry.
@@ -52,8 +52,8 @@ impl Fetches {
         id: &VersionId,
     ) -> impl Iterator<Item = &FetchTarget> {
         let least = FetchTarget::Content(id.clone(), ContentHash(Digest([0; 32])));
-        let from = self.open.range(least..).map(|(key, _)| key);
-        from.take_while(move |key| matches!(key, FetchTarget::Content(of, _) if of == id))
+        let from = self.open.range(least..).map(|(target, _)| target);
+        from.take_while(move |target| matches!(target, FetchTarget::Content(of, _) if of == id))
     }
 }
 
@@ -69,16 +69,16 @@ pub(in crate::replica) enum FetchOutcome {
 impl Context {
     /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later. If no peer mentioned it, asks
     /// all peers at once.
-    pub(in crate::replica) fn fetch(&mut self, key: FetchTarget, by: Principal) {
-        if self.fetch_after(key.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
+    pub(in crate::replica) fn fetch(&mut self, target: FetchTarget, by: Principal) {
+        if self.fetch_after(target.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
         }
         match by {
             Principal::Replica(peer) if peer != self.options.id => {
-                self.send_peer(peer, PeerMessage::Fetch(key));
+                self.send_peer(peer, PeerMessage::Fetch(target));
             }
             Principal::Replica(_) | Principal::Client(_) => {
-                self.send_peers(&self.peers(), &PeerMessage::Fetch(key));
+                self.send_peers(&self.peers(), &PeerMessage::Fetch(target));
             }
         }
     }
@@ -97,12 +97,12 @@ impl Context {
     /// Requests a missing item from all peers after `delay`, if the replica still lacks it then.
     pub(in crate::replica) fn fetch_after(
         &mut self,
-        key: FetchTarget,
+        target: FetchTarget,
         by: Principal,
         delay: Span,
     ) -> FetchOutcome {
         let again_at = self.now + delay;
-        if let Some(open) = self.fetches.open.get_mut(&key) {
+        if let Some(open) = self.fetches.open.get_mut(&target) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
             if !is_for_a_client || matches!(by, Principal::Client(_)) {
                 // Another peer names the same item, so the fetch becomes due earlier. Otherwise a faulty peer could delay the
@@ -110,40 +110,40 @@ impl Context {
                 if open.by != by && matches!(by, Principal::Replica(_)) && open.again_at > again_at
                 {
                     open.again_at = again_at;
-                    self.effects.arm(Timer::Fetch(key), again_at);
+                    self.effects.arm(Timer::Fetch(target), again_at);
                 }
                 return FetchOutcome::AlreadyOpen;
             }
-            self.close_fetch(&key);
+            self.close_fetch(&target);
         }
-        let Some(account) = self.key_of(by) else {
+        let Some(charged_to) = self.key_of(by) else {
             return FetchOutcome::OverLimit;
         };
-        if self.fetches.open_of.of(&account) >= FETCHES_PER_SENDER_MAX {
+        if self.fetches.open_of.of(&charged_to) >= FETCHES_PER_SENDER_MAX {
             return FetchOutcome::OverLimit;
         }
-        self.fetches.open_of.add(account, 1);
+        self.fetches.open_of.add(charged_to, 1);
         let fetch = Fetch {
             by,
             tries: 0,
             again_at,
         };
-        self.fetches.open.insert(key.clone(), fetch);
-        self.effects.arm(Timer::Fetch(key), again_at);
+        self.fetches.open.insert(target.clone(), fetch);
+        self.effects.arm(Timer::Fetch(target), again_at);
         FetchOutcome::Opened
     }
 
-    pub(in crate::replica) fn close_fetch(&mut self, key: &FetchTarget) {
-        let Some(fetch) = self.fetches.open.remove(key) else {
+    pub(in crate::replica) fn close_fetch(&mut self, target: &FetchTarget) {
+        let Some(fetch) = self.fetches.open.remove(target) else {
             return;
         };
-        if let FetchTarget::Decision(id) = key {
+        if let FetchTarget::Decision(id) = target {
             self.kernel.drop_forgotten_claims(id);
         }
-        let Some(account) = self.key_of(fetch.by) else {
+        let Some(charged_to) = self.key_of(fetch.by) else {
             return;
         };
-        self.fetches.open_of.release(&account, 1);
+        self.fetches.open_of.release(&charged_to, 1);
         if !self.fetches.paused.is_empty() {
             self.effects.arm(Timer::Announce, self.now + RESUME_AFTER);
         }
@@ -157,33 +157,33 @@ impl Context {
 
     /// Repeats all open fetches to a peer that has just connected.
     pub(in crate::replica) fn repeat_fetches(&mut self, peer: ReplicaId) {
-        for key in self.fetches.open.keys() {
-            let fetch = PeerMessage::Fetch(key.clone());
+        for target in self.fetches.open.keys() {
+            let fetch = PeerMessage::Fetch(target.clone());
             self.kernel.send(Outgoing::Peer(peer, fetch));
         }
     }
 
     /// Repeats a fetch if it is due, unless the item has arrived.
-    pub(in crate::replica) fn on_fetch_timer(&mut self, key: &FetchTarget, has_fetched: bool) {
-        let Some(fetch) = self.fetches.open.get_mut(key) else {
+    pub(in crate::replica) fn on_fetch_timer(&mut self, target: &FetchTarget, has_fetched: bool) {
+        let Some(fetch) = self.fetches.open.get_mut(target) else {
             return;
         };
         if fetch.again_at > self.now {
             let at = fetch.again_at;
-            return self.effects.arm(Timer::Fetch(key.clone()), at);
+            return self.effects.arm(Timer::Fetch(target.clone()), at);
         }
         fetch.tries = (fetch.tries + 1).min(FETCH_TRIES);
         // Peers announce a decision only once, so the replica repeats the fetch until it has the decision (E5). Other fetches can
         // end, because the messages that caused them are repeated.
         let by_peer = matches!(fetch.by, Principal::Replica(_));
-        let is_unlimited = by_peer && matches!(key, FetchTarget::Decision(_));
+        let is_unlimited = by_peer && matches!(target, FetchTarget::Decision(_));
         if has_fetched || (fetch.tries == FETCH_TRIES && !is_unlimited) {
-            return self.close_fetch(key);
+            return self.close_fetch(target);
         }
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);
         let at = fetch.again_at;
-        self.effects.arm(Timer::Fetch(key.clone()), at);
+        self.effects.arm(Timer::Fetch(target.clone()), at);
         self.count(counters::FETCH_REPEATED);
-        self.send_peers(&self.peers(), &PeerMessage::Fetch(key.clone()));
+        self.send_peers(&self.peers(), &PeerMessage::Fetch(target.clone()));
     }
 }

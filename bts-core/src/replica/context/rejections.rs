@@ -65,7 +65,7 @@ impl Context {
     }
 
     /// Counts and reports two conflicting votes of one replica.
-    pub(in crate::replica) fn report_rival_votes(&mut self, votes: [SignedVote; 2]) {
+    pub(in crate::replica) fn report_conflicting_votes(&mut self, votes: [SignedVote; 2]) {
         if let Some(evidence) = Evidence::of_votes(&self.options.configuration, votes) {
             self.report_evidence(evidence);
         }

@@ -36,9 +36,9 @@ pub(in crate::replica) fn on_peer_fetch(
     ctx: &mut Context,
     instances: &Instances,
     from: ReplicaId,
-    key: FetchTarget,
+    target: FetchTarget,
 ) {
-    let id = entry_of(&key).clone();
+    let id = version_of(&target).clone();
     if let Some(kept) = ctx
         .state()
         .kept(&id)
@@ -53,9 +53,9 @@ pub(in crate::replica) fn on_peer_fetch(
     if ctx.state().is_removed(&id) {
         return send_outcome(ctx, from, &id);
     }
-    let answer = match fetch_reply(ctx, instances, &key) {
+    let answer = match fetch_reply(ctx, instances, &target) {
         Some(reply) => PeerMessage::FetchReply(reply),
-        None => PeerMessage::NotHeld(key),
+        None => PeerMessage::NotHeld(target),
     };
     ctx.send_peer(from, answer);
 }
@@ -63,8 +63,8 @@ pub(in crate::replica) fn on_peer_fetch(
 /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
 pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id: &VersionId) {
     if ctx.state().is_known(id) {
-        let key = FetchTarget::Decision(id.clone());
-        ctx.fetch(key, Principal::Client(from));
+        let target = FetchTarget::Decision(id.clone());
+        ctx.fetch(target, Principal::Client(from));
     }
 }
 
@@ -72,9 +72,9 @@ pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id
 pub(in crate::replica) fn has_fetched(
     ctx: &Context,
     instances: &Instances,
-    key: &FetchTarget,
+    target: &FetchTarget,
 ) -> bool {
-    match key {
+    match target {
         FetchTarget::Content(id, hash) => !ctx.state().lacks(id, hash),
         FetchTarget::Take(id, hash) => {
             ctx.state().is_removed(id) || instances.known_take(ctx.state(), id, hash).is_some()
@@ -92,7 +92,7 @@ impl Replica {
                 let is_asked = self.ctx.fetches.contents_of(&id).next().is_some();
                 if is_asked || self.anti_entropy.is_fetched_from(from, &id) {
                     if self.store_attached(by, content, &id).is_err() {
-                        self.on_fetched_without_room(from, &id);
+                        self.on_fetched_over_quota(from, &id);
                     }
                     self.anti_entropy.note_answer(from);
                 }
@@ -106,37 +106,37 @@ impl Replica {
 
     /// Sends a kept decision to a peer that lacks it. A restart can restore a forgotten decision that the stream has already
     /// passed. To forget it again, the replica may need this peer's acknowledgement.
-    pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, key: FetchTarget) {
-        if let FetchTarget::Decision(id) = &key
+    pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, target: FetchTarget) {
+        if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()
         {
             send_outcome(&mut self.ctx, from, id);
         }
-        self.anti_entropy.on_not_held(from, key);
+        self.anti_entropy.on_not_held(from, target);
     }
 
     /// Handles a take request that was fetched because votes name it.
     fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
-        let key = FetchTarget::Take(take.id.clone(), take.hash());
-        if !self.ctx.fetches.contains(&key) {
+        let target = FetchTarget::Take(take.id.clone(), take.hash());
+        if !self.ctx.fetches.contains(&target) {
             return;
         }
-        self.ctx.close_fetch(&key);
+        self.ctx.close_fetch(&target);
         self.anti_entropy.note_answer(from);
         self.instances.on_take_fetched(&mut self.ctx, take);
     }
 
     /// Stops fetching an entry, because its creator's quota is full here. The replica fetches the entry again if something
     /// needs it.
-    fn on_fetched_without_room(&mut self, from: ReplicaId, id: &VersionId) {
+    fn on_fetched_over_quota(&mut self, from: ReplicaId, id: &VersionId) {
         self.anti_entropy.skip_creator_of(from, id);
         let open: Vec<_> = self.ctx.fetches.contents_of(id).cloned().collect();
-        open.iter().for_each(|key| self.ctx.close_fetch(key));
+        open.iter().for_each(|target| self.ctx.close_fetch(target));
     }
 }
 
-fn fetch_reply(ctx: &Context, instances: &Instances, key: &FetchTarget) -> Option<FetchReply> {
-    match key {
+fn fetch_reply(ctx: &Context, instances: &Instances, target: &FetchTarget) -> Option<FetchReply> {
+    match target {
         FetchTarget::Content(id, hash) => {
             let content = ctx.state().content(id, hash)?;
             Some(FetchReply::Content(id.clone(), content.to_wire()))
@@ -151,8 +151,8 @@ fn fetch_reply(ctx: &Context, instances: &Instances, key: &FetchTarget) -> Optio
     }
 }
 
-fn entry_of(key: &FetchTarget) -> &VersionId {
-    match key {
+fn version_of(target: &FetchTarget) -> &VersionId {
+    match target {
         FetchTarget::Content(id, _) | FetchTarget::Take(id, _) | FetchTarget::Decision(id) => id,
     }
 }

@@ -39,7 +39,7 @@ impl Replica {
         let content = HeldContent::from_entry(entry);
         if self.ctx.state().lacks(&content.id, &content.hash) {
             let bytes = self.ctx.charge_of_new(&content);
-            if let Some(refused) = self.ctx.refuse_bytes(Quota::Own(from.key), bytes) {
+            if let Some(refused) = self.ctx.check_fits(Quota::Own(from.key), bytes) {
                 return self.ctx.refuse(from, request, refused);
             }
             if self.ctx.state().hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
@@ -110,7 +110,7 @@ impl Replica {
         let current = self.ctx.state().current(&id);
         let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
         self.ctx.count(counters::WRITE_BACK_DEFERRED);
-        self.ctx.wait(&current, Need::Votes, again);
+        self.ctx.defer(&current, Need::Votes, again);
     }
 
     /// Stores an entry that a peer received by a write-back.
@@ -118,7 +118,7 @@ impl Replica {
         match self.ctx.verifier.entry(entry) {
             Ok(entry) if !is_forbidden(&self.ctx, &entry) => {
                 let content = HeldContent::from_entry(entry);
-                // If there is no room for the entry, anti-entropy finds it again later.
+                // If the entry does not fit, anti-entropy finds it again later.
                 let _ = self.insert_copy(Principal::Replica(from), content);
             }
             Ok(_) => {}
@@ -126,7 +126,7 @@ impl Replica {
         }
     }
 
-    /// Verifies and stores a content that came with another message. Returns a refusal if there is no room for it.
+    /// Verifies and stores a content that came with another message. Returns a refusal if it does not fit.
     pub(super) fn store_attached(
         &mut self,
         by: Principal,
@@ -143,8 +143,8 @@ impl Replica {
         self.store_attached_verified(by, held)
     }
 
-    /// Stores a verified content that came with another message, if its creator may insert it. Returns a refusal if there is no
-    /// room for it.
+    /// Stores a verified content that came with another message, if its creator may insert it. Returns a refusal if it does not
+    /// fit.
     pub(super) fn store_attached_verified(
         &mut self,
         by: Principal,
@@ -156,18 +156,18 @@ impl Replica {
         }
     }
 
-    /// Stores a verified content that did not come from its author. Returns a refusal if there is no room for it.
+    /// Stores a verified content that did not come from its author. Returns a refusal if it does not fit.
     fn store_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
             ContentProof::Replacement(decided) => {
-                self.decide_or_wait(by, decided);
+                self.apply_or_defer(by, decided);
                 Ok(())
             }
         }
     }
 
-    /// Inserts an entry that did not come from its creator, unless both quotas are full.
+    /// Inserts an entry that did not come from its creator. If the creator's quota is full, charges the entry as a copy.
     fn insert_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
@@ -175,12 +175,12 @@ impl Replica {
         let creator = content.author();
         let bytes = self.ctx.charge_of_new(&content);
         let mut copied_for = None;
-        if self.ctx.refuse_bytes(Quota::Own(creator), bytes).is_some() {
+        if self.ctx.check_fits(Quota::Own(creator), bytes).is_some() {
             let key = match by {
                 Principal::Client(reader) => reader.key,
                 Principal::Replica(_) => creator,
             };
-            if let Some(refused) = self.ctx.refuse_bytes(Quota::Copies(key), bytes) {
+            if let Some(refused) = self.ctx.check_fits(Quota::Copies(key), bytes) {
                 self.ctx.count(counters::COPY_DOES_NOT_FIT);
                 return Err(refused);
             }
@@ -215,7 +215,7 @@ impl Replica {
 
     /// Tells the components that an `out` or a swap has stored a content.
     pub(super) fn on_present(&mut self, content: &HeldContent) {
-        self.readers.announce(&mut self.ctx, content);
+        self.readers.on_inserted(&mut self.ctx, content);
         self.expiries.track(&mut self.ctx, content);
         self.ctx.deferred_for_entry.wake(&content.id);
     }

@@ -75,7 +75,7 @@ pub(in crate::replica) fn reply_current(
     if ctx.state().is_contested(at_arrival) {
         let again = Deferred::Get(from, request, at_arrival.clone());
         ctx.count(counters::GET_DEFERRED);
-        return ctx.wait(at_arrival, Need::Votes, again);
+        return ctx.defer(at_arrival, Need::Votes, again);
     }
     let id = ctx.state().current(at_arrival);
     let content = ctx.state().contents(&id).next();

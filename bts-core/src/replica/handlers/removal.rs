@@ -37,7 +37,7 @@ impl Replica {
         let by = Principal::Replica(from);
         match self.ctx.verifier.decision(decision) {
             Ok(decided) => {
-                self.decide_or_wait(by, &decided);
+                self.apply_or_defer(by, &decided);
                 if from != self.ctx.options.id {
                     self.collector
                         .on_peer_applied(&mut self.ctx, decided.id(), from);
@@ -58,12 +58,12 @@ impl Replica {
         if self.ctx.state().is_removed(id) {
             return;
         }
-        let key = FetchTarget::Decision(id.clone());
+        let target = FetchTarget::Decision(id.clone());
         if self.ctx.state().is_known(id) {
-            self.ctx.fetch(key.clone(), Principal::Replica(from));
+            self.ctx.fetch(target.clone(), Principal::Replica(from));
         }
         // The limit on open fetches also limits the memory for claims.
-        if self.ctx.fetches.contains(&key) {
+        if self.ctx.fetches.contains(&target) {
             self.ctx.kernel.note_forgotten_claim(from, id, until);
         }
         let current = self.ctx.state().current(id);
@@ -80,7 +80,7 @@ impl Replica {
     }
 
     /// Applies a decision, or defers it until the decisions about earlier versions have arrived.
-    pub(in crate::replica) fn decide_or_wait(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
+    pub(in crate::replica) fn apply_or_defer(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
         let Applied::Lacks(earlier) = self.apply_decision(decided) else {
             return;
         };
@@ -88,7 +88,7 @@ impl Replica {
             Principal::Replica(peer) => {
                 let decide = PeerMessage::Decide(decided.to_wire());
                 self.ctx
-                    .wait(&earlier, Need::Decision, Deferred::Peer(peer, decide));
+                    .defer(&earlier, Need::Decision, Deferred::Peer(peer, decide));
             }
             // The caller defers the request that contains the decision.
             Principal::Client(_) => self.ctx.fetch(FetchTarget::Decision(earlier), by),
@@ -105,11 +105,11 @@ impl Replica {
             DecisionOrder::Next(next) => next,
         };
         self.instances
-            .find_rival_votes(&mut self.ctx, decided.certificate());
-        self.readers.announce_removal(&self.ctx, &current);
+            .find_conflicting_votes(&mut self.ctx, decided.certificate());
+        self.readers.on_removing(&self.ctx, &current);
         self.ctx.kernel.decide(next, &mut self.ctx.derived);
         self.ctx.count(counters::DECIDED);
-        self.applied(decided);
+        self.publish(decided);
         self.ctx
             .effects
             .arm(Timer::Announce, self.ctx.now + ANNOUNCE_AFTER);
@@ -140,8 +140,8 @@ impl Replica {
         self.ctx.deferred_for_entry.wake(id);
     }
 
-    /// Tells the stream and the garbage collector of a decision that was just applied.
-    fn applied(&mut self, decided: &Arc<DecidedTake>) {
+    /// Passes a decision that was just applied to the stream and to the garbage collector.
+    fn publish(&mut self, decided: &Arc<DecidedTake>) {
         self.streams.add(&mut self.ctx, decided);
         self.collector
             .check_soon(&mut self.ctx, decided.id().clone());
@@ -152,7 +152,7 @@ impl Replica {
 
     /// Removes an entry without its decision. `id` is its current version.
     fn drop_entry(&mut self, id: &VersionId) {
-        self.readers.announce_removal(&self.ctx, id);
+        self.readers.on_removing(&self.ctx, id);
         self.ctx.kernel.skip(id, &mut self.ctx.derived);
         self.ctx.count(counters::SKIPPED);
         self.skip_versions(id, u64::MAX);
@@ -161,7 +161,7 @@ impl Replica {
     /// Skips the versions from `first` to before `until`: this replica never applies the decisions about them.
     fn skip_versions(&mut self, first: &VersionId, until: u64) {
         self.end_instance(first);
-        self.streams.expect_no_more(first, until);
+        self.streams.on_skipped(first, until);
         let soon = self.ctx.now + DROP_SKIPPED_AFTER;
         self.ctx.effects.arm(Timer::Skipped, soon);
         // The decision about the previous version is no longer needed as the proof of this one.
@@ -172,7 +172,7 @@ impl Replica {
 
     /// Closes the instances of versions that can never become present any more.
     pub(in crate::replica) fn drop_skipped_instances(&mut self) {
-        self.ctx.kernel.drop_leftovers();
+        self.ctx.kernel.drop_stale_votes();
         let gone = self
             .instances
             .ids()

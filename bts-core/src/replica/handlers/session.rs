@@ -61,7 +61,7 @@ pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientRef, reques
 }
 
 /// Returns a refusal if take requests of this session get no first vote.
-pub(super) fn refuses_session(ctx: &Context, session: ClientRef) -> Option<Refused> {
+pub(super) fn check_session(ctx: &Context, session: ClientRef) -> Option<Refused> {
     let state = ctx.state();
     if state.has_ended(&session) {
         return Some(Refused::SessionEnded);

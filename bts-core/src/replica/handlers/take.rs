@@ -1,7 +1,7 @@
 //! Handles the take requests of clients, and gives first votes (R-4.3a).
 
 use super::out::is_forbidden;
-use super::session::refuses_session;
+use super::session::check_session;
 use crate::content::{Content, ContentProof, TakePayload};
 use crate::counters;
 use crate::ids::{ClientRef, RequestId, TakeNumber, VersionId};
@@ -115,7 +115,7 @@ impl Replica {
             let why = "a client can only send takes that it signed".to_owned();
             return Err(Refused::Malformed(why).into());
         }
-        match over_limit(&self.ctx, &take) {
+        match check_limits(&self.ctx, &take) {
             Some(refused) => Err(refused.into()),
             None => Ok(allowed),
         }
@@ -159,18 +159,18 @@ fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, w
             let (take, content) = (take.signed().clone(), content.map(|it| *it));
             let body = ClientBody::Take(TakeMessage { take, content });
             let again = Deferred::Client(from, request, body);
-            ctx.wait(&earlier, Need::VotesThenDecision, again);
+            ctx.defer(&earlier, Need::VotesThenDecision, again);
         }
     }
 }
 
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
 /// votes, because refusing one is always safe (C6).
-fn over_limit(ctx: &Context, take: &Verified<TakePayload>) -> Option<Refused> {
+fn check_limits(ctx: &Context, take: &Verified<TakePayload>) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;
     }
-    if let Some(refusal) = refuses_session(ctx, take.taker()) {
+    if let Some(refusal) = check_session(ctx, take.taker()) {
         return Some(refusal);
     }
     let limits = &ctx.options.limits;
@@ -199,5 +199,5 @@ fn over_limit(ctx: &Context, take: &Verified<TakePayload>) -> Option<Refused> {
         );
         return Some(Refused::Limit(why));
     }
-    ctx.refuse_growth(take)
+    ctx.check_replacement_fits(take)
 }

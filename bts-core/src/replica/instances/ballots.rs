@@ -50,7 +50,7 @@ impl Instances {
         pending.times_out_at = None;
         pending.votes_due = None;
         pending.repeat_at = Some(repeat_at);
-        pending.own = None;
+        pending.proposal = None;
         let peers = ctx.peers();
         repeat_promise(ctx, id, &peers);
         self.add_promise(ctx, signed, takes);
@@ -99,7 +99,7 @@ impl Instances {
             ctx.fetch_contents(&id, lacking, by);
         } else {
             let again = Deferred::Peer(from, PeerMessage::Promise { promise, takes });
-            ctx.wait(&id, Need::Contents(lacking), again);
+            ctx.defer(&id, Need::Contents(lacking), again);
         }
         self.advance(ctx, &id);
     }
@@ -118,7 +118,8 @@ impl Instances {
         };
         let new = takes.iter().filter(is_new);
         let bytes: usize = new.map(|take| take.signed().payload.len()).sum();
-        if self.promised.of(&replica) + bytes > ctx.options.limits.promised_bytes_per_replica {
+        if self.promised_bytes.of(&replica) + bytes > ctx.options.limits.promised_bytes_per_replica
+        {
             ctx.count(counters::PROMISE_OVER_LIMIT);
             return false;
         }
@@ -137,7 +138,7 @@ impl Instances {
             }
         };
         if let Some(prepared) = promise.prepared() {
-            self.find_rival_votes(ctx, prepared);
+            self.find_conflicting_votes(ctx, prepared);
         }
         for take in promise.allowed().values().cloned().collect::<Vec<_>>() {
             let opener = Opener {
@@ -149,8 +150,8 @@ impl Instances {
         let Some(pending) = self.pending.get_mut(&id) else {
             return false;
         };
-        self.promised.add(replica, bytes);
-        *pending.promised.entry(replica).or_default() += bytes;
+        self.promised_bytes.add(replica, bytes);
+        *pending.promised_bytes.entry(replica).or_default() += bytes;
         let earlier = pending.promises.get(&replica).map(|it| &it.promise);
         match earlier {
             Some(earlier) if earlier.contradicts(&promise) => {
@@ -173,7 +174,7 @@ impl Instances {
             return;
         };
         let is_proposer = ballot > Ballot::ZERO && proposer(ctx.size, id, ballot) == ctx.options.id;
-        if !is_proposer || pending.own.is_some() {
+        if !is_proposer || pending.proposal.is_some() {
             return;
         }
         // A promise is useless without the take request of its prepared certificate. A correct replica sends both together.
@@ -206,7 +207,7 @@ impl Instances {
             takes: takes.values().map(|take| take.signed().clone()).collect(),
         };
         if let Some(pending) = self.pending.get_mut(id) {
-            pending.own = Some(proposal.clone());
+            pending.proposal = Some(proposal.clone());
         }
         let peers = ctx.peers();
         self.repeat_proposal(ctx, id, &peers);
@@ -216,7 +217,7 @@ impl Instances {
     /// Sends peers this replica's proposal, if there is one.
     pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
         let pending = self.pending.get(id);
-        if let Some(proposal) = pending.and_then(|pending| pending.own.clone()) {
+        if let Some(proposal) = pending.and_then(|pending| pending.proposal.clone()) {
             ctx.send_peers(to, &PeerMessage::Propose(proposal));
         }
     }

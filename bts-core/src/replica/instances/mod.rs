@@ -42,12 +42,12 @@ pub(super) struct Instances {
     /// Number of open instances of each opener.
     opened: Usage<Opener>,
     /// For each peer, the bytes of the take requests that came with its promises.
-    promised: Usage<ReplicaId>,
+    promised_bytes: Usage<ReplicaId>,
     /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
     unsent: UnsentVotes,
     /// How long it takes to decide an instance without a recovery.
-    deciding: Estimate,
+    decision_time: Estimate,
     /// Which peers give their first votes in time.
     stragglers: StragglerDetector,
 }
@@ -102,7 +102,7 @@ impl Instances {
         true
     }
 
-    /// Returns the instance of an entry, and opens it if necessary. Returns `None` if the opener already has `limit` other
+    /// Returns the instance of a version, and opens it if necessary. Returns `None` if the opener already has `limit` other
     /// instances. Without an opener, there is no limit.
     fn open(
         &mut self,
@@ -137,7 +137,7 @@ impl Instances {
     }
 
     /// Closes an instance, and tells its clients whether their take requests won. If first votes decided, the winner has counted
-    /// them itself. It then gets a reply only if it has repeated its request.
+    /// them itself, and gets a reply only if it has repeated its request.
     pub(super) fn close(&mut self, ctx: &mut Context, id: &VersionId) {
         let Some(pending) = self.pending.remove(id) else {
             return;
@@ -145,14 +145,14 @@ impl Instances {
         if let Some(opener) = &pending.opener {
             self.opened.release(opener, 1);
         }
-        for (peer, bytes) in &pending.promised {
-            self.promised.release(peer, *bytes);
+        for (peer, bytes) in &pending.promised_bytes {
+            self.promised_bytes.release(peer, *bytes);
         }
         let decided = ctx.state().decision(id);
         let decided = decided.filter(|it| it.certificate().kind() == VoteKind::First);
-        let told = decided.map(|it| it.hash());
+        let counted_by_client = decided.map(|it| it.hash());
         for (client, waiting) in pending.clients() {
-            if told != Some(waiting.hash) || waiting.has_asked_again {
+            if counted_by_client != Some(waiting.hash) || waiting.has_repeated {
                 ctx.kernel
                     .reply_outcome(*client, waiting.request, id, waiting.hash);
             }
@@ -239,10 +239,12 @@ impl Instances {
     /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot. It also grows if recent decisions were slow,
     /// because recoveries would slow down a busy cluster further.
     fn timeout_of(&self, ctx: &Context, ballot: Ballot) -> Span {
-        let set = ctx.options.ballot_timeout;
-        let needed = self.deciding.bound().times(TIMEOUT_SLACK);
-        let needed = needed.min(set.times(TIMEOUT_STRETCH_MAX));
-        set.max(needed).doubled(ballot.0.min(TIMEOUT_DOUBLINGS_MAX))
+        let configured = ctx.options.ballot_timeout;
+        let needed = self.decision_time.bound().times(TIMEOUT_SLACK);
+        let needed = needed.min(configured.times(TIMEOUT_STRETCH_MAX));
+        configured
+            .max(needed)
+            .doubled(ballot.0.min(TIMEOUT_DOUBLINGS_MAX))
     }
 
     /// Notes how long it took to decide a take request, if there was no recovery.
@@ -251,7 +253,7 @@ impl Instances {
         if let Some(pending) = self.pending.get(decided.id()).filter(|_| is_fast) {
             let longest = ctx.options.ballot_timeout.times(TIMEOUT_STRETCH_MAX);
             let took = ctx.now.since(pending.opened_at);
-            self.deciding.note(took.min(longest));
+            self.decision_time.note(took.min(longest));
         }
     }
 

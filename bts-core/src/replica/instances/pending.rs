@@ -38,10 +38,10 @@ pub(super) struct Pending {
     /// The latest valid promise of each replica, with the take requests that came with it.
     pub(super) promises: BTreeMap<ReplicaId, Promised>,
     /// For each replica, the bytes of the take requests that came with its promises.
-    pub(super) promised: BTreeMap<ReplicaId, usize>,
+    pub(super) promised_bytes: BTreeMap<ReplicaId, usize>,
     pub(super) votes: Votes,
     /// The proposal of this replica, if it is the proposer of its current ballot.
-    pub(super) own: Option<Proposal>,
+    pub(super) proposal: Option<Proposal>,
     /// Clients to be told whether their take requests won.
     clients: BTreeMap<ClientRef, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
@@ -62,7 +62,7 @@ pub(super) struct WaitingClient {
     pub(super) request: RequestId,
     pub(super) hash: TakeHash,
     /// Whether the client has repeated its request, because it got too few `Voted` replies.
-    pub(super) has_asked_again: bool,
+    pub(super) has_repeated: bool,
 }
 
 #[derive(Debug)]
@@ -114,8 +114,8 @@ impl Pending {
     /// a client or a read waits for the instance, and either one take request has `q` votes or several compete. The missing votes
     /// then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
-        let (most, has_rivals) = self.votes.leading();
-        let is_waiting = most >= size.quorum() || has_rivals;
+        let (most, has_competition) = self.votes.leading();
+        let is_waiting = most >= size.quorum() || has_competition;
         if is_waiting && self.is_awaited() && !self.are_votes_late {
             let took = now.since(self.opened_at);
             let after = took.max(MISSING_AFTER).min(timeout);
@@ -148,12 +148,12 @@ impl Pending {
 
     /// Notes a client that wants to know whether its take request wins.
     pub(super) fn add_client(&mut self, client: ClientRef, request: RequestId, hash: TakeHash) {
-        let has_asked_again = self.clients.contains_key(&client);
-        if self.clients.len() < CLIENTS_MAX || has_asked_again {
+        let has_repeated = self.clients.contains_key(&client);
+        if self.clients.len() < CLIENTS_MAX || has_repeated {
             let waiting = WaitingClient {
                 request,
                 hash,
-                has_asked_again,
+                has_repeated,
             };
             self.clients.insert(client, waiting);
         }

@@ -90,7 +90,7 @@ impl Instances {
         }
         let id = id.clone();
         let again = Deferred::Peer(from, PeerMessage::Propose(proposal));
-        ctx.wait(&id, Need::Contents(lacks), again);
+        ctx.defer(&id, Need::Contents(lacks), again);
     }
 
     fn accept_proposal(

@@ -36,7 +36,7 @@ impl Instances {
     /// Sends the durable votes if it is time. Returns whether there were any.
     pub(in crate::replica) fn send_votes(&mut self, ctx: &mut Context) -> bool {
         for vote in ctx.kernel.take_votes() {
-            self.post(ctx, vote);
+            self.queue_vote(ctx, vote);
         }
         if self.unsent.votes.is_empty() {
             return false;
@@ -52,9 +52,9 @@ impl Instances {
         true
     }
 
-    fn post(&mut self, ctx: &Context, vote: DurableVote) {
+    fn queue_vote(&mut self, ctx: &Context, vote: DurableVote) {
         let is_awaited = self.pending.get(vote.id()).is_some_and(Pending::is_awaited);
-        let at_once = vote.kind() != VoteKind::First || is_awaited || !self.is_fast(ctx);
+        let at_once = vote.kind() != VoteKind::First || is_awaited || !self.can_decide_fast(ctx);
         let send_at = match at_once {
             true => ctx.now,
             false => ctx.now + SEND_AFTER,
@@ -105,8 +105,8 @@ impl Instances {
                 continue;
             };
             let is_in_time = vote.signed().kind == VoteKind::First && !pending.are_votes_late;
-            if let Some(rivals) = pending.votes.count(vote) {
-                ctx.report_rival_votes(rivals);
+            if let Some(conflict) = pending.votes.count(vote) {
+                ctx.report_conflicting_votes(conflict);
             }
             if is_in_time {
                 self.stragglers.on_time(from);
@@ -117,19 +117,19 @@ impl Instances {
     }
 
     /// Reports the voters of a certificate that have sent this replica a conflicting vote.
-    pub(in crate::replica) fn find_rival_votes(
+    pub(in crate::replica) fn find_conflicting_votes(
         &self,
         ctx: &mut Context,
         shown: &ValidQuorumCertificate,
     ) {
         let pending = self.pending.get(&shown.statement().id);
-        for rivals in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
-            ctx.report_rival_votes(rivals);
+        for conflict in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
+            ctx.report_conflicting_votes(conflict);
         }
     }
 
-    /// Notes the take request that the votes decide. Returns false if there is none, or if the replica does not know the request
-    /// yet.
+    /// Queues the decision if the votes have reached one. Returns false if they have not, or if the replica does not know the
+    /// winning request yet.
     pub(super) fn decide(&mut self, ctx: &mut Context, id: &VersionId) -> bool {
         let pending = self.pending.get(id);
         let Some(votes) = pending.and_then(|pending| pending.votes.decision(ctx.size)) else {
@@ -206,18 +206,18 @@ impl Instances {
         let all = ctx.options.configuration.replicas();
         let missing = all.filter(|replica| !pending.votes.has_voted(*replica));
         let me = ctx.options.id;
-        let missing = missing.filter(|replica| *replica == me || self.is_in_time(ctx, *replica));
+        let missing = missing.filter(|replica| *replica == me || self.is_responsive(ctx, *replica));
         missing.collect()
     }
 
-    /// Returns whether enough replicas vote in time for first votes to decide.
-    fn is_fast(&self, ctx: &Context) -> bool {
+    /// Returns whether `F` replicas vote in time, so that first votes can decide.
+    fn can_decide_fast(&self, ctx: &Context) -> bool {
         let peers = ctx.peers().into_iter();
-        let in_time = peers.filter(|peer| self.is_in_time(ctx, *peer)).count();
+        let in_time = peers.filter(|peer| self.is_responsive(ctx, *peer)).count();
         in_time + 1 >= ctx.size.fast_quorum()
     }
 
-    fn is_in_time(&self, ctx: &Context, peer: ReplicaId) -> bool {
+    fn is_responsive(&self, ctx: &Context, peer: ReplicaId) -> bool {
         ctx.connected.contains(peer) && !self.stragglers.is_straggler(peer, ctx.now)
     }
 

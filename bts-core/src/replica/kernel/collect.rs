@@ -127,7 +127,7 @@ impl Kernel {
         for (session, ranges) in ended.into_ranges() {
             self.log_observed(&Mutation::Forgot(session.clone(), ranges), observer);
             // Replaces many small records of the session by a few large ones.
-            let all = self.state.scattered(&session).unwrap_or_default();
+            let all = self.state.ranges_to_compact(&session).unwrap_or_default();
             for part in all.chunks(RANGES_PER_RECORD_MAX) {
                 self.log(&Mutation::Forgot(session.clone(), part.to_vec()));
             }

@@ -10,8 +10,8 @@
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! Three deletions are not logged, because a restart repeats them or can do without them: of forgotten swaps, of unused watermarks,
-//! and of votes about versions that were skipped.
+//! The kernel deletes three things without a record: forgotten swaps, unused watermarks, and votes about skipped versions. If a
+//! replay restores them, the replica deletes them again.
 //!
 //! The kernel counts all quorums itself. It trusts its callers to report correctly who sent an unsigned message, and which records
 //! are synced. It also trusts them to name an expiry in a promise only if `q` replicas have announced it or voted for it.

@@ -138,9 +138,9 @@ impl Kernel {
         self.outbox.send(message);
     }
 
-    /// Replies to a read with entries. For an operation that takes an entry, the replies are only hints, so they do not wait for
-    /// the disk. This must hold for both `NewMatch` and `Found`: the client would drop a new match if an older `Found`
-    /// arrived after it.
+    /// Replies to a read with entries. If the client wants to take an entry, the reply is only a hint, and does not wait for the
+    /// disk. `NewMatch` and `Found` are treated alike, so that they stay in order: the client would drop a new match if an
+    /// older `Found` arrived after it.
     pub(crate) fn send_entries(
         &mut self,
         (to, request): (ClientRef, RequestId),

@@ -107,8 +107,8 @@ impl Kernel {
     }
 
     /// Drops the votes and promises about versions that were skipped. This is not logged, because a restart drops them too.
-    pub(crate) fn drop_leftovers(&mut self) {
-        self.state.drop_leftovers();
+    pub(crate) fn drop_stale_votes(&mut self) {
+        self.state.drop_stale_votes();
     }
 
     /// Returns the version before which `f+1` peers have forgotten all decisions from `id` on. One of these peers is correct, so

@@ -71,7 +71,7 @@ impl WalReader {
 }
 
 impl Kernel {
-    /// Restores a kernel from durable records. Also returns the records and the versions of all decisions among them.
+    /// Restores a kernel from durable records. Also returns the record number and the version of each decision.
     pub(crate) fn restore(
         options: &Options,
         log: impl IntoIterator<Item = (Lsn, Logged)>,
@@ -84,7 +84,7 @@ impl Kernel {
             let replayed = kernel.replay(lsn, logged, observer);
             replayed.map_err(|why| Unreplayable { lsn, why })?;
         }
-        kernel.drop_leftovers();
+        kernel.drop_stale_votes();
         kernel.drop_unused_watermarks();
         kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state);
         Ok((kernel, decisions))

@@ -1,10 +1,10 @@
-//! The durable state of a replica: present entries (the paper's `T_s`), removed entries (`R_s`), votes and promises, and
+//! The durable state of a replica: present entries, removed entries, votes and promises, and
 //! decisions. [`DurableState::apply`] makes all mutations that are logged. The state also tracks which records are obsolete.
 
-mod ended;
 mod forget;
 mod removed;
 mod replay;
+mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -26,10 +26,10 @@ use crate::replica::collections::usage::Usage;
 use crate::replica::present::{Present, PresentContent};
 use crate::verified::Verified;
 
-use ended::Ends;
 pub(crate) use removed::Kept;
 use removed::Removed;
 pub(crate) use replay::VerifiedRecord;
+use sessions::SessionEnds;
 
 /// The replica's promises and votes in the instance of a version.
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ pub(crate) struct DurableState {
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
     /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientRef, (TakeNumber, Lsn)>,
-    ends: Ends,
+    session_ends: SessionEnds,
     /// Undecided first votes per client key.
     open_votes: Usage<PublicKey>,
     obsolete: Vec<Lsn>,
@@ -112,32 +112,32 @@ impl DurableState {
         std::mem::take(&mut self.obsolete)
     }
 
-    /// Returns the entries in whose instances the replica has voted or promised something.
+    /// Returns the versions in whose instances the replica has voted or promised something.
     pub(crate) fn instances(&self) -> impl Iterator<Item = &VersionId> {
         self.acceptors.keys()
     }
 
-    /// Returns whether the entry is present, or the replica has voted or promised in its instance.
+    /// Returns whether the version is present, or the replica has voted or promised in its instance.
     pub(crate) fn is_known(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id) || self.present.has(id)
     }
 
-    /// Returns whether the replica has voted or promised in the instance of the entry, so that the entry may be taken already.
+    /// Returns whether the replica has voted or promised in the instance of the version, which may therefore be taken already.
     pub(crate) fn is_contested(&self, id: &VersionId) -> bool {
         self.acceptors.contains_key(id)
     }
 
-    /// Returns the contents of an entry, beginning with the first to arrive. Several contents prove that the creator is faulty.
+    /// Returns the contents of a version, beginning with the first to arrive. Several contents prove that the creator is faulty.
     pub(crate) fn contents(&self, id: &VersionId) -> impl Iterator<Item = HeldContent> {
         self.present.of(id).map(PresentContent::content)
     }
 
-    /// Returns the hashes of an entry's contents, beginning with the first to arrive.
+    /// Returns the hashes of a version's contents, beginning with the first to arrive.
     pub(crate) fn hashes(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = ContentHash> {
         self.present.of(id).map(PresentContent::hash)
     }
 
-    /// Returns whether the entry is present with this content. A vote needs more: see `VotableTake`.
+    /// Returns whether the version is present with this content. A vote needs more: see `VotableTake`.
     pub(crate) fn holds(&self, id: &VersionId, hash: &ContentHash) -> bool {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
@@ -150,7 +150,7 @@ impl DurableState {
             && self.undecided_before(id).is_none()
     }
 
-    /// Returns an instance that must end before this version becomes present. It belongs to an earlier version, or to the previous
+    /// Returns a version that must be removed before this one becomes present: an earlier version of the entry, or the previous
     /// index of a log.
     pub(crate) fn undecided_before(&self, id: &VersionId) -> Option<VersionId> {
         let current = self.current(id);
@@ -178,17 +178,17 @@ impl DurableState {
         expiring.map(|held| (held.id(), held.hash())).collect()
     }
 
-    /// Returns whether the replica could still store this content: it does not hold it, and the entry was not removed.
+    /// Returns whether the replica could still store this content: it does not hold it, and the version was not removed.
     pub(crate) fn lacks(&self, id: &VersionId, hash: &ContentHash) -> bool {
         !self.is_removed(id) && !self.holds(id, hash)
     }
 
-    /// Returns the content, if the entry is present with it.
+    /// Returns the content, if it is present.
     pub(crate) fn content(&self, id: &VersionId, hash: &ContentHash) -> Option<HeldContent> {
         self.present.find(id, hash).map(PresentContent::content)
     }
 
-    /// Returns the attributes of a content, if the entry is present with it.
+    /// Returns the attributes of a content, if it is present.
     pub(crate) fn attributes(
         &self,
         id: &VersionId,
@@ -198,7 +198,7 @@ impl DurableState {
         attributes.or_else(|| self.is_unwritten_key(id, hash).then_some(None))
     }
 
-    /// Returns what the replica has promised and voted in the instance of an entry.
+    /// Returns the promises and votes of this replica in the instance of a version.
     pub(crate) fn acceptor_state(&self, id: &VersionId) -> Option<&AcceptorState> {
         self.acceptors.get(id).map(|state| &**state)
     }
@@ -225,7 +225,7 @@ impl DurableState {
             .map_or(&UNTOUCHED, |state| &state.acceptor)
     }
 
-    /// Returns the highest ballot that the replica promised in the instance of an entry.
+    /// Returns the highest ballot that the replica promised in the instance of a version.
     pub(crate) fn promised(&self, id: &VersionId) -> Ballot {
         self.acceptor(id).promised()
     }
@@ -276,11 +276,11 @@ impl DurableState {
         self.open_votes.of(client)
     }
 
-    pub(crate) fn entries(&self) -> u64 {
+    pub(crate) fn entry_count(&self) -> u64 {
         self.present.entries()
     }
 
-    pub(crate) fn removed(&self) -> u64 {
+    pub(crate) fn kept_count(&self) -> u64 {
         self.removed.kept_len() as u64
     }
 
@@ -336,7 +336,7 @@ impl DurableState {
     fn keep(&mut self, decided: &Arc<DecidedTake>, lsn: Lsn) {
         self.removed.keep(decided, lsn);
         if !decided.take().is_expiry() {
-            self.ends.on_kept(decided.take().taker());
+            self.session_ends.on_kept(decided.take().taker());
         }
     }
 

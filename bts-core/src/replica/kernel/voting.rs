@@ -43,7 +43,7 @@ pub(crate) enum FirstVoteOutcome {
 }
 
 impl Kernel {
-    /// Gives the first vote in the instance of an entry, if the acceptor may do so (R-4.3a).
+    /// Gives the first vote in the instance of a version, if the acceptor may do so (R-4.3a).
     pub(crate) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
         let own = self.state.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {

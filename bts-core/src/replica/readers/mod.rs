@@ -57,12 +57,12 @@ struct SessionState {
 }
 
 impl SessionState {
-    fn place_of(&self, check: AbsenceCheckId) -> Option<usize> {
+    fn index_of(&self, check: AbsenceCheckId) -> Option<usize> {
         self.checks.binary_search_by_key(&check, |(id, _)| *id).ok()
     }
 }
 
-/// The operations of connected clients that look for tuples.
+/// The reads, blocked operations and watches of connected clients.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     sessions: BTreeMap<ClientRef, SessionState>,
@@ -74,7 +74,7 @@ pub(super) struct Readers {
     /// Entries that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
     /// How long clients need to answer the offer of an entry.
-    answering: Estimate,
+    answer_time: Estimate,
     /// Client keys that did not use their last offer or reservation.
     unresponsive: BTreeSet<PublicKey>,
     next_check: u64,
@@ -100,7 +100,7 @@ impl Readers {
         };
         let mut waiters = 0;
         for (key, waiter) in self.waiters.remove_session(client) {
-            self.notifications.forget(&key);
+            self.notifications.remove(&key);
             waiters += waiter.bytes();
         }
         let checks: usize = state.checks.iter().map(|(_, check)| check.bytes()).sum();
@@ -133,13 +133,8 @@ impl Readers {
         &self.notifications
     }
 
-    /// Counts one entry that a blocked operation is told of.
-    fn spend_credit(&mut self, waiter: &WaiterKey) {
-        self.waiters.spend(waiter);
-    }
-
     /// Registers a blocked operation, or renews it.
-    fn wait(&mut self, key: WaiterKey, waiter: Waiter) {
+    fn add_waiter(&mut self, key: WaiterKey, waiter: Waiter) {
         if self.sessions.contains_key(&key.0) {
             self.cancel(key);
             self.memory.add(key.0.key, waiter.bytes());
@@ -149,14 +144,9 @@ impl Readers {
 
     pub(super) fn cancel(&mut self, key: WaiterKey) {
         if let Some(waiter) = self.waiters.remove(&key) {
-            self.notifications.forget(&key);
+            self.notifications.remove(&key);
             self.memory.release(&key.0.key, waiter.bytes());
         }
-    }
-
-    /// Returns the bytes that the blocked operations and absence checks of a client key use.
-    fn memory_of(&self, key: &PublicKey) -> usize {
-        self.memory.of(key)
     }
 
     /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if the check still does not
@@ -167,7 +157,7 @@ impl Readers {
         check: AbsenceCheck,
         memory_limit: usize,
     ) -> Option<AbsenceCheckId> {
-        let mut used = self.memory_of(&client.key) + check.bytes();
+        let mut used = self.memory.of(&client.key) + check.bytes();
         let mut freed = 0;
         loop {
             let state = self.sessions.get_mut(client)?;
@@ -195,14 +185,14 @@ impl Readers {
         let state = self.sessions.get(client)?;
         state
             .checks
-            .get(state.place_of(id)?)
+            .get(state.index_of(id)?)
             .map(|(_, check)| check)
     }
 
     fn check_mut(&mut self, client: &ClientRef, id: AbsenceCheckId) -> Option<&mut AbsenceCheck> {
         let state = self.sessions.get_mut(client)?;
-        let place = state.place_of(id)?;
-        state.checks.get_mut(place).map(|(_, check)| check)
+        let index = state.index_of(id)?;
+        state.checks.get_mut(index).map(|(_, check)| check)
     }
 
     /// Advances an absence check to this instant, so that the replica does not examine earlier arrivals again.
@@ -279,15 +269,6 @@ impl Readers {
             self.unresponsive.remove(&taker);
         }
         self.unreserve(id);
-    }
-
-    /// Notes client keys that ignored an offer.
-    fn note_unresponsive<'a>(&mut self, keys: impl Iterator<Item = &'a PublicKey>) {
-        self.unresponsive.extend(keys);
-    }
-
-    fn is_unresponsive(&self, key: &PublicKey) -> bool {
-        self.unresponsive.contains(key)
     }
 
     /// Ends the reservation of an entry.

@@ -39,7 +39,7 @@ impl Notifications {
     }
 
     /// Drops the pending notifications of an operation.
-    pub(super) fn forget(&mut self, waiter: &WaiterKey) {
+    pub(super) fn remove(&mut self, waiter: &WaiterKey) {
         self.pending.remove(waiter);
     }
 
@@ -106,7 +106,7 @@ impl Readers {
             false => ReadMode::Rd,
         };
         let named = [(id.clone(), *hash)].into_iter();
-        let Some(candidate) = self.describe(ctx, &to.0, named, full).pop() else {
+        let Some(candidate) = self.candidates(ctx, &to.0, named, full).pop() else {
             return 0;
         };
         ctx.count(counters::NEW_MATCHES_SENT);

@@ -40,9 +40,9 @@ impl Readers {
     /// Tells blocked operations of a content that became present. Ignores the other contents of the entry. Otherwise a creator
     /// could cause much work by signing many contents for one id. If the entry is being offered, the next offers include this
     /// content.
-    pub(in crate::replica) fn announce(&mut self, ctx: &mut Context, content: &HeldContent) {
-        self.tell_all(ctx, WaiterKind::Rd, content);
-        self.tell_all(ctx, WaiterKind::Watch, content);
+    pub(in crate::replica) fn on_inserted(&mut self, ctx: &mut Context, content: &HeldContent) {
+        self.notify_all(ctx, WaiterKind::Rd, content);
+        self.notify_all(ctx, WaiterKind::Watch, content);
         match self.offers.get_mut(&content.id) {
             Some(offers) => offers.has_new_content = true,
             None => self.offer_next(ctx, &content.id, std::slice::from_ref(content)),
@@ -50,7 +50,7 @@ impl Readers {
     }
 
     /// Tells every waiter of this kind that matches.
-    pub(super) fn tell_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
+    pub(super) fn notify_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
         let (space, configuration) = (content.id.space(), &ctx.options.configuration);
         if self.waiters.keys(space, kind).next().is_none() {
             return;
@@ -60,7 +60,7 @@ impl Readers {
         let mut tuple = Projections::of(&content.tuple);
         let named = Arc::new((content.id.clone(), content.hash));
         for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
-            self.spend_credit(&waiter);
+            self.waiters.spend_credit(&waiter);
             self.notifications.add(waiter, Arc::clone(&named));
         }
     }
@@ -83,7 +83,7 @@ impl Readers {
         };
         match offers.next_at <= ctx.now {
             true => {
-                let contents = self.some_contents_of(ctx, id);
+                let contents = self.first_contents_of(ctx, id);
                 self.offer_next(ctx, id, &contents);
             }
             false => ctx
@@ -100,7 +100,7 @@ impl Readers {
         if ctx.state().is_contested(id) {
             return;
         }
-        self.note_unresponsive(offers.made.keys());
+        self.unresponsive.extend(offers.made.keys());
         if std::mem::take(&mut offers.has_new_content) {
             offers.made.clear();
         }
@@ -127,12 +127,12 @@ impl Readers {
                 .get(&key)
                 .map_or((0, None), |(n, t)| (*n, Some(*t)));
             if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, last) {
-                let is_unresponsive = self.is_unresponsive(&key);
+                let is_unresponsive = self.unresponsive.contains(&key);
                 order.insert((is_unresponsive, made, start, key), next);
             }
         }
         let count = (1 << offers.rounds.saturating_sub(1).min(16)).min(OFFERS_AT_ONCE);
-        let until = ctx.now + self.offer_span(ctx);
+        let until = ctx.now + self.offer_interval(ctx);
         let mut has_offered = false;
         for _ in 0..count {
             let Some(((is_unresponsive, made, start, key), (turn, named))) = order.pop_first()
@@ -148,7 +148,7 @@ impl Readers {
             if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, Some(turn)) {
                 order.insert((is_unresponsive, made + 1, start, key), next);
             }
-            self.spend_credit(&turn.1);
+            self.waiters.spend_credit(&turn.1);
             has_offered = true;
         }
         if has_offered {
@@ -161,10 +161,10 @@ impl Readers {
 
     /// Returns how long the replica waits before it offers the entry to more clients. Clients on a busy host need longer to
     /// answer. More offers would only cause competition, and make the host busier.
-    fn offer_span(&self, ctx: &Context) -> Span {
-        let set = ctx.options.reservation;
-        let needed = self.answering.bound().times(2);
-        set.max(needed.min(set.times(OFFER_STRETCH_MAX)))
+    fn offer_interval(&self, ctx: &Context) -> Span {
+        let configured = ctx.options.reservation;
+        let needed = self.answer_time.bound().times(2);
+        configured.max(needed.min(configured.times(OFFER_STRETCH_MAX)))
     }
 
     /// Measures how long a client needed to answer the first offer of an entry with a take request. Ignores other clients.
@@ -176,7 +176,7 @@ impl Readers {
     ) {
         let first = self.offers.get(id).and_then(|offers| offers.first);
         if let Some((_, offered_at)) = first.filter(|(client, _)| *client == by) {
-            self.answering.note(ctx.now.since(offered_at));
+            self.answer_time.note(ctx.now.since(offered_at));
         }
     }
 
@@ -208,7 +208,7 @@ impl Readers {
     }
 
     /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
-    fn some_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
+    fn first_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
         let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()
     }

@@ -56,12 +56,12 @@ impl Readers {
                 Some(id) => {
                     let again = Deferred::Client(from, request, ClientBody::Read(read));
                     ctx.count(counters::READ_DEFERRED);
-                    ctx.wait(&id, Need::Votes, again);
+                    ctx.defer(&id, Need::Votes, again);
                 }
                 None => self.answer_empty(ctx, from, request, read),
             };
         }
-        let candidates = self.describe(ctx, &from, named.into_iter().map(|(_, c)| c), full);
+        let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
         let mode = read.mode;
         if mode.waits() {
             let waiter = Waiter {
@@ -71,7 +71,7 @@ impl Readers {
                 full,
                 credit: NOTIFICATIONS_PER_WAITER_MAX,
             };
-            self.wait((from, request), waiter);
+            self.add_waiter((from, request), waiter);
         }
         ctx.kernel
             .send_entries((from, request), mode, EntryReply::Found(candidates));
@@ -150,13 +150,13 @@ impl Readers {
         from: ClientRef,
         request: RequestId,
         viewer: &Viewer,
-        asked: Page,
+        listing: Page,
     ) {
-        let (space, template, after) = (&asked.space, &asked.template, asked.after);
-        let swap = undecided_swap(ctx, &from, (space, template, false), asked.arrived);
+        let (space, template, after) = (&listing.space, &listing.template, listing.after);
+        let swap = undecided_swap(ctx, &from, (space, template, false), listing.arrived);
         if let Some(id) = swap {
             ctx.count(counters::READ_DEFERRED);
-            return ctx.wait(&id, Need::Votes, Deferred::List(from, request, asked));
+            return ctx.defer(&id, Need::Votes, Deferred::List(from, request, listing));
         }
         let (entries_max, bytes_max) = {
             let limits = &ctx.options.limits;
@@ -175,7 +175,7 @@ impl Readers {
                 break;
             }
             next = Some(id_hash);
-            let described = self.describe(ctx, &from, [(id, hash)].into_iter(), true);
+            let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), true);
             bytes += described.iter().map(codec::encoded_len).sum::<usize>();
             candidates.extend(described);
         }
@@ -184,7 +184,7 @@ impl Readers {
     }
 
     /// Converts entries to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
-    pub(in crate::replica) fn describe(
+    pub(in crate::replica) fn candidates(
         &self,
         ctx: &Context,
         client: &ClientRef,
@@ -261,12 +261,12 @@ impl Readers {
             return Ok(viewer);
         }
         let kind = WaiterKind::of(read.mode);
-        self.refuses_waiter(ctx, (*from, request), &read.space, &read.template, kind)
+        self.check_waiter_limits(ctx, (*from, request), &read.space, &read.template, kind)
             .map_or(Ok(viewer), Err)
     }
 
     /// Returns a refusal if this blocked operation would exceed a limit.
-    pub(super) fn refuses_waiter(
+    pub(super) fn check_waiter_limits(
         &self,
         ctx: &Context,
         (from, request): (ClientRef, RequestId),
@@ -278,14 +278,14 @@ impl Readers {
         let limit = ctx.options.limits.waiting_bytes_per_client;
         let before = waiters.get(&(from, request)).map_or(0, Waiter::bytes);
         let after = Waiter::bytes_with(template);
-        let others = self.memory_of(&from.key) - before;
+        let others = self.memory.of(&from.key) - before;
         if after > before && others + after > limit {
             let why =
                 format!("the blocked operations of each client key may use at most {limit} bytes");
             return Some(Refused::Limit(why));
         }
-        let has_room = waiters.has_room_for_shape(&from.key, space, template, kind);
-        (!has_room).then(|| {
+        let is_allowed = waiters.allows_shape(&from.key, space, template, kind);
+        (!is_allowed).then(|| {
             let why = "the blocked operations of each client key may use at most";
             Refused::Limit(format!(
                 "{why} {WAITING_SHAPES_PER_CLIENT_MAX} template shapes"
@@ -295,7 +295,7 @@ impl Readers {
 
     /// Finds entries that match. Includes reserved ones only if there are too few free ones.
     fn matches(
-        &mut self,
+        &self,
         ctx: &mut Context,
         from: &ClientRef,
         viewer: &Viewer,
@@ -305,7 +305,7 @@ impl Readers {
         start.0[..8].copy_from_slice(&read.start.to_be_bytes());
         let limit = usize::from(read.candidates).clamp(1, CANDIDATES_MAX);
         let is_take = read.mode.is_take();
-        let (sessions, now) = (self, ctx.now);
+        let now = ctx.now;
         let (mut found, mut free) = (Matches::default(), 0);
         ctx.derived.indexes.visit_matches(
             ctx.kernel.state(),
@@ -319,7 +319,7 @@ impl Readers {
                     return ControlFlow::Continue(());
                 }
                 let reserved = match is_take {
-                    true => sessions.reserved_for(&matching.id, now),
+                    true => self.reserved_for(&matching.id, now),
                     false => None,
                 };
                 let preference = match reserved.is_some_and(|(client, _)| client != *from) {

@@ -120,7 +120,7 @@ impl Waiters {
     }
 
     /// Returns whether the limit on template shapes lets a client key also wait with this template.
-    pub(super) fn has_room_for_shape(
+    pub(super) fn allows_shape(
         &self,
         key: &PublicKey,
         space: &SpaceName,
@@ -159,7 +159,7 @@ impl Waiters {
     }
 
     /// Uses one credit. Without credit, a waiter is not told of entries until its client repeats the request.
-    pub(super) fn spend(&mut self, key: &WaiterKey) {
+    pub(super) fn spend_credit(&mut self, key: &WaiterKey) {
         let Some(waiter) = self.all.get_mut(key) else {
             return;
         };

@@ -18,7 +18,7 @@ impl Readers {
     ) {
         let (space, template, kind) = (&watch.space, &watch.template, WaiterKind::Watch);
         let forbidden = self.admit(ctx, &from, space, template, false).err();
-        let over_limit = || self.refuses_waiter(ctx, (from, request), space, template, kind);
+        let over_limit = || self.check_waiter_limits(ctx, (from, request), space, template, kind);
         if let Some(refused) = forbidden.or_else(over_limit) {
             return ctx.refuse(from, request, refused);
         }
@@ -41,13 +41,13 @@ impl Readers {
                 full: false,
                 credit: 1,
             };
-            self.wait((from, request), waiter);
+            self.add_waiter((from, request), waiter);
         }
         ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
     }
 
     /// Notifies the matching watches that a version is about to be removed.
-    pub(in crate::replica) fn announce_removal(&mut self, ctx: &Context, id: &VersionId) {
+    pub(in crate::replica) fn on_removing(&mut self, ctx: &Context, id: &VersionId) {
         if self
             .waiters
             .keys(id.space(), WaiterKind::Watch)
@@ -55,7 +55,7 @@ impl Readers {
             .is_some()
         {
             for content in ctx.state().contents(id).take(CONTENTS_PER_STATUS_MAX) {
-                self.tell_all(ctx, WaiterKind::Watch, &content);
+                self.notify_all(ctx, WaiterKind::Watch, &content);
             }
         }
     }

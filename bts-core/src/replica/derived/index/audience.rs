@@ -9,7 +9,7 @@ use crate::ids::{PublicKey, SpaceName};
 /// Half of a digest. Finding a tuple whose projection equals that of another template is still infeasible.
 pub(super) type Projection = [u8; 16];
 
-fn projection(digest: Digest) -> Projection {
+fn truncate(digest: Digest) -> Projection {
     let (half, _) = digest.0.split_first_chunk().expect("a digest is longer");
     *half
 }
@@ -83,11 +83,11 @@ impl Audience {
         ]
     }
 
-    /// Returns the key of an entry in the index of a shape. `bound` is the projection of its tuple.
-    pub(super) fn key(self, bound: Digest) -> Projection {
-        let hasher = || Hasher::new(Domain::Audience).part(&bound.0);
-        projection(match self {
-            Self::Unrestricted => bound,
+    /// Returns the index key for this audience and the projection of a tuple.
+    pub(super) fn key(self, projection: Digest) -> Projection {
+        let hasher = || Hasher::new(Domain::Audience).part(&projection.0);
+        truncate(match self {
+            Self::Unrestricted => projection,
             Self::AnyClient { is_take } => hasher().number(u64::from(is_take)).finish(),
             Self::OneClient { is_take, key } => {
                 let hasher = hasher().number(u64::from(is_take));

@@ -32,14 +32,14 @@ enum Binding {
 
 impl Shape {
     pub(in crate::replica) fn of(template: &Template) -> Self {
-        let bound = |pattern: &Pattern| match pattern {
+        let binding = |pattern: &Pattern| match pattern {
             Pattern::Exact(_) => Binding::Exact,
             Pattern::Typed(field_type) => Binding::Typed(*field_type),
             Pattern::Any => Binding::Free,
         };
         match template.patterns().iter().all(|it| *it == Pattern::Any) {
             true => Self(Vec::new()),
-            false => Self(template.patterns().iter().map(bound).collect()),
+            false => Self(template.patterns().iter().map(binding).collect()),
         }
     }
 
@@ -60,7 +60,7 @@ impl Shape {
             .patterns()
             .iter()
             .filter_map(|pattern| match pattern {
-                Pattern::Exact(field) => Some(Short::of(field)),
+                Pattern::Exact(field) => Some(FieldKey::of(field)),
                 Pattern::Typed(_) | Pattern::Any => None,
             });
         exact
@@ -81,12 +81,12 @@ const SHORT_BYTES: usize = 64;
 /// An encoded field, or its hash if the encoding is long. Long fields are hashed only once, although a tuple can have many
 /// projections.
 #[derive(Clone, Debug)]
-enum Short {
+enum FieldKey {
     Encoded(Vec<u8>),
     Hashed(Digest),
 }
 
-impl Short {
+impl FieldKey {
     fn of(field: &Field) -> Self {
         let encoded = codec::encode(field);
         match encoded.len() <= SHORT_BYTES {
@@ -171,7 +171,7 @@ impl<K: Ord + Clone> TemplateIndex<K> {
 #[derive(Debug)]
 pub(in crate::replica) struct Projections<'a> {
     tuple: &'a Tuple,
-    fields: Vec<Option<Short>>,
+    fields: Vec<Option<FieldKey>>,
     known: BTreeMap<Shape, Digest>,
 }
 
@@ -196,9 +196,9 @@ impl<'a> Projections<'a> {
         let exact = shape.0.iter().zip(fields);
         let exact = exact.filter(|(binding, _)| **binding == Binding::Exact);
         let of_length = start().number(self.tuple.arity() as u64);
-        let projection = exact.fold(of_length, |hasher, (_, (short, field))| {
-            let short = short.get_or_insert_with(|| Short::of(field));
-            short.add_to(hasher)
+        let projection = exact.fold(of_length, |hasher, (_, (key, field))| {
+            let key = key.get_or_insert_with(|| FieldKey::of(field));
+            key.add_to(hasher)
         });
         let projection = projection.finish();
         self.known.insert(shape.clone(), projection);

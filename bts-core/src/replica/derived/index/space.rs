@@ -56,7 +56,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     /// The client key that first needed it.
     client: PublicKey,
     /// Whether it evicted another index.
-    replaces: bool,
+    has_evicted: bool,
     last_use: u64,
 }
 
@@ -145,7 +145,7 @@ impl<T: Positioned> SpaceIndex<T> {
         start: Digest,
     ) -> impl Iterator<Item = &Arc<T>> {
         let shape = Shape::of(template);
-        let bound = shape.project_template(template);
+        let projection = shape.project_template(template);
         if self.len() > SCANNED_MAX {
             self.build(&shape, viewer.key, usize::MAX);
         }
@@ -160,7 +160,9 @@ impl<T: Positioned> SpaceIndex<T> {
         };
         let positions = index.into_iter().flat_map(move |index| {
             let audiences = Audience::including(viewer).into_iter();
-            audiences.map(move |audience| around(&index.positions, audience.key(bound), start))
+            audiences.map(move |audience| {
+                wrapping_from(&index.positions, audience.key(projection), start)
+            })
         });
         scanned.into_iter().chain(merge(positions))
     }
@@ -189,30 +191,32 @@ impl<T: Positioned> SpaceIndex<T> {
         let before = self.shapes.len();
         let is_own = |index: &&ShapeIndex<T>| index.client() == client;
         if self.shapes.values().filter(is_own).count() >= SHAPES_PER_CLIENT_MAX {
-            self.drop_oldest(|index| index.client() == client);
+            self.evict(|index| index.client() == client);
         }
         if self.shapes.len() >= SHAPES_MAX {
-            self.drop_oldest(|_| true);
+            self.evict(|_| true);
         }
         let index = ShapeIndex {
             positions: BTreeSet::new(),
             missing: Some(Unbounded),
             client,
-            replaces: self.shapes.len() < before,
+            has_evicted: self.shapes.len() < before,
             last_use: self.uses,
         };
         self.shapes.insert(shape.clone(), index);
     }
 
     /// Returns whether this index evicted another one.
-    pub(super) fn replaces(&self, shape: &Shape) -> bool {
-        self.shapes.get(shape).is_some_and(|index| index.replaces)
+    pub(super) fn has_evicted(&self, shape: &Shape) -> bool {
+        self.shapes
+            .get(shape)
+            .is_some_and(|index| index.has_evicted)
     }
 
-    fn drop_oldest(&mut self, may_go: impl Fn(&ShapeIndex<T>) -> bool) {
+    fn evict(&mut self, is_candidate: impl Fn(&ShapeIndex<T>) -> bool) {
         let complete = self.shapes.iter().filter(|(_, i)| i.missing.is_none());
         let oldest = complete
-            .filter(|(_, index)| may_go(index))
+            .filter(|(_, index)| is_candidate(index))
             .min_by_key(|(_, index)| index.last_use);
         let oldest = oldest.map(|(shape, _)| shape.clone());
         oldest.and_then(|shape| self.shapes.remove(&shape));
@@ -249,11 +253,11 @@ impl<T: Positioned> SpaceIndex<T> {
             true => index.positions = positions.into_iter().collect(),
             false => index.positions.extend(positions),
         }
-        let is_whole = rest.next().is_none();
+        let is_complete = rest.next().is_none();
         index.missing = last
-            .filter(|_| !is_whole)
+            .filter(|_| !is_complete)
             .map(|item| Excluded(item.position()));
-        is_whole
+        is_complete
     }
 }
 
@@ -263,16 +267,16 @@ fn keys(
     tuple: &mut Projections<'_>,
     attributes: Option<&Attributes>,
 ) -> impl Iterator<Item = Projection> + use<> {
-    let bound = tuple.on(shape);
-    let audiences = bound.map_or_else(Vec::new, |_| Audience::of(attributes));
+    let projection = tuple.on(shape);
+    let audiences = projection.map_or_else(Vec::new, |_| Audience::of(attributes));
     audiences
         .into_iter()
-        .filter_map(move |audience| Some(audience.key(bound?)))
+        .filter_map(move |audience| Some(audience.key(projection?)))
 }
 
 /// Returns the contents under one key, in hash order from `start`. Wraps around after the greatest hash, and marks the contents
 /// after the wrap with `true`.
-fn around<T: Positioned>(
+fn wrapping_from<T: Positioned>(
     positions: &BTreeSet<Indexed<Projection, T>>,
     key: Projection,
     start: Digest,

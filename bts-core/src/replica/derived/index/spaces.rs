@@ -75,9 +75,9 @@ impl Indexes {
     }
 
     /// Returns whether this index evicted another one.
-    pub(in crate::replica) fn replaces_index(&self, space: &SpaceName, shape: &Shape) -> bool {
+    pub(in crate::replica) fn has_evicted(&self, space: &SpaceName, shape: &Shape) -> bool {
         let index = self.spaces.get(space);
-        index.is_some_and(|index| index.replaces(shape))
+        index.is_some_and(|index| index.has_evicted(shape))
     }
 
     /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,

@@ -23,17 +23,17 @@ impl DurableState {
     }
 
     /// Returns the decision that ended the entry: a take request without a replacement.
-    pub(crate) fn end_of(&self, id: &VersionId) -> Option<&Kept> {
+    pub(crate) fn final_decision(&self, id: &VersionId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
     }
 
     /// Returns the kept decisions in the order of their records, from this one on.
-    pub(crate) fn numbered(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
-        self.removed.numbered(from)
+    pub(crate) fn kept_from(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
+        self.removed.kept_from(from)
     }
 
-    /// Returns the entries that a session has won by the take requests with these numbers. Covers only kept decisions.
+    /// Returns the versions that a session has won by the take requests with these numbers. Covers only kept decisions.
     pub(crate) fn won_between(
         &self,
         winner: &ClientRef,
@@ -76,19 +76,19 @@ impl DurableState {
         self.removed.forgotten()
     }
 
-    /// Returns the forgotten ranges of a session if their records should be compacted.
-    pub(in crate::replica::kernel) fn scattered(
+    /// Returns the forgotten ranges of a session, if so many records describe them that the kernel should log them anew.
+    pub(in crate::replica::kernel) fn ranges_to_compact(
         &self,
         session: &CreatorSession,
     ) -> Option<Vec<(u64, u64)>> {
-        self.removed.scattered(session)
+        self.removed.ranges_to_compact(session)
     }
 
     /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were skipped.
-    pub(in crate::replica::kernel) fn drop_leftovers(&mut self) {
+    pub(in crate::replica::kernel) fn drop_stale_votes(&mut self) {
         let gone = |id: &&VersionId| self.is_removed(id);
-        let leftovers: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
-        leftovers.iter().for_each(|id| self.drop_acceptor(id));
+        let stale: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
+        stale.iter().for_each(|id| self.drop_acceptor(id));
     }
 
     /// Drops a decision. This is not logged. If a replay finds the record of the decision, the replica keeps the decision a
@@ -105,7 +105,7 @@ impl DurableState {
         let winner = decided.take().taker();
         observer.on_decision_forgotten(decided.take());
         if !self.removed.has_won(&winner) {
-            let idle = self.ends.on_last_forgotten(winner);
+            let idle = self.session_ends.on_last_forgotten(winner);
             self.discard(idle.into_iter().collect());
         }
     }
@@ -120,7 +120,7 @@ impl DurableState {
         let mut has_new_ranges = false;
         let before = self.removed.ranges_of(session) as u64;
         for (first, last) in ranges {
-            // The write-ahead log of another replica may name the same entries repeatedly.
+            // The ranges in the snapshot of a faulty replica may overlap, so only their new parts are purged.
             for (first, last) in self.removed.forget_range(session, *first, *last) {
                 has_new_ranges = true;
                 self.purge(lsn, session, first, last, observer);
@@ -151,13 +151,19 @@ impl DurableState {
         let present = self.present.within(session, Seq(first)..=Seq(last));
         let kept = self.removed.kept_in(session, first..=last);
         let known: BTreeSet<_> = present.map(|id| id.at(0)).chain(kept).collect();
-        let ended = known.iter().filter(|id| self.end_of(id).is_some()).count();
+        let ended = known
+            .iter()
+            .filter(|id| self.final_decision(id).is_some())
+            .count();
         if ended as u64 <= last - first {
             observer.on_irregular_removal(lsn);
         }
         for id in known {
             self.remove_present(lsn, &id, observer);
-            if let Some(end) = self.end_of(&id).map(|kept| kept.decided.id().clone()) {
+            if let Some(end) = self
+                .final_decision(&id)
+                .map(|kept| kept.decided.id().clone())
+            {
                 self.drop_decision(&end, observer);
             }
         }

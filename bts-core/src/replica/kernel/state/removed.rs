@@ -10,6 +10,9 @@ use crate::ids::{ClientRef, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
+/// When this many records describe the ranges of one session, the replica may replace them by fewer records.
+const RANGE_RECORDS_MAX: usize = 16;
+
 /// A decision that is kept, and what peers have said about it.
 #[derive(Debug)]
 pub(crate) struct Kept {
@@ -18,7 +21,7 @@ pub(crate) struct Kept {
     pub(crate) lsn: Lsn,
     /// Peers that have logged it.
     pub(crate) applied: ReplicaSet,
-    /// Peers that no longer have it.
+    /// Peers that have forgotten it.
     pub(crate) forgot: ReplicaSet,
 }
 
@@ -93,7 +96,7 @@ impl Removed {
         self.by_number.len()
     }
 
-    pub(super) fn numbered(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
+    pub(super) fn kept_from(&self, from: Lsn) -> impl Iterator<Item = (Lsn, &Kept)> {
         let kept = |(lsn, id): (&Lsn, &VersionId)| self.kept(id).map(|kept| (*lsn, kept));
         self.by_number.range(from..).filter_map(kept)
     }
@@ -139,9 +142,9 @@ impl Removed {
         first: u64,
         last: u64,
     ) -> Vec<(u64, u64)> {
-        let news = self.forgotten.gaps(session, first, last);
+        let new_parts = self.forgotten.gaps(session, first, last);
         self.forgotten.insert_range(session, first, last);
-        news
+        new_parts
     }
 
     /// Returns the entries of a session with these counters that have kept decisions.
@@ -184,16 +187,13 @@ impl Removed {
         self.forgotten.count(session)
     }
 
-    pub(super) fn scattered(&self, session: &CreatorSession) -> Option<Vec<(u64, u64)>> {
+    pub(super) fn ranges_to_compact(&self, session: &CreatorSession) -> Option<Vec<(u64, u64)>> {
         let records = self.range_records.get(session);
         let records = records.map_or(0, |records| records.needed.len());
-        let pays = records >= RANGE_RECORDS_MAX.max(self.ranges_of(session));
-        pays.then(|| self.forgotten.ranges_of(session))
+        let is_worthwhile = records >= RANGE_RECORDS_MAX.max(self.ranges_of(session));
+        is_worthwhile.then(|| self.forgotten.ranges_of(session))
     }
 }
-
-/// When this many records describe the ranges of one session, the replica may replace them by fewer records.
-const RANGE_RECORDS_MAX: usize = 16;
 
 #[cfg(test)]
 mod tests {

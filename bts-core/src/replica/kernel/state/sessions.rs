@@ -11,7 +11,7 @@ use crate::replica::collections::remove_from;
 
 /// The ended and the unended sessions of all client keys.
 #[derive(Debug, Default)]
-pub(super) struct Ends {
+pub(super) struct SessionEnds {
     /// Ended sessions, with the records that say so.
     ended: BTreeMap<ClientRef, Lsn>,
     /// Ended sessions that have won no kept decision, in the order of their records.
@@ -19,7 +19,7 @@ pub(super) struct Ends {
     unended: BTreeMap<PublicKey, BTreeSet<Session>>,
 }
 
-impl Ends {
+impl SessionEnds {
     /// Notes that the replica keeps a decision that this session has won.
     pub(super) fn on_kept(&mut self, winner: ClientRef) {
         match self.ended.get(&winner) {
@@ -69,23 +69,23 @@ impl DurableState {
     /// Applies the end of a session.
     pub(super) fn end_session(&mut self, lsn: Lsn, session: ClientRef) {
         let has_won = self.removed.has_won(&session);
-        let obsolete = self.ends.end(lsn, session, has_won);
+        let obsolete = self.session_ends.end(lsn, session, has_won);
         self.discard(obsolete.into_iter().collect());
     }
 
     /// Returns whether the session is known to have ended.
     pub(crate) fn has_ended(&self, session: &ClientRef) -> bool {
-        self.ends.ended.contains_key(session)
+        self.session_ends.ended.contains_key(session)
     }
 
     /// Returns the number of unended sessions of this client key.
     pub(crate) fn unended_sessions(&self, key: &PublicKey) -> usize {
-        self.ends.unended.get(key).map_or(0, BTreeSet::len)
+        self.session_ends.unended.get(key).map_or(0, BTreeSet::len)
     }
 
     /// Returns the unended sessions of this client key, the oldest first.
     pub(crate) fn unended_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientRef> {
-        let unended = self.ends.unended.get(&key).into_iter().flatten();
+        let unended = self.session_ends.unended.get(&key).into_iter().flatten();
         unended.map(move |session| ClientRef {
             key,
             session: *session,
