@@ -6,20 +6,21 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
 
-use crate::signed_messages::{Client, Target, any, bare, promise_of, read, task};
-use crate::support::World;
+use crate::queries::VOTED;
+use crate::signed_messages::{Client, Target, any, read, task, vote_request};
+use crate::support::{BALLOT_TIMEOUT, World};
 
 /// Longer than replicas delay first votes to sign several together.
-const A_MOMENT: Span = Span::from_millis(10);
+const LONGER_THAN_VOTE_DELAY: Span = Span::from_millis(10);
 
 /// Creates a replica with one entry, whose disk is slow from now on.
-fn slow() -> (World, Client, Target) {
+fn with_slow_disk() -> (World, Client, Target) {
     let (mut world, client, target) = World::with_entry(&[0]);
     world.slow.insert(0);
     (world, client, target)
 }
 
-/// Sends a request and returns the answer. Asserts that it leaves only after the sync.
+/// Sends a request and returns the answer. Asserts that the answer leaves only after the sync.
 fn deferred(world: &mut World, client: &Client, body: ClientBody) -> ReplyBody {
     let request = world.send(client, 0, body);
     assert_eq!(world.answer(0, client, request), None, "before the sync");
@@ -29,7 +30,7 @@ fn deferred(world: &mut World, client: &Client, body: ClientBody) -> ReplyBody {
 
 #[test]
 fn durability_a9_acknowledgement_waits() {
-    let (mut world, client, _) = slow();
+    let (mut world, client, _) = with_slow_disk();
     let entry = client.entry(2, task(2));
     let answer = deferred(&mut world, &client, ClientBody::Out { entry });
     assert_eq!(answer, ReplyBody::Ack);
@@ -37,7 +38,7 @@ fn durability_a9_acknowledgement_waits() {
 
 #[test]
 fn durability_a9_write_back_and_relay_wait() {
-    let (mut world, client, _) = slow();
+    let (mut world, client, _) = with_slow_disk();
     let entry = client.entry(2, task(2));
     let relayed = |world: &World| world.sent(|m| matches!(m, PeerMessage::Relay { .. })) > 0;
     let back = world.target(entry).write_back();
@@ -49,25 +50,25 @@ fn durability_a9_write_back_and_relay_wait() {
 
 #[test]
 fn durability_a9_first_vote_waits() {
-    let (mut world, client, target) = slow();
+    let (mut world, client, target) = with_slow_disk();
     let take = client.take(&target, 1);
-    let request = world.send(&client, 0, ClientBody::Take(bare(&take)));
-    world.pass(A_MOMENT);
+    let request = world.send(&client, 0, vote_request(&take));
+    world.pass(LONGER_THAN_VOTE_DELAY);
     assert_eq!(world.answer(0, &client, request), None);
     assert_eq!(world.votes_of(0, VoteKind::First), []);
     world.sync(0);
-    world.pass(A_MOMENT);
-    assert_eq!(world.answer(0, &client, request), Some(ReplyBody::Voted));
-    let said = statement(&target.id, 0, world.hash(&take));
-    assert_eq!(world.votes_of(0, VoteKind::First), [said]);
+    world.pass(LONGER_THAN_VOTE_DELAY);
+    assert_eq!(world.answer(0, &client, request), VOTED);
+    let stmt = statement(&target.id, 0, world.hash(&take));
+    assert_eq!(world.votes_of(0, VoteKind::First), [stmt]);
 }
 
 #[test]
 fn durability_a9_repeated_first_vote_waits_like_the_first() {
-    let (mut world, client, target) = slow();
+    let (mut world, client, target) = with_slow_disk();
     let take = client.take(&target, 1);
-    let one = world.send(&client, 0, ClientBody::Take(bare(&take)));
-    let two = world.send(&client, 0, ClientBody::Take(bare(&take)));
+    let one = world.send(&client, 0, vote_request(&take));
+    let two = world.send(&client, 0, vote_request(&take));
     assert!(world.answer(0, &client, one).is_none() && world.answer(0, &client, two).is_none());
     world.sync(0);
     assert!(world.answer(0, &client, one).is_some() && world.answer(0, &client, two).is_some());
@@ -76,7 +77,7 @@ fn durability_a9_repeated_first_vote_waits_like_the_first() {
 #[test]
 fn durability_a9_entries_found_by_rdp_and_rd_wait() {
     for mode in [ReadMode::Rdp, ReadMode::Rd] {
-        let (mut world, client, _) = slow();
+        let (mut world, client, _) = with_slow_disk();
         let entry = client.entry(2, task(2));
         world.send(&client, 0, ClientBody::Out { entry });
         let answer = deferred(&mut world, &client, read(any("task"), mode));
@@ -87,8 +88,7 @@ fn durability_a9_entries_found_by_rdp_and_rd_wait() {
 #[test]
 fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
     for (mode, waits) in [(ReadMode::Rd, true), (ReadMode::In, false)] {
-        let mut world = World::with_real(&[0]);
-        let client = world.client(1);
+        let (mut world, client) = World::with_client(&[0]);
         let waiter = world.send(&client, 0, read(any("task"), mode));
         world.slow.insert(0);
         let entry = client.entry(2, task(2));
@@ -103,78 +103,70 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
     }
 }
 
-/// B4: a push does not overtake the answer that was found before it. The client believes the later message, and the push is not
-/// repeated.
+/// B4: a push does not overtake an answer that the replica computed earlier. The client believes the later message, and the push
+/// is not repeated.
 #[test]
 fn durability_b4_push_does_not_overtake_an_earlier_answer() {
     for mode in [ReadMode::Rd, ReadMode::In] {
-        let (mut world, client, _) = slow();
-        world.send(
-            &client,
-            0,
-            ClientBody::Out {
-                entry: client.entry(2, task(2)),
-            },
-        );
+        let (mut world, client, _) = with_slow_disk();
+        let entry = client.entry(2, task(2));
+        world.send(&client, 0, ClientBody::Out { entry });
         let waiter = world.send(&client, 0, read(any("other"), mode));
         let other = Tuple(vec!["other".into(), 1u64.into()]);
         let entry = client.entry(3, other);
         world.send(&client, 0, ClientBody::Out { entry });
         world.sync(0);
-        let told = world.replies.iter().filter(|(_, _, to, _)| *to == waiter);
-        let told: Vec<_> = told.map(|(_, _, _, body)| body).collect();
-        assert!(
-            matches!(told[..], [ReplyBody::Found { .. }, ReplyBody::NewMatch(_)]),
-            "{mode:?}: {told:?}"
-        );
+        let sent = world.replies.iter().filter(|(_, _, to, _)| *to == waiter);
+        let sent: Vec<_> = sent.map(|(_, _, _, body)| body).collect();
+        let in_order = matches!(sent[..], [ReplyBody::Found { .. }, ReplyBody::NewMatch(_)]);
+        assert!(in_order, "{mode:?}: {sent:?}");
     }
 }
 
 #[test]
 fn durability_a9_commit_vote_waits() {
-    let (mut world, client, target) = slow();
+    let (mut world, client, target) = with_slow_disk();
     let take = client.take(&target, 1);
-    world.send(&client, 0, ClientBody::Take(bare(&take)));
+    world.send(&client, 0, vote_request(&take));
     world.sync(0);
-    let said = statement(&target.id, 1, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &said);
-    world.pass(A_MOMENT);
+    let stmt = statement(&target.id, 1, world.hash(&take));
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    world.pass(LONGER_THAN_VOTE_DELAY);
     assert_eq!(world.votes_of(0, VoteKind::Commit), []);
     world.sync(0);
-    assert_eq!(world.votes_of(0, VoteKind::Commit), [said]);
+    assert_eq!(world.votes_of(0, VoteKind::Commit), [stmt]);
 }
 
 #[test]
 fn durability_a9_applied_decision_and_empty_wait() {
-    let (mut world, client, target) = slow();
+    let (mut world, client, target) = with_slow_disk();
     let take = client.take_and_replace(&target, 1, task(9));
-    let decision = world.decision(&take);
-    world.decide(&[0], &decision);
+    world.decide_take(&[0], &take);
     let requests = [
-        ClientBody::Take(bare(&take)),
+        vote_request(&take),
         target.fetch(),
         read(task(1).into(), ReadMode::Rdp),
     ];
     let requests = requests.map(|body| world.send(&client, 0, body));
-    world.pass(crate::support::BALLOT_TIMEOUT);
-    let told = |world: &World| {
+    world.pass(BALLOT_TIMEOUT);
+    let announced = |world: &World| {
         world.sent(|m| matches!(m, PeerMessage::Applied { items, .. } if !items.is_empty())) > 0
     };
     let answers = |world: &World| requests.map(|request| world.answer(0, &client, request));
     assert_eq!(answers(&world), [None, None, None]);
-    assert!(!told(&world), "peers are told before the sync");
+    assert!(!announced(&world), "peers are told before the sync");
     world.sync(0);
-    assert!(answers(&world).iter().all(Option::is_some) && told(&world));
+    assert!(answers(&world).iter().all(Option::is_some) && announced(&world));
 }
 
 #[test]
 fn durability_a9_promise_waits() {
-    let (mut world, client, target) = slow();
+    let (mut world, client, target) = with_slow_disk();
     let take = client.take(&target, 1);
-    world.send(&client, 0, ClientBody::Take(bare(&take)));
+    world.send(&client, 0, vote_request(&take));
     world.sync(0);
     let promised = |world: &World| world.sent(|m| matches!(m, PeerMessage::Promise { .. })) > 0;
-    world.pass(crate::support::BALLOT_TIMEOUT.times(2));
+    world.pass(BALLOT_TIMEOUT.times(2));
     assert!(!promised(&world));
     world.sync(0);
     assert!(promised(&world));
@@ -182,59 +174,38 @@ fn durability_a9_promise_waits() {
 
 #[test]
 fn durability_a9_proposal_and_prepare_vote_wait() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let (target, take) = with_proposer(&mut world, &client, 0);
-    world.send(&client, 0, ClientBody::Take(bare(&take)));
+    let (mut world, client, target) = World::with_proposer(0);
+    let take = client.take(&target, 1);
+    world.send(&client, 0, vote_request(&take));
     world.slow.insert(0);
-    let hash = world.hash(&take);
-    for peer in [1, 2] {
-        let promise = world
-            .keys
-            .promise(peer, &promise_of(&target.id, 1, &[hash]));
-        let message = PeerMessage::Promise {
-            promise,
-            takes: vec![take.clone()],
-        };
-        world.peer(peer, 0, message);
-    }
+    world.promises(&[1, 2], 0, 1, &take);
     let proposed = |world: &World| world.sent(|m| matches!(m, PeerMessage::Propose(_))) > 0;
-    assert!(!proposed(&world), "it holds an own promise");
+    assert!(
+        !proposed(&world),
+        "the proposal contains a promise that is not durable"
+    );
     world.sync(0);
     assert!(proposed(&world));
 
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let (target, take) = with_proposer(&mut world, &client, 1);
+    let (mut world, client, target) = World::with_proposer(1);
+    let take = client.take(&target, 1);
     world.slow.insert(0);
-    let proposal = crate::signed_messages::proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
-    world.peer(1, 0, PeerMessage::Propose(proposal));
+    world.propose(&take);
     assert_eq!(world.votes_of(0, VoteKind::Prepare), []);
     world.sync(0);
     assert_eq!(world.votes_of(0, VoteKind::Prepare).len(), 1);
 }
 
-/// Returns an entry at replica 0 with this proposer in ballot 1, and a take request of it.
-fn with_proposer(
-    world: &mut World,
-    client: &Client,
-    proposer: u16,
-) -> (Target, bts_core::crypto::sign::SignedBytes) {
-    let target = crate::signed_messages::with_proposer(world, client, proposer, &[0]);
-    let take = client.take(&target, 1);
-    (target, take)
-}
-
 #[test]
-fn durability_a9_given_content_waits() {
-    let (mut world, client, _) = slow();
+fn durability_a9_fetched_content_waits() {
+    let (mut world, client, _) = with_slow_disk();
     let entry = client.entry(2, task(2));
     let other = world.target(entry.clone());
     world.send(&client, 0, ClientBody::Out { entry });
     let key = FetchTarget::Content(other.id.clone(), other.hash);
     world.peer(3, 0, PeerMessage::Fetch(key));
-    let given = |world: &World| world.sent(|m| matches!(m, PeerMessage::FetchReply(_))) > 0;
-    assert!(!given(&world));
+    let replied = |world: &World| world.sent(|m| matches!(m, PeerMessage::FetchReply(_))) > 0;
+    assert!(!replied(&world));
     let answer = deferred(&mut world, &client, other.fetch());
-    assert!(matches!(answer, ReplyBody::FetchReply { .. }) && given(&world));
+    assert!(matches!(answer, ReplyBody::FetchReply { .. }) && replied(&world));
 }

@@ -9,19 +9,18 @@ use bts_test_signing::statement;
 use crate::support::World;
 
 /// Lets replica 3 send one commit vote to replica 0, and another to its peers. Returns the evidence that replica 0 reports.
-fn two_faced() -> (World, Evidence, Statement) {
+fn equivocation() -> (World, Evidence, Statement) {
     let (mut world, client, target) = World::with_entry(&[0]);
-    let lie = statement(&target.id, 1, world.hash(&client.take(&target, 1)));
-    world.votes(&[3], 0, VoteKind::Commit, &lie);
+    let false_vote = statement(&target.id, 1, world.hash(&client.take(&target, 1)));
+    world.votes(&[3], 0, VoteKind::Commit, &false_vote);
     assert_eq!(world.report(&client, 0).evidence, []);
-    let decision = world.decision(&client.take(&target, 2));
-    world.decide(&[0], &decision);
+    world.decide_take(&[0], &client.take(&target, 2));
     let [evidence] = world
         .report(&client, 0)
         .evidence
         .try_into()
-        .expect("one liar");
-    (world, evidence, lie)
+        .expect("one piece of evidence");
+    (world, evidence, false_vote)
 }
 
 fn cluster(world: &World) -> ClusterId {
@@ -30,16 +29,19 @@ fn cluster(world: &World) -> ClusterId {
 
 #[test]
 fn evidence_r89_decision_exposes_a_replica_that_sent_different_votes() {
-    let (world, evidence, lie) = two_faced();
+    let (world, evidence, false_vote) = equivocation();
     let proven = evidence.verify(cluster(&world)).expect("it is valid");
-    assert_eq!((proven.signer, proven.id), (world.keys.key(3), lie.id));
+    assert_eq!(
+        (proven.signer, proven.id),
+        (world.keys.key(3), false_vote.id)
+    );
 }
 
 #[test]
 fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
-    let (world, valid, lie) = two_faced();
-    let signed = |voter, kind, said: &Statement| {
-        let certificate = world.keys.certificate(kind, said, [voter]);
+    let (world, valid, false_vote) = equivocation();
+    let signed = |voter, kind, stmt: &Statement| {
+        let certificate = world.keys.certificate(kind, stmt, [voter]);
         let mut signed = valid.statements[0].clone();
         signed.signer = world.keys.key(voter);
         (signed.payload, signed.signature) = (certificate.payload, certificate.votes[0].1.clone());
@@ -54,27 +56,21 @@ fn evidence_r89_votes_of_a_correct_replica_prove_nothing() {
         .verify(cluster(&world))
         .err()
     };
-    let rival: Statement =
+    let other_vote: Statement =
         bts_core::codec::decode_payload(&valid.statements[1].payload).expect("a vote");
     let (later, elsewhere) = (
-        statement(&rival.id, 2, rival.hash),
-        statement(&rival.id.next(), 1, rival.hash),
+        statement(&other_vote.id, 2, other_vote.hash),
+        statement(&other_vote.id.next(), 1, other_vote.hash),
     );
-    assert_eq!(verify(signed(3, VoteKind::Commit, &rival)), None);
-    for harmless in [&lie, &later, &elsewhere] {
-        assert_eq!(
-            verify(signed(3, VoteKind::Commit, harmless)),
-            Some(InvalidEvidence::NoConflict)
-        );
+    assert_eq!(verify(signed(3, VoteKind::Commit, &other_vote)), None);
+    for harmless in [&false_vote, &later, &elsewhere] {
+        let refusal = verify(signed(3, VoteKind::Commit, harmless));
+        assert_eq!(refusal, Some(InvalidEvidence::NoConflict));
     }
-    assert_eq!(
-        verify(signed(2, VoteKind::Commit, &rival)),
-        Some(InvalidEvidence::DifferentSigners)
-    );
-    assert_eq!(
-        verify(signed(3, VoteKind::Prepare, &rival)),
-        Some(InvalidEvidence::BadSignature)
-    );
+    let refusal = verify(signed(2, VoteKind::Commit, &other_vote));
+    assert_eq!(refusal, Some(InvalidEvidence::DifferentSigners));
+    let refusal = verify(signed(3, VoteKind::Prepare, &other_vote));
+    assert_eq!(refusal, Some(InvalidEvidence::BadSignature));
     let relabeled = Evidence {
         kind: Kind::First,
         ..valid.clone()

@@ -6,17 +6,16 @@ use bts_core::content::{Attributes, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::ids::VersionId;
-use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
-use bts_core::time::Span;
+use bts_core::message::PeerMessage;
 use bts_core::{codec, key};
 
-use crate::forget::{A_WHILE, ALL};
-use crate::initial_state::next;
+use crate::initial_state::next_configuration;
 use crate::keys::unwritten;
 use crate::limits::ENTRY_BYTES;
-use crate::merge::{log_of, merged};
-use crate::signed_messages::{Client, Target, bare, proposal, task};
-use crate::support::{Plan, World};
+use crate::merge::merge_logs;
+use crate::queries::{VOTED, assert_refused};
+use crate::signed_messages::{Client, Target, proposal, task, vote_request};
+use crate::support::{ALL, Plan, SECOND, World};
 
 fn ttl(ttl_ms: u64) -> Option<Attributes> {
     let expiry = Some(Expiry {
@@ -32,8 +31,7 @@ fn ttl(ttl_ms: u64) -> Option<Attributes> {
 
 /// Creates these real replicas, and an entry with this TTL.
 fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
-    let mut world = World::with_real(real);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(real);
     let id = client.id_in("jobs", 1);
     let target = world.target(client.key.entry_with(id, task(1), ttl(ttl_ms)));
     for i in real {
@@ -46,11 +44,11 @@ fn say_expired(world: &mut World, by: &[u16], to: u16, target: &Target) {
     for i in by {
         world.peer(*i, to, PeerMessage::Expired(target.id.clone(), target.hash));
     }
-    world.pass(Span::from_millis(10));
+    world.pass_ms(10);
 }
 
 /// Returns how often the only real replica has told its three peers that a content has expired, and its number of first votes.
-fn said(world: &World) -> (usize, usize) {
+fn announced_and_voted(world: &World) -> (usize, usize) {
     let expired = world.sent(|message| matches!(message, PeerMessage::Expired(..)));
     (expired / 3, world.votes_of(0, VoteKind::First).len())
 }
@@ -58,58 +56,55 @@ fn said(world: &World) -> (usize, usize) {
 #[test]
 fn expiry_r84_own_clock_announces_and_a_quorum_agrees() {
     let (mut world, _, target) = expiring(&[0], 500);
-    world.pass(Span::from_millis(499));
-    assert_eq!(said(&world), (0, 0));
-    world.pass(Span::from_millis(1001));
+    world.pass_ms(499);
+    assert_eq!(announced_and_voted(&world), (0, 0));
+    world.pass_ms(1001);
     say_expired(&mut world, &[1, 1], 0, &target);
-    assert_eq!(said(&world), (2, 0));
+    assert_eq!(announced_and_voted(&world), (2, 0));
     say_expired(&mut world, &[2], 0, &target);
-    assert_eq!(said(&world), (2, 1));
+    assert_eq!(announced_and_voted(&world), (2, 1));
 }
 
 #[test]
 fn expiry_r84_replica_joins_f_plus_1_peers() {
     let (mut world, _, target) = expiring(&[0], u64::MAX);
     say_expired(&mut world, &[3, 3], 0, &target);
-    assert_eq!(said(&world), (0, 0));
+    assert_eq!(announced_and_voted(&world), (0, 0));
     say_expired(&mut world, &[2], 0, &target);
-    assert_eq!(said(&world), (1, 1));
+    assert_eq!(announced_and_voted(&world), (1, 1));
 }
 
 #[test]
 fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     let (mut world, _, target) = expiring(&[0], 500);
-    world.pass(Span::from_millis(400));
+    world.pass_ms(400);
     world.restart(0);
-    world.pass(Span::from_millis(499));
-    assert_eq!(said(&world), (0, 0));
-    world.pass(Span::from_millis(1));
-    assert_eq!(said(&world), (1, 0));
+    world.pass_ms(499);
+    assert_eq!(announced_and_voted(&world), (0, 0));
+    world.pass_ms(1);
+    assert_eq!(announced_and_voted(&world), (1, 0));
     world.restart(0);
-    world.pass(Span::from_millis(1));
-    assert_eq!(said(&world), (2, 0));
+    world.pass_ms(1);
+    assert_eq!(announced_and_voted(&world), (2, 0));
     say_expired(&mut world, &[1, 2], 0, &target);
     world.restart(0);
-    world.pass(Span::from_millis(1));
-    assert_eq!(said(&world), (3, 2));
+    world.pass_ms(1);
+    assert_eq!(announced_and_voted(&world), (3, 2));
 }
 
 /// Writes an entry to replica 0 that expires 500 ms after its parent is gone.
 fn write_child(world: &mut World, client: &Client, parent: VersionId) {
     let mut attributes = ttl(500).expect("a TTL");
     attributes.expiry.as_mut().expect("a TTL").parent = Some(Box::new(parent));
-    let child = client
-        .key
-        .entry_with(client.id_in("pieces", 9), task(9), Some(attributes));
-    let child = world.target(child);
-    world.ask(client, 0, child.write_back());
+    let id = client.id_in("pieces", 9);
+    world.write_back(client, client.key.entry_with(id, task(9), Some(attributes)));
 }
 
 fn expires_after_500_ms(world: &mut World) -> bool {
-    world.pass(Span::from_millis(499));
-    assert_eq!(said(world).0, 0);
-    world.pass(Span::from_millis(1));
-    said(world).0 > 0
+    world.pass_ms(499);
+    assert_eq!(announced_and_voted(world).0, 0);
+    world.pass_ms(1);
+    announced_and_voted(world).0 > 0
 }
 
 #[test]
@@ -120,12 +115,10 @@ fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_gone() {
         assert!(!expires_after_500_ms(&mut world));
         world.restart(0);
         assert!(!expires_after_500_ms(&mut world));
-        let swap = world.decision(&client.take_and_replace(&parent, 1, task(2)));
-        world.decide(&[0], &swap);
+        let swap = world.decide_take(&[0], &client.take_and_replace(&parent, 1, task(2)));
         assert_eq!(expires_after_500_ms(&mut world), last == 0);
         if last > 0 {
-            let take = world.decision(&client.take(&world.replacement_of(&swap), 2));
-            world.decide(&[0], &take);
+            world.decide_take(&[0], &client.take(&world.replacement_of(&swap), 2));
             assert!(expires_after_500_ms(&mut world));
         }
     }
@@ -135,8 +128,7 @@ fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_gone() {
 fn expiry_r88_child_of_a_removed_parent_expires_also_after_a_restart() {
     for restarts in [false, true] {
         let (mut world, client, parent) = World::with_entry(&[0]);
-        let take = world.decision(&client.take(&parent, 1));
-        world.decide(&[0], &take);
+        world.decide_take(&[0], &client.take(&parent, 1));
         write_child(&mut world, &client, parent.id.at(u64::MAX));
         if restarts {
             world.restart(0);
@@ -154,20 +146,16 @@ fn expiry_r85_writer_that_may_not_take_cannot_retract_its_tuple() {
     let id = world.out(&client, 1, task(1), &ALL).id;
     let second = world.target(client.key.entry_with(id.clone(), task(1), ttl(0)));
     for i in ALL {
-        let answer = world.ask(&client, i, second.write_back());
-        assert!(matches!(
-            answer,
-            Some(ReplyBody::Refused(Refused::Forbidden(_)))
-        ));
+        assert_refused!(world.ask(&client, i, second.write_back()), Forbidden(_));
     }
-    world.pass(A_WHILE);
+    world.pass(SECOND);
     assert!(!world.is_removed(&client, 0, &id));
 }
 
 #[test]
 fn expiry_r85_removes_a_tuple_and_is_settled_at_once() {
     let (mut world, client, target) = expiring(&[0, 1, 2], 500);
-    world.pass(A_WHILE.times(4));
+    world.pass(SECOND.times(4));
     assert!(world.is_removed(&client, 0, &target.id));
     assert_eq!(world.report(&client, 0).kept_decisions, 0);
 }
@@ -175,14 +163,9 @@ fn expiry_r85_removes_a_tuple_and_is_settled_at_once() {
 #[test]
 fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     let (mut world, client, target) = expiring(&[0], u64::MAX);
-    let content = world
-        .keys
-        .verifier
-        .content(target.content.clone(), &target.id);
-    let expiry = world
-        .keys
-        .verifier
-        .expiry_take(&content.expect("a good entry"));
+    let verifier = &world.keys.verifier;
+    let content = verifier.content(target.content.clone(), &target.id);
+    let expiry = verifier.expiry_take(&content.expect("a valid entry"));
     let of_other_author = SignedBytes::unsigned(codec::encode(&TakePayload {
         client: world.client(2).at.key,
         ..(*expiry).clone()
@@ -197,7 +180,7 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
             world.peer(by as u16, 0, PeerMessage::Propose(proposal));
         }
     }
-    world.pass(A_WHILE.times(3));
+    world.pass(SECOND.times(3));
     assert_eq!(world.log_of(0).len(), 1, "only the entry");
     say_expired(&mut world, &[1, 2], 0, &target);
     let votes = world.votes_of(0, VoteKind::Prepare);
@@ -208,10 +191,10 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
 fn expiry_r85_entry_is_either_renewed_or_removed() {
     for voters in 0..=4 {
         let (mut world, client, target) = expiring(&ALL, 500);
-        world.pass(Span::from_millis(499));
+        world.pass_ms(499);
         let renewal = client.take_and_replace(&target, 1, task(1));
         world.submit(&client, &renewal, &ALL[..voters]);
-        world.pass(A_WHILE.times(5));
+        world.pass(SECOND.times(5));
         let winners = ALL.map(|i| world.decided(i, &target.id).expect("a decision").take);
         assert!(winners.iter().all(|take| *take == winners[0]));
         assert!(voters == 2 || (winners[0] == renewal) == (voters > 2));
@@ -222,46 +205,40 @@ fn expiry_r85_entry_is_either_renewed_or_removed() {
 /// otherwise a client could fill the replicas with deleted keys.
 #[test]
 fn expiry_r85_deleted_key_still_counts_for_its_author() {
-    let mut plan = Plan::default();
-    plan.limits.stored_bytes_per_client = 5 * ENTRY_BYTES / 2;
-    let mut world = World::new(plan);
+    let quota = 5 * ENTRY_BYTES / 2;
+    let mut world = World::with_limits(&ALL, |limits| limits.stored_bytes_per_client = quota);
     let (author, other) = (world.client(1), world.client(2));
     let written = world.submit(&author, &author.put(&unwritten(0), 1, ttl(500)), &ALL);
     world.settled.insert(author.at, 2);
     let _ = ALL.map(|i| world.report(&author, i));
-    world.pass(A_WHILE.times(3));
+    world.pass(SECOND.times(3));
     let expiry = world.decided(0, &written.0).expect("an expiry").take;
-    let expiry = world.keys.verifier.take(expiry).expect("a good Take");
+    let expiry = world.verified(&expiry);
     assert_eq!(expiry.replacement, Some(key::tuple("k", None).into()));
 
     world.prune(0, || true);
     world.restart_with(0, &[&author, &other]);
     world.heal();
-    let more = ClientBody::Take(bare(&author.put(&unwritten(1), 2, None)));
+    let more = vote_request(&author.put(&unwritten(1), 2, None));
     for i in [0, 1] {
-        let answer = world.ask(&author, i, more.clone());
-        assert!(matches!(
-            answer,
-            Some(ReplyBody::Refused(Refused::Limit(_)))
-        ));
+        assert_refused!(world.ask(&author, i, more.clone()), Limit(_));
     }
     let deleted = world.get(&other, 0, &written).expect("a version");
     world.submit(&other, &other.put(&deleted, 1, None), &ALL);
-    world.pass(A_WHILE.times(3));
-    assert_eq!(world.ask(&author, 0, more), Some(ReplyBody::Voted));
+    world.pass(SECOND.times(3));
+    assert_eq!(world.ask(&author, 0, more), VOTED);
 }
 
 /// one key expires before the merge, and the other one after it.
 #[test]
 fn expiry_r84_continues_in_the_next_configuration() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     for (i, ttl_ms) in [(0, 500), (1, 2_000)] {
         world.submit(&client, &client.put(&unwritten(i), i, ttl(ttl_ms)), &ALL);
     }
-    world.pass(A_WHILE);
-    let state = merged(&world, &[3], |i| log_of(&world, i)).expect("one is lost");
-    let mut world = next(&world, &state, &[3]);
+    world.pass(SECOND);
+    let state = merge_logs(&world, &[3]);
+    let mut world = next_configuration(&world, &state, &[3]);
     let client = world.client(1);
     for (at, expected) in [(0, [2, 1]), (3, [2, 2])] {
         let keys = [0, 1].map(|i| world.get(&client, at, &unwritten(i)));
@@ -269,6 +246,6 @@ fn expiry_r84_continues_in_the_next_configuration() {
             keys.map(|key| key.expect("a version").0.version()),
             expected
         );
-        world.pass(A_WHILE.times(5));
+        world.pass(SECOND.times(5));
     }
 }

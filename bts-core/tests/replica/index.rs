@@ -2,37 +2,31 @@
 
 use bts_core::ids::RequestId;
 use bts_core::limits::{READS_KEPT_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
-use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
-use bts_core::replica::{DiskState, Input, Limits};
+use bts_core::message::{ClientBody, ReadMode, ReplyBody};
+use bts_core::replica::{DiskState, Input};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
 use bts_core::tuple::FieldType;
 
-use crate::signed_messages::{Client, any, bare, read, task};
-use crate::support::{Plan, World};
+use crate::queries::assert_refused;
+use crate::signed_messages::{Client, any, list, read, task};
+use crate::support::World;
 
 /// Creates a replica with 20 tasks that builds indexes in steps of 4 entries.
-fn stocked() -> (World, Client) {
-    let mut world = World::new(Plan {
-        real: vec![0],
-        limits: Limits {
-            index_chunk: 4,
-            ..Limits::default()
-        },
-        ..Plan::default()
-    });
+fn with_20_tasks() -> (World, Client) {
+    let mut world = World::with_limits(&[0], |limits| limits.index_chunk = 4);
     let client = world.client(1);
-    (0..20).for_each(|i| drop(world.out(&client, i, task(i), &[0])));
+    world.out_tasks(&client, 0..20, &[0]);
     (world, client)
 }
 
-/// Returns a template that names the number. Its shape differs from that of `free`.
+/// Returns a template for pairs with this number. Its shape differs from that of `any_pair`.
 fn numbered(number: u64) -> Template {
     let field = Pattern::Exact(number.into());
     [Pattern::Any, field].into_iter().collect()
 }
 
-fn free() -> Template {
+fn any_pair() -> Template {
     [Pattern::Any, Pattern::Any].into_iter().collect()
 }
 
@@ -72,16 +66,9 @@ fn build_index(world: &mut World) -> usize {
 
 #[test]
 fn index_r42_is_built_in_chunks() {
-    let (mut world, client) = stocked();
-    let page = ClientBody::List {
-        space: any_space(),
-        template: free(),
-        after: None,
-    };
-    let (first, list) = (
-        world.send(&client, 0, read(free(), ReadMode::Rdp)),
-        world.send(&client, 0, page),
-    );
+    let (mut world, client) = with_20_tasks();
+    let first = world.send(&client, 0, read(any_pair(), ReadMode::Rdp));
+    let listing = world.send(&client, 0, list(any_pair(), None));
     let other = world.send(&client, 0, read(numbered(7), ReadMode::Rdp));
     for round in 0..3 {
         assert_eq!(answered(&world, first), None);
@@ -89,34 +76,20 @@ fn index_r42_is_built_in_chunks() {
         assert!(build_chunk(&mut world));
     }
     let rest = build_index(&mut world);
-    assert!((5..20).contains(&rest), "two of 23 by four: {rest}");
+    assert!((5..20).contains(&rest), "{rest} steps for two indexes");
     assert!(answered(&world, first) > Some(0));
-    assert_eq!(
-        answered(&world, list),
-        Some(23),
-        "what came meanwhile is there"
-    );
+    assert_eq!(answered(&world, listing), Some(23), "with the new entries");
     assert_eq!(answered(&world, other), Some(1));
     let again = world.send(&client, 0, read(numbered(101), ReadMode::Rdp));
     assert_eq!(answered(&world, again), Some(1), "at once");
 }
 
-fn any_space() -> bts_core::ids::SpaceName {
-    match read(any("task"), ReadMode::Rdp) {
-        ClientBody::Read(read) => read.space,
-        _ => unreachable!("it reads"),
-    }
-}
-
 #[test]
 fn index_r42_incomplete_index_does_not_prove_absence() {
-    let (mut world, client) = stocked();
+    let (mut world, client) = with_20_tasks();
     for number in 0..20 {
-        let shape = [
-            Pattern::Typed(FieldType::Text),
-            Pattern::Exact(number.into()),
-        ];
-        let template: Template = shape.into_iter().collect();
+        let field = Pattern::Exact(number.into());
+        let template = Template(vec![Pattern::Typed(FieldType::Text), field]);
         let request = world.send(&client, 0, read(template, ReadMode::Rdp));
         assert_ne!(answered(&world, request), Some(0), "{number} is there");
         build_chunk(&mut world);
@@ -125,7 +98,7 @@ fn index_r42_incomplete_index_does_not_prove_absence() {
 
 #[test]
 fn index_r42_cancelled_read_is_not_answered_and_leaves_no_waiter() {
-    let (mut world, client) = stocked();
+    let (mut world, client) = with_20_tasks();
     let waiter = world.send(&client, 0, read(numbered(500), ReadMode::Rd));
     let other = world.send(&client, 0, read(numbered(1), ReadMode::Rdp));
     world.send(&client, 0, ClientBody::Cancel { waiter });
@@ -137,8 +110,8 @@ fn index_r42_cancelled_read_is_not_answered_and_leaves_no_waiter() {
 
 #[test]
 fn index_r42_reads_of_disconnected_clients_are_dropped() {
-    let (mut world, client) = stocked();
-    let request = world.send(&client, 0, read(free(), ReadMode::Rd));
+    let (mut world, client) = with_20_tasks();
+    let request = world.send(&client, 0, read(any_pair(), ReadMode::Rd));
     world.step(0, Input::ClientGone(client.at));
     build_index(&mut world);
     assert_eq!(answered(&world, request), None);
@@ -147,29 +120,26 @@ fn index_r42_reads_of_disconnected_clients_are_dropped() {
 #[test]
 fn index_r42_keys_take_turns() {
     for (greedy, modest) in [(2, 3), (3, 2)] {
-        let (mut world, _) = stocked();
+        let (mut world, _) = with_20_tasks();
         let (greedy, modest) = (world.client(greedy), world.client(modest));
         for bits in 0..12 {
             world.send(&greedy, 0, read(shaped(bits, 2 + bits / 4), ReadMode::Rdp));
         }
         let request = world.send(&modest, 0, read(numbered(3), ReadMode::Rdp));
-        let mut took = 0;
+        let mut steps = 0;
         while answered(&world, request).is_none() {
             assert!(build_chunk(&mut world));
-            took += 1;
+            steps += 1;
         }
-        assert!(
-            took <= 2 * 6,
-            "two indices of twenty entries by four: {took}"
-        );
+        assert!(steps <= 2 * 6, "{steps} steps for two indexes");
     }
 }
 
-/// A client with ever new shapes of templates could keep a replica busy with building and dropping indexes. So it must wait if it
-/// uses too many shapes, while others need not.
+/// A client with many different shapes of templates could keep a replica busy with building and dropping indexes. So it must wait
+/// if it uses too many shapes, while others need not.
 #[test]
 fn index_r42_client_with_too_many_shapes_is_delayed() {
-    let (mut world, greedy) = stocked();
+    let (mut world, greedy) = with_20_tasks();
     let modest = world.client(2);
     let limit = SHAPES_PER_CLIENT_MAX as u64;
     for number in 0..=limit {
@@ -183,16 +153,16 @@ fn index_r42_client_with_too_many_shapes_is_delayed() {
         assert!(build_chunk(&mut world));
     }
     assert!(world.now.since(began) <= Span::from_millis(10));
-    world.pass(Span::from_millis(50));
+    world.pass_ms(50);
     assert_eq!(answered(&world, next), None);
-    world.pass(Span::from_millis(200));
+    world.pass_ms(200);
     assert_eq!(answered(&world, next), Some(0));
 }
 
 /// clients can read even if the disk is full.
 #[test]
 fn index_r33_is_built_even_if_the_disk_is_full() {
-    let (mut world, client) = stocked();
+    let (mut world, client) = with_20_tasks();
     world.step(0, Input::Disk(DiskState::Full("full".into())));
     let request = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
     build_index(&mut world);
@@ -201,8 +171,8 @@ fn index_r33_is_built_even_if_the_disk_is_full() {
 
 #[test]
 fn index_r42_repeated_read_is_kept_once() {
-    let (mut world, client) = stocked();
-    let body = read(free(), ReadMode::Rdp);
+    let (mut world, client) = with_20_tasks();
+    let body = read(any_pair(), ReadMode::Rdp);
     let request = world.send(&client, 0, body.clone());
     (0..200).for_each(|_| world.send_as(&client, 0, request, body.clone()));
     let before = world.replies.len();
@@ -213,7 +183,7 @@ fn index_r42_repeated_read_is_kept_once() {
 /// An index is kept until all reads that waited for it are answered, however many shapes are in use.
 #[test]
 fn index_r42_is_kept_until_its_readers_are_answered() {
-    let (mut world, _) = stocked();
+    let (mut world, _) = with_20_tasks();
     let shape = |number| shaped(number, 8);
     let used = SHAPES_MAX as u64;
     let clients: Vec<_> = (1..=10).map(|seed| world.client(seed)).collect();
@@ -243,9 +213,9 @@ fn index_r42_is_kept_until_its_readers_are_answered() {
 /// Answers are large, so the replica sends a few of them at a time.
 #[test]
 fn index_r42_answers_are_spread_out() {
-    let (mut world, client) = stocked();
+    let (mut world, client) = with_20_tasks();
     for _ in 0..100 {
-        world.send(&client, 0, read(free(), ReadMode::Rdp));
+        world.send(&client, 0, read(any_pair(), ReadMode::Rdp));
     }
     let mut most = 0;
     loop {
@@ -261,52 +231,45 @@ fn index_r42_answers_are_spread_out() {
 
 #[test]
 fn index_r71_reads_that_wait_are_limited_per_client() {
-    let (mut world, client) = stocked();
+    let (mut world, client) = with_20_tasks();
     let other = world.client(2);
     let count = READS_KEPT_PER_CLIENT_MAX + 1;
     let requests: Vec<_> = (0..count)
-        .map(|_| world.send(&client, 0, read(free(), ReadMode::Rdp)))
+        .map(|_| world.send(&client, 0, read(any_pair(), ReadMode::Rdp)))
         .collect();
     let of = |world: &World, request| world.answer(0, &client, request);
     let limit = of(&world, requests[count - 1]);
-    assert!(matches!(limit, Some(ReplyBody::Refused(Refused::Limit(_)))));
-    let modest = world.send(&other, 0, read(free(), ReadMode::Rdp));
+    assert_refused!(limit, Limit(_));
+    let modest = world.send(&other, 0, read(any_pair(), ReadMode::Rdp));
     build_index(&mut world);
     assert!(answered(&world, modest) > Some(0));
-    assert!(
-        requests[..count - 1]
-            .iter()
-            .all(|r| answered(&world, *r) > Some(0))
-    );
+    for request in &requests[..count - 1] {
+        assert!(answered(&world, *request) > Some(0));
+    }
 }
 
 /// A listing waits until a swap is decided. Meanwhile its index is dropped. The decision must not make the replica build the
 /// index in one step, which would delay all clients.
 #[test]
 fn index_r42_deferred_listing_waits_for_its_index() {
-    let (mut world, writer) = stocked();
+    let (mut world, writer) = with_20_tasks();
     let client = world.client(2);
     let own = world.out(&client, 1, task(50), &[0]);
-    let page = ClientBody::List {
-        space: any_space(),
-        template: free(),
-        after: None,
-    };
+    let page = list(any_pair(), None);
     world.send(&client, 0, page.clone());
     build_index(&mut world);
     let swap = client.take_and_replace(&own, 1, task(51));
-    world.ask(&client, 0, ClientBody::Take(bare(&swap)));
+    world.ask_vote(&client, 0, &swap);
     let listing = world.send(&client, 0, page);
     assert_eq!(answered(&world, listing), None, "it waits for the swap");
     for number in 0..SHAPES_PER_CLIENT_MAX as u64 {
         world.send(&client, 0, read(shaped(number, 8), ReadMode::Rdp));
         build_index(&mut world);
     }
-    let decision = world.decision(&swap);
-    world.peer(1, 0, PeerMessage::Decide(decision));
+    world.receive_decision(&swap);
     assert_eq!(answered(&world, listing), None, "it waits for the index");
     let other = world.send(&writer, 0, read(any("task"), ReadMode::Rdp));
-    world.pass(Span::from_millis(500));
+    world.pass_ms(500);
     assert_eq!(answered(&world, listing), Some(21));
     assert!(answered(&world, other) > Some(0));
 }

@@ -7,30 +7,30 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
-use bts_core::ids::{SpaceName, TakeNumber, VersionId};
+use bts_core::ids::{TakeHash, TakeNumber, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::RANGES_PER_RECORD_MAX;
-use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody};
+use bts_core::message::{PeerMessage, ReadMode, ReplyBody};
 use bts_core::reconfiguration::{InitialState, MergedState};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::CreatorSession;
-use bts_core::time::Span;
 use bts_test_signing::statement;
 
-use crate::merge::{log_of, merged};
+use crate::merge::{merge_logs, merged};
+use crate::queries::VOTED;
 use crate::random_history::RandomHistory;
-use crate::signed_messages::{Client, any, bare, read, task};
-use crate::support::{Plan, World};
+use crate::signed_messages::{Client, any, jobs, read, task};
+use crate::support::{ALL, Plan, World};
 
 /// The contents of a merged state, without the proofs.
 #[derive(Debug, PartialEq)]
-struct Seen {
+struct Summary {
     present: BTreeSet<VersionId>,
-    taken: Vec<(VersionId, bts_core::ids::TakeHash)>,
+    taken: Vec<(VersionId, TakeHash)>,
     removed: String,
 }
 
-impl Seen {
+impl Summary {
     fn of(merged: &MergedState) -> Self {
         let written = merged.written.keys().map(|(id, _)| id);
         let present = written.chain(&merged.swapped);
@@ -48,7 +48,7 @@ impl Seen {
 }
 
 /// Creates the replicas of the next configuration. Those in `empty` begin with an empty log.
-pub(crate) fn next(world: &World, state: &MergedState, empty: &[u16]) -> World {
+pub(crate) fn next_configuration(world: &World, state: &MergedState, empty: &[u16]) -> World {
     let initial = InitialState::new(state, world.keys.configuration.signing_context());
     World::with_initial_state(Plan::default(), Some((&initial, empty)))
 }
@@ -57,10 +57,9 @@ pub(crate) fn next(world: &World, state: &MergedState, empty: &[u16]) -> World {
 /// configuration could begin.
 #[test]
 fn initial_state_c7_gaps_of_one_session_fill_several_records() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (world, client) = World::with_client(&ALL);
     let session = CreatorSession {
-        space: SpaceName::new("jobs").expect("a good name"),
+        space: jobs(),
         creator: client.at.key,
         session: client.at.session,
     };
@@ -87,29 +86,28 @@ fn initial_state_c7_contains_the_same_after_a_second_reconfiguration() {
     for seed in 0..24 {
         let history = RandomHistory::run(seed, 80);
         let world = &history.world;
-        let first = merged(world, &[3], |i| log_of(world, i)).expect("nobody lies");
+        let first = merge_logs(world, &[3]);
         removed += first.removed.len();
         recovered += first.recovered.len();
-        let second = next(world, &first, &[]);
-        let again = merged(&second, &[], |i| log_of(&second, i)).expect("nobody lies");
-        assert_eq!(Seen::of(&first), Seen::of(&again), "seed {seed}");
+        let second = next_configuration(world, &first, &[]);
+        let again = merge_logs(&second, &[]);
+        assert_eq!(Summary::of(&first), Summary::of(&again), "seed {seed}");
         assert!(again.recovered.is_empty(), "all of it was decided");
-        let held = Seen::of(&first).present;
-        let mut third = next(&second, &again, &[]);
+        let held = Summary::of(&first).present;
+        let mut third = next_configuration(&second, &again, &[]);
         let live = third.replica(2).live().map(|(id, _)| id);
         assert_eq!(live.collect::<BTreeSet<_>>(), held, "seed {seed}");
     }
     assert!(removed > 0 && recovered > 0, "{removed} {recovered}");
 }
 
-/// Returns a present entry, the replacement of a swap, and the entry that this swap removed. A further entry was taken.
-fn scene() -> (World, Client, [VersionId; 3], Decision) {
-    let mut world = World::of_four();
-    let client = world.client(1);
+/// Creates a cluster with a swap and a take. Returns the ids of a present entry, of the replacement, and of the swapped entry,
+/// and the decision of the swap.
+fn cluster_with_swap() -> (World, Client, [VersionId; 3], Decision) {
+    let (mut world, client) = World::with_client(&ALL);
     let [entry, swapped] = [1, 2].map(|n| world.out(&client, n, task(n), &[0, 1, 2]));
     let swap = client.take_and_replace(&swapped, 1, task(7));
-    let decision = world.decision(&swap);
-    world.decide(&[0, 1, 2], &decision);
+    let decision = world.decide_take(&[0, 1, 2], &swap);
     let fourth = world.out(&client, 3, task(3), &[0, 1, 2]);
     let taken = world.decision(&client.take(&fourth, 2));
     world.peer(3, 0, PeerMessage::Decide(taken));
@@ -121,25 +119,20 @@ fn scene() -> (World, Client, [VersionId; 3], Decision) {
 /// C7, A8: a replaced replica begins with an empty log and catches up. Clients can read and take all entries there.
 #[test]
 fn initial_state_c7_replica_without_data_catches_up() {
-    let (world, _, [entry, replacement, swapped], _) = scene();
-    let state = merged(&world, &[3], |i| log_of(&world, i)).expect("nobody lies");
-    let mut world = next(&world, &state, &[3]);
-    world.pass(Span::from_millis(3_000));
+    let (world, _, [entry, replacement, swapped], _) = cluster_with_swap();
+    let state = merge_logs(&world, &[3]);
+    let mut world = next_configuration(&world, &state, &[3]);
+    world.pass_ms(3_000);
     let reader = world.client(5);
-    let found =
-        |world: &mut World, i: u16| match world.ask(&reader, i, read(any("task"), ReadMode::Rdp)) {
-            Some(ReplyBody::Found { candidates, .. }) => candidates
-                .into_iter()
-                .map(|c| c.id)
-                .collect::<BTreeSet<_>>(),
-            other => panic!("{other:?}"),
+    let expected = BTreeSet::from([entry, replacement]);
+    for i in ALL {
+        let answer = world.ask(&reader, i, read(any("task"), ReadMode::Rdp));
+        let Some(ReplyBody::Found { candidates, .. }) = answer else {
+            panic!("{answer:?}");
         };
-    let all = [entry, replacement].into();
-    for i in 0..3 {
-        assert_eq!(found(&mut world, i), all, "s{i}");
+        let found: BTreeSet<_> = candidates.into_iter().map(|c| c.id).collect();
+        assert_eq!(found, expected, "s{i}");
     }
-    let held: BTreeSet<_> = found(&mut world, 3).into_iter().collect();
-    assert_eq!(held, all);
     assert!(world.is_removed(&reader, 3, &swapped));
 }
 
@@ -147,9 +140,9 @@ fn initial_state_c7_replica_without_data_catches_up() {
 /// invalid, also if they claim to be inherited.
 #[test]
 fn initial_state_c7_only_its_own_certificates_are_valid() {
-    let (world, client, [entry, _, swapped], old) = scene();
-    let state = merged(&world, &[3], |i| log_of(&world, i)).expect("nobody lies");
-    let second = next(&world, &state, &[]);
+    let (world, _, [entry, _, swapped], old) = cluster_with_swap();
+    let state = merge_logs(&world, &[3]);
+    let second = next_configuration(&world, &state, &[]);
     let check = |certificate: &QuorumCertificate| {
         second.keys.verifier.certificate(certificate.clone()).err()
     };
@@ -158,108 +151,74 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
         Some(InvalidMessage::BadSignature(_))
     ));
     let inherited = second.decided(0, &swapped).expect("an inherited decision");
-    let check = |certificate: &QuorumCertificate| {
-        second.keys.verifier.certificate(certificate.clone()).err()
-    };
     let good = &inherited.certificate;
     assert_eq!(check(good), None);
-    let elsewhere = next(&world, &MergedState::default(), &[]);
+    let elsewhere = next_configuration(&world, &MergedState::default(), &[]);
+    let not_inherited = Some(InvalidMessage::NotInherited);
     let there = elsewhere.keys.verifier.certificate(good.clone()).err();
-    assert_eq!(
-        there,
-        Some(InvalidMessage::NotInherited),
-        "another initial state"
-    );
+    assert_eq!(there, not_inherited, "another initial state");
     let first = world.keys.verifier.certificate(good.clone()).err();
-    assert_eq!(
-        first,
-        Some(InvalidMessage::NotInherited),
-        "the first configuration has none"
-    );
+    assert_eq!(first, not_inherited, "the first configuration has none");
     let other = statement(&entry, 1, second.hash(&inherited.take));
-    let forged = [
-        QuorumCertificate {
-            payload: codec::encode(&other),
-            ..good.clone()
-        },
-        QuorumCertificate {
-            inherited: Some(Box::new([])),
-            ..good.clone()
-        },
-        QuorumCertificate {
-            kind: VoteKind::Prepare,
-            ..good.clone()
-        },
-        QuorumCertificate {
-            votes: old.certificate.votes,
-            ..good.clone()
-        },
-        QuorumCertificate {
-            inherited: None,
-            ..good.clone()
-        },
+    let forgeries: [&dyn Fn(&mut QuorumCertificate); 5] = [
+        &|forged| forged.payload = codec::encode(&other),
+        &|forged| forged.inherited = Some(Box::new([])),
+        &|forged| forged.kind = VoteKind::Prepare,
+        &|forged| forged.votes = old.certificate.votes.clone(),
+        &|forged| forged.inherited = None,
     ];
-    for forged in forged {
+    for forge in forgeries {
+        let mut forged = good.clone();
+        forge(&mut forged);
         assert!(check(&forged).is_some(), "{forged:?}");
     }
     let mut long = good.clone();
-    let step = long
-        .inherited
-        .iter()
-        .flat_map(|path| path.iter())
-        .next()
-        .copied();
-    long.inherited = Some(vec![step.expect("more than one fact"); 33].into());
+    let step = good.inherited.as_ref().expect("a Merkle path")[0];
+    long.inherited = Some(vec![step; 33].into());
     assert_eq!(check(&long), Some(InvalidMessage::PathTooLong));
-    drop(client);
 }
 
 /// A take request that was not decided in the old configuration may still win in the next one.
 #[test]
 fn initial_state_b2_undecided_take_can_still_win() {
-    let mut world = World::of_four();
-    let client = world.client(1);
-    let target = world.out(&client, 1, task(1), &[0, 1, 2, 3]);
+    let (mut world, client, target) = World::with_entry(&ALL);
     let take = client.take(&target, 1);
-    world.ask(&client, 0, ClientBody::Take(bare(&take)));
-    let state = merged(&world, &[], |i| log_of(&world, i)).expect("nobody lies");
-    let mut world = next(&world, &state, &[]);
+    world.ask_vote(&client, 0, &take);
+    let state = merge_logs(&world, &[]);
+    let mut world = next_configuration(&world, &state, &[]);
     let client = world.client(1);
     for i in 0..4 {
-        let vote = world.ask(&client, i, ClientBody::Take(bare(&take)));
-        assert!(matches!(vote, Some(ReplyBody::Voted)), "{vote:?}");
+        assert_eq!(world.ask_vote(&client, i, &take), VOTED);
     }
 }
 
 #[test]
 fn initial_state_c7_settled_takes_stay_settled() {
-    let (world, client, _, _) = scene();
-    let mut state = merged(&world, &[3], |i| log_of(&world, i)).expect("nobody lies");
+    let (world, client, _, _) = cluster_with_swap();
+    let mut state = merge_logs(&world, &[3]);
     state.settled.insert(client.at, TakeNumber(2));
-    let second = next(&world, &state, &[]);
-    let again = merged(&second, &[], |i| log_of(&second, i)).expect("nobody lies");
+    let second = next_configuration(&world, &state, &[]);
+    let again = merge_logs(&second, &[]);
     assert_eq!(again.settled, state.settled);
     let faulty = merged(&second, &[], |i| match i {
-        0 => log_of(&second, 0),
+        0 => second.records(0),
         _ => Vec::new(),
     });
-    let settled = faulty
-        .expect("more than f are silent, and no contradiction")
-        .settled;
-    assert!(settled.is_empty(), "the word of one");
+    let settled = faulty.expect("no contradiction").settled;
+    assert!(settled.is_empty(), "one snapshot does not suffice");
 }
 
 /// Every process that computes the initial log from the same state gets the same result.
 #[test]
 fn initial_state_depends_only_on_the_merged_state() {
-    let (world, _, _, _) = scene();
+    let (world, _, _, _) = cluster_with_swap();
     let context = world.keys.configuration.signing_context();
     let of = |lost: &[u16]| {
-        let state = merged(&world, lost, |i| log_of(&world, i)).expect("nobody lies");
+        let state = merge_logs(&world, lost);
         InitialState::new(&state, context)
     };
     assert_eq!(of(&[3]), of(&[3]));
-    assert_eq!(of(&[3]), of(&[]), "s3 held nothing of its own");
+    assert_eq!(of(&[3]), of(&[]), "s3 held nothing that others lack");
     let nothing = InitialState::new(&MergedState::default(), context);
     assert_ne!(of(&[]).decisions_root, nothing.decisions_root);
     assert_ne!(of(&[]).records, nothing.records);

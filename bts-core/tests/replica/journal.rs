@@ -1,14 +1,13 @@
 //! Tests of the journal that watches read: pages, cursors, notices and gaps.
 
 use bts_core::configuration::Allow;
-use bts_core::content::{Attributes, NewTuple};
-use bts_core::message::{ClientBody, Cursor, JournalPage, Refused, ReplyBody, WatchRequest};
+use bts_core::content::NewTuple;
+use bts_core::message::{ClientBody, Cursor, JournalPage, ReplyBody, WatchRequest};
 use bts_core::tuple::Tuple;
 
-use crate::forget::A_WHILE;
-use crate::keys::jobs;
-use crate::signed_messages::{Client, Target, any, task};
-use crate::support::{Plan, World};
+use crate::queries::assert_refused;
+use crate::signed_messages::{Client, Target, access, any, jobs, task};
+use crate::support::{Plan, SECOND, World};
 
 /// A single replica whose pages have one change, and a client.
 struct Fixture {
@@ -41,12 +40,11 @@ impl Fixture {
     /// Decides a take request, and lets the replica forget what it can. Returns the next version.
     fn take(&mut self, target: &Target, replacement: Option<NewTuple>) -> Target {
         let take = self.client.take_or_swap(target, self.takes, replacement);
-        let decision = self.world.decision(&take);
-        self.world.decide(&[0], &decision);
+        let decision = self.world.decide_take(&[0], &take);
         self.takes += 1;
         self.world.settled.insert(self.client.at, self.takes);
         self.world.report(&self.client, 0);
-        self.world.pass(A_WHILE);
+        self.world.pass(SECOND);
         self.world.replacement_of(&decision)
     }
 
@@ -96,20 +94,10 @@ fn journal_r86_pages_have_each_readable_match_once_also_after_a_restart() {
     let start = fixture.end();
     let three = fixture.take(&two, Some(task(3).into()));
     fixture.out(4);
-    let attributes = Some(Attributes {
-        read: Some(Vec::new()),
-        ..Attributes::default()
-    });
-    fixture.take(
-        &three,
-        Some(NewTuple {
-            tuple: task(5),
-            attributes,
-        }),
-    );
-    fixture
-        .world
-        .out(&fixture.client, 6, Tuple(vec!["other".into()]), &[0]);
+    let (tuple, attributes) = (task(5), access(Some(&[]), None));
+    fixture.take(&three, Some(NewTuple { tuple, attributes }));
+    let other = Tuple(vec!["other".into()]);
+    fixture.world.out(&fixture.client, 6, other, &[0]);
     for _ in 0..2 {
         assert_eq!(fixture.read(start), (vec![-2, 3, 4, -3], 0));
         assert_eq!(fixture.read(start.with_existing()).0, [2, -2, 3, 4, -3]);
@@ -190,7 +178,7 @@ fn journal_r86_notifies_once_per_request_until_the_watch_is_cancelled() {
     assert_eq!(notices(&fixture), 2);
 }
 
-/// A malicious client can keep an instance undecided, so the start must not wait for it.
+/// A malicious client can keep an instance undecided, so the start of a watch must not wait for decisions.
 #[test]
 fn journal_r86_start_waits_for_the_disk_but_not_for_decisions() {
     let (mut world, client, one) = World::with_entry(&[0]);
@@ -211,9 +199,5 @@ fn journal_is_refused_to_a_client_without_the_right_to_read() {
     plan.policy.others.read = Allow::Keys([].into());
     let mut world = World::new(plan);
     let client = world.client(1);
-    let reply = world.ask(&client, 0, watch(None));
-    assert!(
-        matches!(reply, Some(ReplyBody::Refused(Refused::Forbidden(_)))),
-        "{reply:?}"
-    );
+    assert_refused!(world.ask(&client, 0, watch(None)), Forbidden(_));
 }

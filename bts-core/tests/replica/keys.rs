@@ -1,24 +1,19 @@
 //! Tests of keys, logs, and reads of them.
 
-use bts_core::configuration::Allow;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ContentHash, SpaceName, VersionId};
+use bts_core::ids::{ContentHash, VersionId};
 use bts_core::key;
-use bts_core::message::{ClientBody, Refused, ReplyBody};
+use bts_core::message::{ClientBody, ReplyBody};
 
-use crate::forget::{A_WHILE, ALL};
-use crate::initial_state::next;
-use crate::merge::{log_of, merged};
-use crate::signed_messages::{Client, bare};
-use crate::support::{Plan, World};
+use crate::initial_state::next_configuration;
+use crate::merge::merge_logs;
+use crate::queries::assert_refused;
+use crate::signed_messages::{Client, jobs, readable_by, vote_request};
+use crate::support::{ALL, SECOND, World};
 
 /// A version of a key, as a take request names it.
 pub(crate) type Version = (VersionId, ContentHash);
-
-pub(crate) fn jobs() -> SpaceName {
-    SpaceName::new("jobs").expect("a good name")
-}
 
 pub(crate) fn unwritten(index: u64) -> Version {
     (key::id(&jobs(), "k", index), key::UNWRITTEN)
@@ -47,12 +42,12 @@ impl Client {
 }
 
 impl World {
-    /// Sends a swap to these replicas. Returns the version that the swap writes if it wins.
+    /// Asks these replicas, one after the other, to vote for a take request. Returns the version that a swap writes if it wins.
     pub(crate) fn submit(&mut self, client: &Client, take: &SignedBytes, at: &[u16]) -> Version {
         for i in at {
-            self.ask(client, *i, ClientBody::Take(bare(take)));
+            self.ask_vote(client, *i, take);
         }
-        let take = self.keys.verifier.take(take.clone()).expect("a good Take");
+        let take = self.verified(take);
         (take.id.next(), ContentHash(take.hash().0))
     }
 
@@ -79,13 +74,12 @@ impl World {
 
 #[test]
 fn key_r81_replicas_choose_one_of_two_first_values() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     world.assert_current(&client, &unwritten(0));
     assert_eq!(world.logged, [0; 4]);
     let one = world.submit(&client, &client.put(&unwritten(0), 1, None), &[0, 1]);
     let other = world.submit(&client, &client.put(&unwritten(0), 2, None), &[2, 3]);
-    world.pass(A_WHILE);
+    world.pass(SECOND);
     let chosen = world.get(&client, 0, &one).expect("a decision");
     assert!([one, other].contains(&chosen));
     world.assert_current(&client, &chosen);
@@ -94,35 +88,32 @@ fn key_r81_replicas_choose_one_of_two_first_values() {
 /// The other replicas have forgotten the first decisions when replica 3 returns.
 #[test]
 fn key_r81_is_never_unwritten_again() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     world.isolate(3);
     let mut version = unwritten(0);
     for number in 1..=3 {
         world.settled.insert(client.at, number);
         version = world.submit(&client, &client.put(&version, number, None), &[0, 1, 2]);
-        world.pass(A_WHILE.times(10));
+        world.pass(SECOND.times(10));
     }
     assert_eq!(world.report(&client, 0).kept_decisions, 1);
     world.prune(0, || true);
     world.restart_with(0, &[&client]);
     world.submit(&client, &client.put(&unwritten(0), 4, None), &ALL);
     world.heal();
-    world.pass(A_WHILE.times(5));
+    world.pass(SECOND.times(5));
     world.assert_current(&client, &version);
 }
 
 #[test]
 fn key_r81_needs_the_rights_for_its_space() {
-    let mut plan = Plan::default();
-    plan.policy.spaces.entry(jobs()).or_default().read = Allow::Keys([].into());
-    let mut world = World::new(plan);
+    let mut world = World::with_policy(&ALL, readable_by(&[]));
     let client = world.client(1);
     let get = |id| ClientBody::Get { id };
-    let put = ClientBody::Take(bare(&client.put(&unwritten(0), 1, None)));
+    let put = vote_request(&client.put(&unwritten(0), 1, None));
     // The answers to these two would reveal the version.
     let (id, hash) = (unwritten(0).0.at(5), key::UNWRITTEN);
-    let probe = ClientBody::Take(bare(&client.put(&(id.clone(), hash), 2, None)));
+    let probe = vote_request(&client.put(&(id.clone(), hash), 2, None));
     for body in [
         put,
         probe,
@@ -130,26 +121,20 @@ fn key_r81_needs_the_rights_for_its_space() {
         get(unwritten(0).0),
         get(client.id_in("tuples", 1)),
     ] {
-        let answer = world.ask(&client, 0, body);
-        assert!(matches!(
-            answer,
-            Some(ReplyBody::Refused(Refused::Forbidden(_)))
-        ));
+        assert_refused!(world.ask(&client, 0, body), Forbidden(_));
     }
 }
 
 /// each swap frees the quota of the first writer, so the second one must pay.
 #[test]
 fn key_r81_two_clients_cannot_store_more_than_their_quotas() {
-    let mut plan = Plan::default();
-    plan.limits.stored_bytes_per_client = 20_000;
-    let mut world = World::new(plan);
+    let mut world = World::with_limits(&ALL, |limits| limits.stored_bytes_per_client = 20_000);
     let (writer, other) = (world.client(1), world.client(2));
     for number in 0..30 {
         world.settled.insert(writer.at, number);
         let first = world.submit(&writer, &writer.put(&unwritten(number), number, None), &ALL);
         world.submit(&other, &other.put(&first, number, None), &ALL);
-        world.pass(A_WHILE);
+        world.pass(SECOND);
     }
     assert!(world.report(&writer, 0).entries <= 20);
 }
@@ -157,20 +142,19 @@ fn key_r81_two_clients_cannot_store_more_than_their_quotas() {
 /// a decided write survives, and so does one whose votes nobody has counted. A single vote does not.
 #[test]
 fn key_r81_survives_a_merge_of_snapshots() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let decided = world.submit(&client, &client.append(0), &ALL);
-    world.pass(A_WHILE);
-    ALL.iter().for_each(|i| world.isolate(*i));
+    world.pass(SECOND);
+    world.isolate_all();
     let uncounted = world.submit(&client, &client.put(&unwritten(0), 1, None), &ALL);
     world.submit(&client, &client.put(&unwritten(1), 2, None), &[0]);
-    let state = merged(&world, &[3], |i| log_of(&world, i)).expect("one is lost");
+    let state = merge_logs(&world, &[3]);
 
-    let mut world = next(&world, &state, &[3]);
+    let mut world = next_configuration(&world, &state, &[3]);
     let client = world.client(1);
-    world.pass(A_WHILE.times(5));
+    world.pass(SECOND.times(5));
     let appended = world.submit(&client, &client.append(1), &ALL);
-    world.pass(A_WHILE);
+    world.pass(SECOND);
     for version in [decided, uncounted, unwritten(1), appended] {
         world.assert_current(&client, &version);
     }
@@ -178,20 +162,16 @@ fn key_r81_survives_a_merge_of_snapshots() {
 
 #[test]
 fn log_r82_index_waits_for_the_previous_one() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let second = world.submit(&client, &client.append(1), &ALL);
     world.submit(&client, &client.append(3), &ALL);
-    world.pass(A_WHILE.times(3));
+    world.pass(SECOND.times(3));
     assert_eq!(world.logged, [0; 4], "nobody votes");
     let first = world.submit(&client, &client.append(0), &ALL);
-    world.pass(A_WHILE);
-    world.submit(
-        &client,
-        &client.put(&first, 1, Some(Attributes::PERMANENT)),
-        &ALL,
-    );
-    world.pass(A_WHILE);
+    world.pass(SECOND);
+    let overwrite = client.put(&first, 1, Some(Attributes::PERMANENT));
+    world.submit(&client, &overwrite, &ALL);
+    world.pass(SECOND);
     for version in [first, second, log_index(2), log_index(3)] {
         world.assert_current(&client, &version);
     }
@@ -199,8 +179,7 @@ fn log_r82_index_waits_for_the_previous_one() {
 
 #[test]
 fn get_r83_waits_for_the_contested_version_but_not_for_later_ones() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     let take = client.put(&unwritten(0), 1, None);
     let first = world.submit(&client, &take, &[0]);
     world.restart_with(0, &[&client]);

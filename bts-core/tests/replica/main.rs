@@ -1,13 +1,13 @@
-//! Tests of the replica. The name of a test contains the mark of the attack that it repeats (docs/attacks.md), or the rule that
-//! it checks.
+//! Tests of the replica. The name of a test contains the mark of the attack that it reproduces (docs/attacks.md), or the rule
+//! that it checks.
 
 mod anti_entropy;
-mod crowds;
+mod catch_up;
+mod compaction;
 mod durability;
-mod ends;
-mod ends_carried;
 mod evidence;
 mod expiry;
+mod flooding;
 mod forget;
 mod full_disk;
 mod index;
@@ -17,10 +17,10 @@ mod keys;
 mod limits;
 mod merge;
 mod merge_random;
-mod missed;
 mod peers;
 mod promises;
 mod proposals;
+mod queries;
 mod quotas;
 mod random_history;
 mod reads;
@@ -29,7 +29,8 @@ mod recover;
 mod reservations;
 mod restart;
 mod secrets;
-mod shortened;
+mod sessions;
 mod signed_messages;
+mod steps;
 mod support;
 mod votes;

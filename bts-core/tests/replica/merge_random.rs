@@ -7,38 +7,33 @@ use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
 use bts_core::replica::ranges::CreatorSession;
 
-use crate::merge::{log_of, merged, snapshot};
-use crate::random_history::{Dice, RandomHistory, Truth, said};
+use crate::merge::{merge_logs, merged, snapshot};
+use crate::queries::statement_of;
+use crate::random_history::{Facts, RandomHistory, Rng};
 use crate::support::World;
 
 /// Returns the records that a faulty replica sends instead of its log. Nothing proves them false.
-fn lie(world: &World, faulty: u16, dice: &mut Dice) -> Vec<Record> {
-    let log = log_of(world, faulty);
-    let all: Vec<_> = (0..4).flat_map(|i| log_of(world, i)).collect();
-    let mut lie = match dice.below(5) {
-        0 => log[..dice.below(log.len() as u64 + 1) as usize].to_vec(),
-        1 => log.into_iter().filter(|_| dice.below(3) > 0).collect(),
+fn lie(world: &World, faulty: u16, rng: &mut Rng) -> Vec<Record> {
+    let log = world.records(faulty);
+    let all: Vec<_> = (0..4).flat_map(|i| world.records(i)).collect();
+    let mut lie = match rng.below(5) {
+        0 => log[..rng.below(log.len() as u64 + 1) as usize].to_vec(),
+        1 => log.into_iter().filter(|_| rng.below(3) > 0).collect(),
         2 => Vec::new(),
-        3 => (0..100).filter_map(|_| dice.pick(&all).cloned()).collect(),
+        3 => (0..100).filter_map(|_| rng.pick(&all).cloned()).collect(),
         _ => all.iter().rev().cloned().collect(),
     };
-    if dice.below(2) == 0 {
-        lie.extend(all.iter().filter_map(|record| removed(world, record, dice)));
+    if rng.below(2) == 0 {
+        lie.extend(all.iter().filter_map(|record| removed(world, record, rng)));
     }
-    legal(world, faulty, lie)
+    without_invalid_records(world, faulty, lie)
 }
 
-/// Returns a record which says that the entry of another record was removed, or its whole session.
-fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
+/// Sometimes returns a false claim that the entry of this record, or all entries of its session, were removed.
+fn removed(world: &World, record: &Record, rng: &mut Rng) -> Option<Record> {
     let id = match record {
-        Record::Entry(entry, _) => world
-            .keys
-            .verifier
-            .entry(entry.clone())
-            .expect("logged")
-            .id
-            .clone(),
-        Record::Decided(decision) => said(&decision.certificate).id,
+        Record::Entry(entry, _) => world.target(entry.clone()).id,
+        Record::Decided(decision) => statement_of(&decision.certificate).id,
         _ => return None,
     };
     let session = CreatorSession {
@@ -47,7 +42,7 @@ fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
         session: id.session(),
     };
     let Seq(seq) = id.seq();
-    let range = match dice.below(60) {
+    let range = match rng.below(60) {
         0 => (0, u64::MAX),
         1..30 => (seq, seq),
         _ => return None,
@@ -56,7 +51,7 @@ fn removed(world: &World, record: &Record, dice: &mut Dice) -> Option<Record> {
 }
 
 /// Removes the records that no replica can have logged.
-fn legal(world: &World, faulty: u16, mut lie: Vec<Record>) -> Vec<Record> {
+fn without_invalid_records(world: &World, faulty: u16, mut lie: Vec<Record>) -> Vec<Record> {
     loop {
         let bad = match snapshot(world, faulty, &lie) {
             Ok(_) => return lie,
@@ -72,12 +67,12 @@ fn present_version(merged: &MergedState, id: &VersionId) -> Option<u64> {
     let all: BTreeSet<_> = written.chain(&merged.swapped).collect();
     let mut versions = all.range(id.at(0)..=id.at(u64::MAX));
     let version = versions.next().map(|id| id.version());
-    assert!(versions.next().is_none(), "{id} is there twice");
+    assert!(versions.next().is_none(), "{id} is present twice");
     version
 }
 
 /// Asserts that no entry is lost or present twice.
-fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
+fn check_state(facts: &Facts, merged: &MergedState, case: &str) {
     let takes: BTreeMap<_, _> = merged.takes().collect();
     // The first version that is not known to be taken; `None` if the entry has ended.
     let next_of = |id: &VersionId| {
@@ -87,71 +82,71 @@ fn judge(truth: &Truth, merged: &MergedState, whose: &str) {
         match next {
             // The take request that ended the entry may have been forgotten before an earlier one.
             None | Some(Some(_)) if present.is_none() => {
-                assert!(truth.ended.contains(&id.at(0)), "{whose}: {id} is lost");
+                assert!(facts.ended.contains(&id.at(0)), "{case}: {id} is lost");
             }
             Some(next) => assert_eq!(
                 present, next,
-                "{whose}: {id} is not as its last Take left it"
+                "{case}: {id} does not follow from its last take request"
             ),
-            None => assert_eq!(present, Some(0), "{whose}: {id} lacks its proof"),
+            None => assert_eq!(present, Some(0), "{case}: {id} lacks its proof"),
         }
         present
     };
-    for (id, hash) in &truth.won {
+    for (id, hash) in &facts.won {
         let is_over = next_of(id).is_none_or(|next| id.version() < next);
-        assert!(is_over, "{whose}: {id} was taken, and is there");
+        assert!(is_over, "{case}: {id} was taken, but is present");
         let taken = takes.get(id).map(|take| take.hash());
         assert!(
             taken.is_none_or(|taken| taken == *hash),
-            "{whose}: {id} has another winner: {taken:?}"
+            "{case}: {id} has another winner: {taken:?}"
         );
     }
-    for id in truth.acknowledged.iter().chain(takes.keys().copied()) {
+    for id in facts.acknowledged.iter().chain(takes.keys().copied()) {
         next_of(id);
     }
     for (session, ranges) in &merged.removed {
         for seq in ranges.iter().flat_map(|(first, last)| *first..=*last) {
             let (space, writer) = (session.space.clone(), session.creator);
             let id = VersionId::written(space, writer, session.session, Seq(seq));
-            assert_eq!(next_of(&id), None, "{whose}: {id} was removed");
+            assert_eq!(next_of(&id), None, "{case}: {id} was removed");
             let last = merged.last_take(&id);
             assert!(
                 last.is_none_or(|take| take.replacement.is_some()),
-                "{whose}: {id} is told twice"
+                "{case}: {id} is both taken and removed"
             );
         }
     }
 }
 
 /// Checks the merged state without the log of each replica in turn, and with each replica in turn as a faulty replica.
-fn judge_all(history: &RandomHistory, dice: &mut Dice, seen: &mut Seen) {
+fn check_history(history: &RandomHistory, rng: &mut Rng, coverage: &mut Coverage) {
     let world = &history.world;
     let all = [0, 1, 2, 3];
     for lost in [vec![], vec![0], vec![1], vec![2], vec![3]] {
-        let truth = Truth::of(world, &all, 0);
-        let merged = merged(world, &lost, |i| log_of(world, i)).expect("none is faulty");
-        judge(&truth, &merged, &format!("without {lost:?}"));
-        seen.note(&merged);
+        let facts = Facts::of(world, &all, 0);
+        let merged = merge_logs(world, &lost);
+        check_state(&facts, &merged, &format!("without {lost:?}"));
+        coverage.note(&merged);
     }
     for faulty in all {
         let correct: Vec<_> = all.into_iter().filter(|i| *i != faulty).collect();
-        let truth = Truth::of(world, &correct, 1);
+        let facts = Facts::of(world, &correct, 1);
         for _ in 0..3 {
-            let lie = lie(world, faulty, dice);
-            let said = |i| match i == faulty {
+            let lie = lie(world, faulty, rng);
+            let records = |i| match i == faulty {
                 true => lie.clone(),
-                false => log_of(world, i),
+                false => world.records(i),
             };
-            let merged = merged(world, &[], said).expect("one is faulty");
-            judge(&truth, &merged, &format!("with faulty s{faulty}"));
-            seen.note(&merged);
+            let merged = merged(world, &[], records).expect("one is faulty");
+            check_state(&facts, &merged, &format!("with faulty s{faulty}"));
+            coverage.note(&merged);
         }
     }
 }
 
 /// Counts what the histories contain, to show that they cover all cases.
 #[derive(Debug, Default)]
-struct Seen {
+struct Coverage {
     present: usize,
     swapped: usize,
     decided: usize,
@@ -159,7 +154,7 @@ struct Seen {
     removed: usize,
 }
 
-impl Seen {
+impl Coverage {
     fn note(&mut self, merged: &MergedState) {
         self.present += merged.written.len();
         self.swapped += merged.swapped.len();
@@ -169,25 +164,18 @@ impl Seen {
     }
 
     fn least(&self) -> usize {
-        let Self {
-            present,
-            swapped,
-            decided,
-            recovered,
-            removed,
-        } = *self;
-        let all = [present, swapped, decided, recovered, removed];
-        all.into_iter().min().expect("five")
+        let entries = self.present.min(self.swapped).min(self.removed);
+        entries.min(self.decided).min(self.recovered)
     }
 }
 
 /// C7, A8: one replica lies, or its log is lost.
 #[test]
 fn merge_c7_nothing_is_lost_or_doubled_in_random_histories() {
-    let mut seen = Seen::default();
+    let mut coverage = Coverage::default();
     for seed in 0..24 {
         let history = RandomHistory::run(seed, 80);
-        judge_all(&history, &mut Dice(1_000 + seed), &mut seen);
+        check_history(&history, &mut Rng(1_000 + seed), &mut coverage);
     }
-    assert!(seen.least() > 0, "{seen:?}");
+    assert!(coverage.least() > 0, "{coverage:?}");
 }

@@ -1,43 +1,32 @@
 //! Tests of the messages between replicas: streams of decisions, fetches and deferred messages, the order of
 //! versions (R-4.5a), and what removes an entry.
 
-use bts_core::content::Decision;
-use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::VersionId;
+use bts_core::ids::ReplicaId;
 use bts_core::limits::{DEFERRED_PER_SENDER_MAX, FETCHES_PER_SENDER_MAX};
-use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
-use bts_core::time::Span;
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode};
+use bts_core::replica::Input;
 
-use crate::anti_entropy::{is_held, line};
-use crate::signed_messages::{any, applied, bare, promise_of, read, task};
-use crate::support::{BALLOT_TIMEOUT, World};
-
-fn id_of(world: &World, decision: &Decision) -> VersionId {
-    let take: SignedBytes = decision.take.clone();
-    world
-        .keys
-        .verifier
-        .take(take)
-        .expect("a good Take")
-        .id
-        .clone()
-}
+use crate::queries::ACK;
+use crate::signed_messages::{any, applied, task, vote_request_with};
+use crate::support::{ALL, BALLOT_TIMEOUT, World};
 
 #[test]
 fn peers_c5_decisions_are_applied_in_order_of_versions() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     let target = world.out(&client, 1, task(0), &[0]);
-    let decisions = line(&world, &client, &target, 3).0;
+    let decisions = world.swap_chain(&client, &target, 3).0;
     for decision in decisions.iter().rev() {
         world.peer(1, 0, PeerMessage::Decide(decision.clone()));
         let asked = |(_, to, m): &(u16, u16, PeerMessage)| {
             *to == 1 && matches!(m, PeerMessage::Fetch(FetchTarget::Decision(_)))
         };
-        assert!(world.wire.iter().any(asked), "what it lacks is asked for");
+        assert!(
+            world.wire.iter().any(asked),
+            "s0 asks for the earlier decision"
+        );
     }
     for decision in &decisions {
-        let id = id_of(&world, decision);
+        let id = world.verified(&decision.take).id.clone();
         assert!(world.is_removed(&client, 0, &id), "{id}");
     }
 }
@@ -46,11 +35,10 @@ fn peers_c5_decisions_are_applied_in_order_of_versions() {
 /// decision of the first swap arrives, and each decision allows the next one. Applying them must not use more stack for each.
 #[test]
 fn peers_many_deferred_decisions_do_not_overflow_the_stack() {
-    let mut world = World::with_real(&[0]);
-    let writer = world.client(1);
+    let (mut world, writer) = World::with_client(&[0]);
     let target = world.out(&writer, 1, task(0), &[0]);
-    let decisions = line(&world, &writer, &target, 1500).0;
-    let (first, later) = decisions.split_first().expect("a line");
+    let decisions = world.swap_chain(&writer, &target, 1500).0;
+    let (first, later) = decisions.split_first().expect("several swaps");
     for (session, part) in later.chunks(DEFERRED_PER_SENDER_MAX).enumerate() {
         let helper = world.client(10 + session as u8);
         for decision in part {
@@ -59,8 +47,8 @@ fn peers_many_deferred_decisions_do_not_overflow_the_stack() {
         }
     }
     world.peer(1, 0, PeerMessage::Decide(first.clone()));
-    let last = id_of(&world, decisions.last().expect("a line"));
-    assert!(world.is_removed(&writer, 0, &last));
+    let last = world.verified(&later[later.len() - 1].take);
+    assert!(world.is_removed(&writer, 0, &last.id));
 }
 
 /// When a client disconnects, its deferred messages are dropped. Otherwise each new session would use more memory.
@@ -69,46 +57,41 @@ fn peers_deferred_messages_are_dropped_when_the_client_disconnects() {
     let mut world = World::with_real(&[0]);
     let (client, other) = (world.client(1), world.client(2));
     let target = world.target(client.entry(1, task(0)));
-    let decisions = line(&world, &client, &target, 2).0;
+    let decisions = world.swap_chain(&client, &target, 2).0;
     let back = world.replacement_of(&decisions[1]).write_back();
     world.send(&client, 0, back);
-    world.step(0, bts_core::replica::Input::ClientGone(client.at));
+    world.step(0, Input::ClientGone(client.at));
     world.peer(1, 0, PeerMessage::Decide(decisions[0].clone()));
     let replacement = world.replacement_of(&decisions[0]);
-    assert!(
-        is_held(&mut world, &other, 0, &replacement),
-        "it was not swapped"
-    );
+    assert!(world.is_held(&other, 0, &replacement), "it was not swapped");
 }
 
-/// R-4.2b: a client writes back what a swap put in place, to a replica that lacks an earlier swap. `Ack` says that the
-/// replica holds the entry, so it waits for the earlier decision.
+/// R-4.2b: a client writes back what a swap put in place, to a replica that lacks an earlier swap. `Ack` says that the replica
+/// holds the entry, so the replica first waits for the earlier decision.
 #[test]
 fn peers_c5_write_back_is_acknowledged_after_the_earlier_swap() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     let target = world.target(client.entry(1, task(0)));
-    let decisions = line(&world, &client, &target, 2).0;
+    let decisions = world.swap_chain(&client, &target, 2).0;
     let replacement = world.replacement_of(&decisions[1]);
     let request = world.send(&client, 0, replacement.write_back());
     assert_eq!(world.answer(0, &client, request), None);
     world.peer(1, 0, PeerMessage::Decide(decisions[0].clone()));
-    assert!(is_held(&mut world, &client, 0, &replacement));
-    assert_eq!(world.answer(0, &client, request), Some(ReplyBody::Ack));
+    assert!(world.is_held(&client, 0, &replacement));
+    assert_eq!(world.answer(0, &client, request), ACK);
 }
 
-/// A faulty replica announced a decision before it was made, and so a correct one has asked for it in vain. It asks again as
-/// soon as others announce it.
+/// A faulty replica announced a decision before it was made, and so a correct replica has asked for it in vain. The correct
+/// replica asks again as soon as others announce the decision.
 #[test]
 fn peers_e5_early_announcement_does_not_delay_the_decision() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     let take = client.take(&target, 1);
     let early = applied(0, vec![(1, target.id.clone(), world.hash(&take))]);
     world.peer(3, 2, early);
-    world.pass(Span::from_millis(60_000));
-    let decision = world.decision(&take);
-    world.decide(&[0, 1], &decision);
-    world.pass(Span::from_millis(200));
+    world.pass_ms(60_000);
+    world.decide_take(&[0, 1], &take);
+    world.pass_ms(200);
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
@@ -116,8 +99,7 @@ fn peers_e5_early_announcement_does_not_delay_the_decision() {
 #[test]
 fn peers_e5_missed_decision_is_found_through_the_stream() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
+    world.decide_take(&[0, 1], &client.take(&target, 1));
     assert!(!world.is_removed(&client, 2, &target.id));
     world.pass(BALLOT_TIMEOUT);
     assert!(world.is_removed(&client, 2, &target.id));
@@ -127,10 +109,9 @@ fn peers_e5_missed_decision_is_found_through_the_stream() {
 fn peers_e5_stream_continues_after_a_reconnect() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.isolate(2);
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
+    world.decide_take(&[0, 1], &client.take(&target, 1));
     // By now the others have stopped repeating what they announced.
-    world.pass(Span::from_millis(600_000));
+    world.pass_ms(600_000);
     assert!(!world.is_removed(&client, 2, &target.id));
     world.heal();
     world.pass(BALLOT_TIMEOUT);
@@ -144,12 +125,11 @@ fn peers_e5_announced_decision_is_requested_until_it_arrives() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     // The announcements arrive, but all requests of s2 are lost.
     world.cut.extend([(2, 0), (2, 1), (2, 3)]);
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
-    world.pass(Span::from_millis(3_600_000));
+    world.decide_take(&[0, 1], &client.take(&target, 1));
+    world.pass_ms(3_600_000);
     assert!(!world.is_removed(&client, 2, &target.id));
     world.cut.clear();
-    world.pass(Span::from_millis(60_000));
+    world.pass_ms(60_000);
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
@@ -159,18 +139,12 @@ fn peers_e5_announced_decision_is_requested_until_it_arrives() {
 fn peers_e5_requests_last_longer_if_a_peer_announced_the_decision() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.cut.extend([(2, 0), (2, 1), (2, 3)]);
-    world.ask(
-        &client,
-        2,
-        ClientBody::RemovalHint {
-            id: target.id.clone(),
-        },
-    );
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
-    world.pass(Span::from_millis(3_600_000));
+    let id = target.id.clone();
+    world.ask(&client, 2, ClientBody::RemovalHint { id });
+    world.decide_take(&[0, 1], &client.take(&target, 1));
+    world.pass_ms(3_600_000);
     world.cut.clear();
-    world.pass(Span::from_millis(60_000));
+    world.pass_ms(60_000);
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
@@ -178,18 +152,12 @@ fn peers_e5_requests_last_longer_if_a_peer_announced_the_decision() {
 fn peers_e5_dropped_message_makes_a_replica_ask() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.cut.extend([(0, 2), (1, 2)]);
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
-    world.pass(Span::from_millis(60_000));
+    world.decide_take(&[0, 1], &client.take(&target, 1));
+    world.pass_ms(60_000);
     assert!(!world.is_removed(&client, 2, &target.id));
     world.cut.clear();
-    world.ask(
-        &client,
-        2,
-        ClientBody::RemovalHint {
-            id: target.id.clone(),
-        },
-    );
+    let id = target.id.clone();
+    world.ask(&client, 2, ClientBody::RemovalHint { id });
     assert!(world.is_removed(&client, 2, &target.id));
 }
 
@@ -197,19 +165,18 @@ fn peers_e5_dropped_message_makes_a_replica_ask() {
 /// after decisions.
 #[test]
 fn peers_a8_learn_the_durable_position_of_a_log() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    world.pass(Span::from_millis(10_000));
+    let (mut world, client) = World::with_client(&[0]);
+    world.pass_ms(10_000);
     world.out(&client, 1, task(1), &[0]);
     let logged = world.logged[0];
     let before = world.wire.len();
-    world.pass(Span::from_millis(600));
-    let told = |(_, to, message): &(u16, u16, PeerMessage)| match message {
+    world.pass_ms(600);
+    let position = |(_, to, message): &(u16, u16, PeerMessage)| match message {
         PeerMessage::Applied { durable, .. } => Some((*to, durable.0)),
         _ => None,
     };
-    let told: Vec<_> = world.wire[before..].iter().filter_map(told).collect();
-    assert_eq!(told, [(1, logged), (2, logged), (3, logged)]);
+    let positions: Vec<_> = world.wire[before..].iter().filter_map(position).collect();
+    assert_eq!(positions, [(1, logged), (2, logged), (3, logged)]);
 }
 
 #[test]
@@ -222,8 +189,8 @@ fn peers_e5_gap_in_a_stream_is_asked_for() {
     );
 }
 
-/// A faulty peer announces many decisions that do not exist. They must not use up the room for the announcements of others. If a
-/// peer has no room left, the replica asks it to repeat the rest later.
+/// A faulty peer announces many decisions that do not exist. They must not displace the announcements of other peers. If a peer
+/// has reached its limit, the replica asks this peer to repeat the rest later.
 #[test]
 fn peers_e5_false_announcements_do_not_displace_true_ones() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
@@ -235,14 +202,9 @@ fn peers_e5_false_announcements_do_not_displace_true_ones() {
     for (index, part) in (0..).zip(items.chunks(512)) {
         world.peer(3, 2, applied(index * 512, part.to_vec()));
     }
-    let heard = world.replica(2).stream_next(bts_core::ids::ReplicaId(3));
-    assert_eq!(
-        heard,
-        FETCHES_PER_SENDER_MAX as u64 + 1,
-        "no further than there is room"
-    );
-    let decision = world.decision(&client.take(&target, 1));
-    world.decide(&[0, 1], &decision);
+    let next = world.replica(2).stream_next(ReplicaId(3));
+    assert_eq!(next, FETCHES_PER_SENDER_MAX as u64 + 1, "up to the limit");
+    world.decide_take(&[0, 1], &client.take(&target, 1));
     world.pass(BALLOT_TIMEOUT);
     assert!(world.is_removed(&client, 2, &target.id));
 }
@@ -250,62 +212,45 @@ fn peers_e5_false_announcements_do_not_displace_true_ones() {
 /// s2 has missed more decisions than it may request at once.
 #[test]
 fn peers_e5_many_missed_decisions_are_all_fetched() {
-    let mut world = World::with_real(&[0, 2]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0, 2]);
     world.isolate(2);
     let count = FETCHES_PER_SENDER_MAX as u64 + 300;
     let mut last = None;
     for seq in 0..count {
         let target = world.target(client.entry(seq, task(seq)));
-        let decision = world.decision(&client.take(&target, seq));
-        world.decide(&[0], &decision);
+        world.decide_take(&[0], &client.take(&target, seq));
         last = Some(target.id);
     }
     world.heal();
-    world.pass(Span::from_millis(20_000));
+    world.pass_ms(20_000);
     assert!(world.is_removed(&client, 2, &last.expect("some")));
-    let heard = world.replica(2).stream_next(bts_core::ids::ReplicaId(0));
-    assert!(heard > count, "all of them: {heard}");
+    let next = world.replica(2).stream_next(ReplicaId(0));
+    assert!(next > count, "all of them: {next}");
 }
 
 /// A peer sends more promises than the replica may keep while their content is missing. The replica still fetches the content.
 #[test]
 fn peers_content_is_fetched_for_more_promises_than_are_kept() {
-    let mut world = World::with_real(&[0, 1]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0, 1]);
     let target = world.out(&client, 1, task(1), &[1]);
     world.cut.insert((1, 0));
     let take = client.take(&target, 1);
-    let hash = world.hash(&take);
-    for seq in 0..2 * DEFERRED_PER_SENDER_MAX as u64 {
-        // Each promise is for another ballot, so that it is no repetition.
-        let promise = promise_of(&target.id, 1 + seq as u32, &[hash]);
-        let message = PeerMessage::Promise {
-            promise: world.keys.promise(2, &promise),
-            takes: vec![take.clone()],
-        };
-        world.peer(2, 0, message);
+    // Each promise is for another ballot, so that it is no repetition.
+    for ballot in 1..=2 * DEFERRED_PER_SENDER_MAX as u32 {
+        world.promises(&[2], 0, ballot, &take);
     }
     world.cut.clear();
     world.pass(BALLOT_TIMEOUT);
-    assert!(is_held(&mut world, &client, 0, &target));
+    assert!(world.is_held(&client, 0, &target));
 }
 
 #[test]
 fn peers_unrequested_content_is_ignored() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     let target = world.target(client.entry(1, task(1)));
-    let given = FetchReply::Content(target.id.clone(), target.content);
-    world.peer(1, 0, PeerMessage::FetchReply(given));
-    let answer = world.ask(
-        &client,
-        0,
-        read(any("task"), bts_core::message::ReadMode::Rdp),
-    );
-    let Some(ReplyBody::Found { candidates, .. }) = answer else {
-        panic!("{answer:?}")
-    };
+    let reply = FetchReply::Content(target.id.clone(), target.content);
+    world.peer(1, 0, PeerMessage::FetchReply(reply));
+    let (candidates, _) = world.find(&client, any("task"), ReadMode::Rdp);
     assert!(candidates.is_empty());
 }
 
@@ -314,17 +259,17 @@ fn peers_unrequested_content_is_ignored() {
 #[test]
 fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
     let (mut world, client, target) = World::with_entry(&[0]);
-    let mut say = |peer, until| {
+    let mut stays_after_claim = |peer, until| {
         let id = target.id.clone();
         world.peer(peer, 0, PeerMessage::Forgotten { id, until });
         !world.is_removed(&client, 0, &target.id)
     };
     for peer in [1, 2, 3] {
-        assert!(say(peer, 7));
+        assert!(stays_after_claim(peer, 7));
     }
-    assert!(say(3, u64::MAX));
-    assert!(say(3, u64::MAX), "it says nothing new");
-    assert!(!say(1, u64::MAX), "f + 1 have forgotten it");
+    assert!(stays_after_claim(3, u64::MAX));
+    assert!(stays_after_claim(3, u64::MAX), "a repeated claim");
+    assert!(!stays_after_claim(1, u64::MAX), "f + 1 have forgotten it");
     assert_eq!(
         world.replica(0).kept().count(),
         0,
@@ -335,12 +280,11 @@ fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
 /// R-4.2b, E8: a replica relays an entry to all others when it was written back.
 #[test]
 fn peers_e8_write_back_is_relayed_to_all() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let target = world.target(client.entry(1, task(1)));
     world.ask(&client, 0, target.write_back());
     for i in 0..4 {
-        assert!(is_held(&mut world, &client, i, &target), "s{i}");
+        assert!(world.is_held(&client, i, &target), "s{i}");
     }
 }
 
@@ -348,14 +292,12 @@ fn peers_e8_write_back_is_relayed_to_all() {
 /// applied that swap.
 #[test]
 fn peers_c5_proof_of_a_replacement_waits_for_the_previous_swap() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     let target = world.target(client.entry(1, task(0)));
-    let decisions = line(&world, &client, &target, 2).0;
+    let decisions = world.swap_chain(&client, &target, 2).0;
     let replacement = world.replacement_of(&decisions[1]);
-    let mut request = bare(&client.take(&replacement, 3));
-    request.content = Some(replacement.content.clone());
-    world.ask(&client, 0, ClientBody::Take(request));
+    let request = vote_request_with(client.take(&replacement, 3), &replacement.content);
+    world.ask(&client, 0, request);
     world.peer(1, 0, PeerMessage::Decide(decisions[0].clone()));
-    assert!(is_held(&mut world, &client, 0, &replacement));
+    assert!(world.is_held(&client, 0, &replacement));
 }

@@ -3,53 +3,33 @@
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Decision;
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::crypto::sign::Kind;
 use bts_core::ids::{Ballot, ReplicaId};
-use bts_core::message::{ClientBody, FetchReply, PeerMessage};
+use bts_core::message::{FetchReply, PeerMessage};
 use bts_core::replica::{Event, Input, Principal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
-use crate::signed_messages::{Client, Target, bare, promise_of, proposal, task, with_proposer};
+use crate::signed_messages::{Client, Target, promise_of, proposal, task};
 use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
-
-pub(crate) fn send_take(world: &mut World, client: &Client, at: &[u16], take: &SignedBytes) {
-    for i in at {
-        world.send(client, *i, ClientBody::Take(bare(take)));
-    }
-    world.pump();
-}
-
-/// Returns the promise of a replica that the test plays, as a message.
-pub(crate) fn promised(
-    world: &World,
-    by: u16,
-    promise: &PromisePayload,
-    takes: &[&SignedBytes],
-) -> PeerMessage {
-    PeerMessage::Promise {
-        promise: world.keys.promise(by, promise),
-        takes: takes.iter().map(|take| (*take).clone()).collect(),
-    }
-}
 
 /// a replica enters ballot 1 as soon as no take request can get `q` first votes any more. Votes that are missing count as
 /// possible until they are late.
 #[test]
-fn recover_r51_split_votes_enter_ballot_1_at_once() {
+fn promises_r51_split_votes_enter_ballot_1_at_once() {
     let mut world = World::with_real(&[0]);
     let (one, two) = (world.client(1), world.client(2));
     let targets = [1, 2].map(|seq| world.out(&one, seq, task(seq), &[0]));
     let vote = |world: &mut World, target: &Target, by, client: &Client| {
-        let said = statement(&target.id, 0, world.hash(&client.take(target, 1)));
-        world.votes(&[by], 0, VoteKind::First, &said);
+        let stmt = statement(&target.id, 0, world.hash(&client.take(target, 1)));
+        world.votes(&[by], 0, VoteKind::First, &stmt);
         world.ballot(0, &target.id)
     };
     for target in &targets {
-        send_take(&mut world, &one, &[0], &one.take(target, 1));
+        world.send_take(&one, &[0], &one.take(target, 1));
     }
     // The replica delays its own first votes for up to 5 ms.
-    world.pass(Span::from_millis(5));
+    world.pass_ms(5);
     for target in &targets {
         assert_eq!(vote(&mut world, target, 1, &one), Ballot(0));
         assert_eq!(vote(&mut world, target, 2, &two), Ballot(0));
@@ -62,15 +42,12 @@ fn recover_r51_split_votes_enter_ballot_1_at_once() {
 
 /// E3: a replica that enters a ballot because of a proposal also sends a promise for it, with its first vote.
 #[test]
-fn recover_e3_proposal_causes_a_promise() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let target = with_proposer(&mut world, &client, 1, &[0]);
+fn promises_e3_proposal_causes_a_promise() {
+    let (mut world, client, target) = World::with_proposer(1);
     let take = client.take(&target, 1);
-    world.ask(&client, 0, ClientBody::Take(bare(&take)));
+    world.ask_vote(&client, 0, &take);
     let hash = world.hash(&take);
-    let message = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
-    world.peer(1, 0, PeerMessage::Propose(message));
+    world.propose(&take);
     let promise = world.first_promise();
     assert_eq!((promise.ballot, promise.first), (Ballot(1), Some(hash)));
 }
@@ -78,20 +55,23 @@ fn recover_e3_proposal_causes_a_promise() {
 /// R-5.1b, E3: a replica that enters a ballot because of a prepared certificate also sends a promise for it. The others need this
 /// promise to start the ballot timeout.
 #[test]
-fn recover_e3_prepared_certificate_causes_a_promise() {
+fn promises_e3_prepared_certificate_causes_a_promise() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
-    world.ask(&client, 0, ClientBody::Take(bare(&take)));
-    let said = statement(&target.id, 7, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &said);
+    world.ask_vote(&client, 0, &take);
+    let stmt = statement(&target.id, 7, world.hash(&take));
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
     let promise = world.first_promise();
     assert_eq!(promise.ballot, Ballot(7));
-    assert_eq!(promise.prepared, None, "what it held before");
+    assert_eq!(
+        promise.prepared, None,
+        "the promise precedes the certificate"
+    );
 }
 
 /// Two different promises of one replica for one ballot are evidence against it.
 #[test]
-fn recover_contradicting_promises_are_evidence() {
+fn promises_contradicting_promises_are_evidence() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
     let hash = world.hash(&take);
@@ -105,23 +85,23 @@ fn recover_contradicting_promises_are_evidence() {
             |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if e.kind == Kind::Promise);
         world.events.iter().any(promises)
     };
-    for (promise, guilty) in [(&one, false), (&one, false), (&two, true)] {
-        let message = promised(&world, 3, promise, &[&take]);
+    for (promise, is_evidence) in [(&one, false), (&one, false), (&two, true)] {
+        let message = world.promise_message(3, promise, &take);
         world.peer(3, 0, message);
-        assert_eq!(reported(&world), guilty);
+        assert_eq!(reported(&world), is_evidence);
     }
 }
 
 #[test]
-fn recover_promise_with_an_invalid_prepared_certificate_is_reported() {
+fn promises_promise_with_an_invalid_prepared_certificate_is_reported() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
-    let said = statement(&target.id, 0, world.hash(&take));
+    let stmt = statement(&target.id, 0, world.hash(&take));
     let promise = PromisePayload {
-        prepared: Some(world.keys.certificate(VoteKind::First, &said, [1, 2])),
+        prepared: Some(world.keys.certificate(VoteKind::First, &stmt, [1, 2])),
         ..promise_of(&target.id, 1, &[world.hash(&take)])
     };
-    let message = promised(&world, 3, &promise, &[&take]);
+    let message = world.promise_message(3, &promise, &take);
     world.peer(3, 0, message);
     let blamed = |(_, e): &(u16, Event)| matches!(e, Event::Forged { .. });
     assert!(world.events.iter().any(blamed));
@@ -129,11 +109,11 @@ fn recover_promise_with_an_invalid_prepared_certificate_is_reported() {
 }
 
 #[test]
-fn recover_promise_of_another_replica_and_forged_take_are_reported() {
+fn promises_promise_of_another_replica_and_forged_take_are_reported() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let mut take = client.take(&target, 1);
     let promise = promise_of(&target.id, 1, &[world.hash(&take)]);
-    let relayed = promised(&world, 2, &promise, &[&take]);
+    let relayed = world.promise_message(2, &promise, &take);
     take.signature.of_root[0] ^= 1;
     for message in [relayed, PeerMessage::FetchReply(FetchReply::Take(take))] {
         world.events.clear();
@@ -143,12 +123,10 @@ fn recover_promise_of_another_replica_and_forged_take_are_reported() {
     }
 }
 
-/// A proposal with more promises than there are replicas is refused before any is checked.
+/// A proposal with more promises than there are replicas is refused before any promise is checked.
 #[test]
-fn recover_proposal_with_too_many_promises_is_refused_unchecked() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let target = with_proposer(&mut world, &client, 1, &[0]);
+fn promises_proposal_with_too_many_promises_is_refused_unchecked() {
+    let (mut world, client, target) = World::with_proposer(1);
     let take = client.take(&target, 1);
     let mut proposed = proposal(&world, &target.id, 1, &take, &[1, 2, 3]);
     for ballot in 2..200 {
@@ -171,95 +149,84 @@ fn proposals(world: &World) -> usize {
 
 /// D2: the proposer of a ballot repeats its proposal and its votes on a new connection.
 #[test]
-fn recover_d2_proposer_repeats_proposal_and_votes() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let target = with_proposer(&mut world, &client, 0, &[0]);
+fn promises_d2_proposer_repeats_proposal_and_votes() {
+    let (mut world, client, target) = World::with_proposer(0);
     let take = client.take(&target, 1);
     let hash = world.hash(&take);
-    send_take(&mut world, &client, &[0], &take);
-    for peer in [1, 2] {
-        let message = promised(&world, peer, &promise_of(&target.id, 1, &[hash]), &[&take]);
-        world.peer(peer, 0, message);
-    }
+    world.send_take(&client, &[0], &take);
+    world.promises(&[1, 2], 0, 1, &take);
     let voted = |world: &World, kind| world.votes_of(0, kind).len();
     let prepared = |world: &World| (proposals(world), voted(world, VoteKind::Prepare));
     assert_eq!(prepared(&world), (1, 1));
     world.step(0, Input::PeerConnected(ReplicaId(1), 0));
     assert_eq!(prepared(&world), (2, 2));
-    let said = statement(&target.id, 1, hash);
-    world.votes(&[1, 2], 0, VoteKind::Prepare, &said);
+    let stmt = statement(&target.id, 1, hash);
+    world.votes(&[1, 2], 0, VoteKind::Prepare, &stmt);
     assert_eq!(voted(&world, VoteKind::Commit), 1);
     world.step(0, Input::PeerConnected(ReplicaId(1), 0));
     assert_eq!(voted(&world, VoteKind::Commit), 2);
-    world.votes(&[1, 2], 0, VoteKind::Commit, &said);
+    world.votes(&[1, 2], 0, VoteKind::Commit, &stmt);
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
 /// The proposer of a ballot repeats its proposal while the ballot lasts, also without a new connection.
 #[test]
-fn recover_d2_proposer_without_votes_repeats_its_proposal() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let target = with_proposer(&mut world, &client, 0, &[0]);
+fn promises_d2_proposer_without_votes_repeats_its_proposal() {
+    let (mut world, client, target) = World::with_proposer(0);
     let take = client.take(&target, 1);
-    let hash = world.hash(&take);
-    send_take(&mut world, &client, &[0], &take);
+    world.send_take(&client, &[0], &take);
     // The timeout of ballot 1 starts when `n-f` replicas have promised, some time after the replica entered it.
-    let message = promised(&world, 1, &promise_of(&target.id, 1, &[hash]), &[&take]);
-    world.peer(1, 0, message);
+    world.promises(&[1], 0, 1, &take);
     world.pass(BALLOT_TIMEOUT.times(2));
-    let message = promised(&world, 2, &promise_of(&target.id, 1, &[hash]), &[&take]);
-    world.peer(2, 0, message);
+    world.promises(&[2], 0, 1, &take);
     assert_eq!(proposals(&world), 1);
     world.pass(Span::from_micros(BALLOT_TIMEOUT.as_micros() * 3 / 2));
     assert_eq!(proposals(&world), 2);
 }
 
 /// R-5.1a: if clients need long to decide take requests, the ballot timeout grows, because recoveries would slow them down
-/// further. It is at most eight times as long as configured.
+/// further. The timeout is at most eight times as long as configured.
 #[test]
-fn recover_r51_ballot_timeout_adapts_to_slow_clients() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+fn promises_r51_ballot_timeout_adapts_to_slow_clients() {
+    let (mut world, client) = World::with_client(&[0]);
     let mut number = 0;
-    let mut fight = |world: &mut World, span: Span, is_helped: bool| {
+    let mut take_lasting = |world: &mut World, span: Span, recovers: bool| {
         number += 1;
         let target = world.out(&client, number, task(number), &[0]);
         let take = client.take(&target, number);
-        send_take(world, &client, &[0], &take);
+        world.send_take(&client, &[0], &take);
         world.pass(span);
-        let helped = world.ballot(0, &target.id) > Ballot(0);
-        assert_eq!(helped, is_helped, "entry {number} after {span}");
-        let said = statement(&target.id, 0, world.hash(&take));
+        let has_recovered = world.ballot(0, &target.id) > Ballot(0);
+        assert_eq!(has_recovered, recovers, "entry {number} after {span}");
+        let stmt = statement(&target.id, 0, world.hash(&take));
         let decision = Decision {
-            certificate: world.keys.certificate(VoteKind::Commit, &said, [1, 2, 3]),
+            certificate: world.keys.certificate(VoteKind::Commit, &stmt, [1, 2, 3]),
             take,
         };
         world.peer(1, 0, PeerMessage::Decide(decision));
     };
     let timeouts = |times: u64| Span::from_micros(BALLOT_TIMEOUT.as_micros() * times / 10);
-    fight(&mut world, timeouts(11), true);
+    take_lasting(&mut world, timeouts(11), true);
     for _ in 0..4 {
-        fight(&mut world, timeouts(9), false);
+        take_lasting(&mut world, timeouts(9), false);
     }
-    fight(&mut world, timeouts(14), false);
+    take_lasting(&mut world, timeouts(14), false);
     for _ in 0..60 {
-        fight(&mut world, timeouts(85), true);
+        take_lasting(&mut world, timeouts(85), true);
     }
-    fight(&mut world, timeouts(75), false);
+    take_lasting(&mut world, timeouts(75), false);
     for _ in 0..60 {
-        fight(&mut world, timeouts(1), false);
+        take_lasting(&mut world, timeouts(1), false);
     }
-    fight(&mut world, timeouts(11), true);
+    take_lasting(&mut world, timeouts(11), true);
 }
 
-/// A timer runs later than it was due, because the replica was busy. Before, the replica then wanted another tick at once, each
-/// time that it repeated a promise.
+/// A timer runs later than it was due, because the replica was busy. The replica must not ask for another tick at once after it
+/// has repeated its promise.
 #[test]
-fn recover_d2_late_timer_is_rescheduled() {
+fn promises_d2_late_timer_is_rescheduled() {
     let (mut world, client, target) = World::with_entry(&[0]);
-    send_take(&mut world, &client, &[0], &client.take(&target, 1));
+    world.send_take(&client, &[0], &client.take(&target, 1));
     world.pass(BALLOT_TIMEOUT);
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
     world.now = world.now + BALLOT_TIMEOUT.times(3);
@@ -269,23 +236,17 @@ fn recover_d2_late_timer_is_rescheduled() {
 
 /// R-5.1a: no replica waits for the proposer of a ballot if the proposer cannot be reached, because nobody else may propose.
 #[test]
-fn recover_r51_ballot_of_an_unreachable_proposer_is_skipped() {
+fn promises_r51_ballot_of_an_unreachable_proposer_is_skipped() {
     for is_reachable in [true, false] {
-        let mut world = World::with_real(&[0]);
-        let client = world.client(1);
-        let target = with_proposer(&mut world, &client, 1, &[0]);
+        let (mut world, client, target) = World::with_proposer(1);
         let take = client.take(&target, 1);
         if !is_reachable {
             world.step(0, Input::PeerGone(ReplicaId(1)));
         }
-        send_take(&mut world, &client, &[0], &take);
+        world.send_take(&client, &[0], &take);
         world.pass(BALLOT_TIMEOUT);
-        let promise = promise_of(&target.id, 1, &[world.hash(&take)]);
-        for peer in [2, 3] {
-            let message = promised(&world, peer, &promise, &[&take]);
-            world.peer(peer, 0, message);
-        }
-        world.pass(Span::from_millis(1));
+        world.promises(&[2, 3], 0, 1, &take);
+        world.pass_ms(1);
         let expected = if is_reachable { 1 } else { 2 };
         assert_eq!(world.ballot(0, &target.id), Ballot(expected));
     }
@@ -294,16 +255,13 @@ fn recover_r51_ballot_of_an_unreachable_proposer_is_skipped() {
 /// R-5.1a: a faulty replica promises a high ballot and disconnects, and the other proposer is restarting. The remaining replicas
 /// must not race through the ballots.
 #[test]
-fn recover_r51_unreachable_proposers_are_skipped_once() {
-    let mut world = World::with_real(&[0, 1]);
-    let client = world.client(1);
-    let target = with_proposer(&mut world, &client, 2, &[0, 1]);
+fn promises_r51_unreachable_proposers_are_skipped_once() {
+    let (mut world, client) = World::with_client(&[0, 1]);
+    let target = world.out_with_proposer(&client, 2, &[0, 1]);
     let take = client.take(&target, 1);
-    send_take(&mut world, &client, &[0, 1], &take);
-    let promise = promise_of(&target.id, 4_000_000_000, &[world.hash(&take)]);
+    world.send_take(&client, &[0, 1], &take);
     for i in [0, 1] {
-        let message = promised(&world, 3, &promise, &[&take]);
-        world.peer(3, i, message);
+        world.promises(&[3], i, 4_000_000_000, &take);
         world.step(i, Input::PeerGone(ReplicaId(2)));
         world.step(i, Input::PeerGone(ReplicaId(3)));
     }

@@ -1,38 +1,21 @@
 //! Tests of quotas: how much each client key may store, and for whom an entry counts that another client or a replica
 //! sends.
 
-use bts_core::content::Attributes;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
+use bts_core::ids::{PublicKey, Session};
 use bts_core::limits::FORGOTTEN_RANGE_BYTES;
-use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
-use bts_core::replica::Limits;
-use bts_core::time::Span;
+use bts_core::message::PeerMessage;
 use bts_core::tuple::{Field, Tuple};
 
-use crate::forget::{A_WHILE, ALL, swap};
 use crate::limits::ENTRY_BYTES;
-use crate::signed_messages::{Client, bare, forgotten, task};
-use crate::support::{Plan, World};
+use crate::queries::{ACK, VOTED, assert_refused, is_limit};
+use crate::signed_messages::{Client, access, task};
+use crate::support::{ALL, SECOND, World};
 
 /// Creates a replica at which each client may store this many small entries, and take them all.
 fn limited(entries: u64) -> World {
-    World::new(Plan {
-        real: vec![0],
-        limits: Limits {
-            stored_bytes_per_client: entries * ENTRY_BYTES + FORGOTTEN_RANGE_BYTES,
-            ..Limits::default()
-        },
-        ..Plan::default()
-    })
-}
-
-fn is_limit(answer: &Option<ReplyBody>) -> bool {
-    matches!(answer, Some(ReplyBody::Refused(Refused::Limit(_))))
-}
-
-fn write(world: &mut World, client: &Client, entry: SignedBytes) -> Option<ReplyBody> {
-    world.ask(client, 0, ClientBody::Out { entry })
+    let quota = entries * ENTRY_BYTES + FORGOTTEN_RANGE_BYTES;
+    World::with_limits(&[0], |limits| limits.stored_bytes_per_client = quota)
 }
 
 #[test]
@@ -40,66 +23,33 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
     let mut world = limited(4);
     let (client, other) = (world.client(1), world.client(2));
     let text = |length: usize| Tuple(vec!["x".repeat(length).into()]);
-    assert!(is_limit(&write(
-        &mut world,
-        &client,
-        client.entry(1, text(3800))
-    )));
-    let id = VersionId::written(
-        SpaceName::new("jobs").expect("a good name"),
-        client.at.key,
-        client.at.session,
-        Seq(2),
-    );
+    let long = client.entry(1, text(3800));
+    assert_refused!(world.ask_out(&client, long), Limit(_));
+    let id = client.id_in("jobs", 2);
     let keys: Vec<_> = (0..20).map(|key| PublicKey([key; 32])).collect();
-    let attributes = Attributes {
-        read: Some(keys),
-        take: None,
-        expiry: None,
-    };
-    let entry = client.key.entry_with(id, text(3), Some(attributes));
-    assert!(is_limit(&write(&mut world, &client, entry)));
-    let answer = write(&mut world, &client, client.entry(3, text(3000)));
-    assert_eq!(answer, Some(ReplyBody::Ack));
-    assert!(is_limit(&write(
-        &mut world,
-        &client,
-        client.entry(4, text(3))
-    )));
-    let answer = write(&mut world, &other, other.entry(1, text(3000)));
-    assert_eq!(answer, Some(ReplyBody::Ack), "others have their own quotas");
+    let readers = access(Some(&keys), None);
+    let entry = client.key.entry_with(id, text(3), readers);
+    assert_refused!(world.ask_out(&client, entry), Limit(_));
+    assert_eq!(world.ask_out(&client, client.entry(3, text(3000))), ACK);
+    assert_refused!(world.ask_out(&client, client.entry(4, text(3))), Limit(_));
+    let answer = world.ask_out(&other, other.entry(1, text(3000)));
+    assert_eq!(answer, ACK, "others have their own quotas");
 }
 
-/// A client with a full quota gets room by taking its entries. The decisions count until the replica forgets them.
+/// A client with a full quota frees part of it by taking its entries. The decisions count until the replica forgets them.
 #[test]
 fn quota_r72_takes_free_space() {
     let mut world = limited(3);
     let client = world.client(1);
-    let targets: Vec<_> = (1..=3)
-        .map(|seq| world.out(&client, seq, task(seq), &[0]))
-        .collect();
-    assert!(is_limit(&write(
-        &mut world,
-        &client,
-        client.entry(4, task(4))
-    )));
+    let targets = world.out_tasks(&client, 1..=3, &[0]);
+    assert_refused!(world.ask_out(&client, client.entry(4, task(4))), Limit(_));
     let take = client.take(&targets[0], 0);
-    let answer = world.ask(&client, 0, ClientBody::Take(bare(&take)));
-    assert!(matches!(answer, Some(ReplyBody::Voted)));
-    let decision = world.decision(&take);
-    let id = targets[0].id.clone();
-    world.peer(1, 0, PeerMessage::Decide(decision));
-    assert!(is_limit(&write(
-        &mut world,
-        &client,
-        client.entry(4, task(4))
-    )));
-    for peer in [1, 2] {
-        world.peer(peer, 0, forgotten(&id));
-    }
-    world.pass(Span::from_millis(2000));
-    let answer = write(&mut world, &client, client.entry(4, task(4)));
-    assert_eq!(answer, Some(ReplyBody::Ack));
+    assert_eq!(world.ask_vote(&client, 0, &take), VOTED);
+    world.receive_decision(&take);
+    assert_refused!(world.ask_out(&client, client.entry(4, task(4))), Limit(_));
+    world.receive_forgotten(&targets[0].id);
+    world.pass_ms(2000);
+    assert_eq!(world.ask_out(&client, client.entry(4, task(4))), ACK);
 }
 
 /// A client with a full quota may swap a tuple if the swap stores no more than it removes.
@@ -110,11 +60,9 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
     let target = world.out(&client, 1, task(1), &[0]);
     let longer = Tuple(vec!["a task with a longer text".into(), 1_u64.into()]);
     let growing = client.take_and_replace(&target, 1, longer);
-    let answer = world.ask(&client, 0, ClientBody::Take(bare(&growing)));
-    assert!(is_limit(&answer), "{answer:?}");
+    assert_refused!(world.ask_vote(&client, 0, &growing), Limit(_));
     let same = client.take_and_replace(&target, 3, task(2));
-    let answer = world.ask(&client, 0, ClientBody::Take(bare(&same)));
-    assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
+    assert_eq!(world.ask_vote(&client, 0, &same), VOTED);
 }
 
 /// A client swaps one long tuple for another again and again, and never settles its take requests. The decisions that the replica
@@ -127,17 +75,15 @@ fn quota_h6_unsettled_swaps_are_limited_by_their_bytes() {
     let mut target = world.out(&client, 1, long.clone(), &[0]);
     let swapped = (0..300).take_while(|number| {
         let take = client.take_and_replace(&target, *number, long.clone());
-        let vote = ClientBody::Take(bare(&take));
-        if is_limit(&world.ask(&client, 0, vote)) {
+        if is_limit(&world.ask_vote(&client, 0, &take)) {
             return false;
         }
-        let decision = world.decision(&take);
-        world.peer(1, 0, PeerMessage::Decide(decision.clone()));
-        target = world.replacement_of(&decision);
+        world.receive_decision(&take);
+        target = world.replacement_of(&world.decision(&take));
         true
     });
     let swapped = swapped.count();
-    // The quota has room for 1000 small entries.
+    // 1000 small entries fit into the quota.
     assert!((10..20).contains(&swapped), "{swapped} swaps");
 }
 
@@ -151,14 +97,12 @@ fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
     for number in 0..150 {
         let target = world.out(&client, number, task(number), &ALL);
         let take = client.take_and_replace(&target, number, notice.clone());
-        let answer = world.ask(&client, 0, ClientBody::Take(bare(&take)));
-        assert!(matches!(answer, Some(ReplyBody::Voted)), "{number}");
-        let decision = world.decision(&take);
-        world.decide(&ALL, &decision);
+        assert_eq!(world.ask_vote(&client, 0, &take), VOTED, "{number}");
+        let decision = world.decide_take(&ALL, &take);
         let notice = world.replacement_of(&decision);
-        swap(&mut world, &reader, &ALL, &notice, number);
+        world.swap(&reader, &ALL, &notice, number);
         world.settled.insert(client.at, number + 1);
-        world.pass(A_WHILE);
+        world.pass(SECOND);
     }
 }
 
@@ -180,69 +124,57 @@ fn quota_r72_sessions_of_forgotten_entries_count() {
     });
 }
 
+/// Writes, takes and forgets these entries, and asserts that the quota is full at some point.
 fn forgotten_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
     let mut world = limited(10);
     let mut client = world.client(1);
     for number in 0..200 {
         let entry = entry(&mut client, number);
-        if is_limit(&write(&mut world, &client, entry.clone())) {
+        if is_limit(&world.ask_out(&client, entry.clone())) {
             assert!(number > 10, "{number}");
             return;
         }
         let target = world.target(entry);
         let take = client.take(&target, number);
-        let decision = world.decision(&take);
-        world.peer(1, 0, PeerMessage::Decide(decision));
-        for peer in [1, 2] {
-            world.peer(peer, 0, forgotten(&target.id));
-        }
-        world.pass(Span::from_millis(200));
+        world.receive_decision(&take);
+        world.receive_forgotten(&target.id);
+        world.pass_ms(200);
     }
-    panic!("200 ranges count nothing");
+    panic!("200 forgotten entries do not fill the quota");
 }
 
 /// A malicious writer and a faulty replica cannot fill the disk. If the quota of a writer is full, further entries count for the
-/// reader that writes them back, or for the writer if a peer sends them. The reader loses no room for its own entries.
+/// reader that writes them back, or for the writer if a peer sends them. The reader keeps the full quota for its own entries.
 #[test]
 fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
     let mut world = limited(3);
     let (writer, reader) = (world.client(1), world.client(2));
-    for seq in 1..=3 {
-        world.out(&writer, seq, task(seq), &[0]);
-    }
+    world.out_tasks(&writer, 1..=3, &[0]);
     let mut seq = 3;
     let mut entry = || {
         seq += 1;
         writer.entry(seq, task(seq))
     };
-    let back = |world: &mut World, entry: SignedBytes| {
-        let back = world.target(entry).write_back();
-        world.ask(&reader, 0, back)
-    };
     let copied: Vec<_> = (0..3).map(|_| entry()).collect();
     for entry in &copied {
-        let answer = back(&mut world, entry.clone());
-        assert_eq!(answer, Some(ReplyBody::Ack));
+        assert_eq!(world.write_back(&reader, entry.clone()), ACK);
     }
-    assert!(is_limit(&back(&mut world, entry())));
-    for seq in 1..=3 {
-        world.out(&reader, seq, task(seq), &[0]);
-    }
+    assert_refused!(world.write_back(&reader, entry()), Limit(_));
+    world.out_tasks(&reader, 1..=3, &[0]);
     for _ in 0..5 {
         let entry = entry();
         world.peer(3, 0, PeerMessage::Relay { entry });
     }
     assert_eq!(world.replica(0).live().count(), 3 + 3 + 3 + 3);
     let target = world.target(copied[0].clone());
-    let decision = world.decision(&writer.take(&target, 1));
-    world.peer(1, 0, PeerMessage::Decide(decision));
-    let answer = back(&mut world, entry());
-    assert_eq!(answer, Some(ReplyBody::Ack), "there is room again");
-    assert!(is_limit(&back(&mut world, entry())));
-    // A restart gives the reader no new room.
+    world.receive_decision(&writer.take(&target, 1));
+    let answer = world.write_back(&reader, entry());
+    assert_eq!(answer, ACK, "the decision has freed quota");
+    assert_refused!(world.write_back(&reader, entry()), Limit(_));
+    // A restart does not reset the quotas.
     world.restart_with(0, &[&writer, &reader]);
-    assert!(is_limit(&back(&mut world, entry())));
-    assert!(is_limit(&write(&mut world, &writer, entry())));
+    assert_refused!(world.write_back(&reader, entry()), Limit(_));
+    assert_refused!(world.ask_out(&writer, entry()), Limit(_));
 }
 
 /// A take request removes all contents of an entry in one step, so replicas limit how many there can be.
@@ -251,12 +183,9 @@ fn quota_r72_further_contents_of_an_entry_count_more() {
     const KIB: u64 = 1024;
     let mut world = limited(KIB);
     let (writer, reader) = (world.client(1), world.client(2));
-    let written = (1..=KIB).filter(|number| {
-        let target = world.target(writer.entry(1, task(*number)));
-        let answer = world.ask(&reader, 0, target.write_back());
-        !is_limit(&answer)
-    });
-    // The writer and the reader have room for 1024 entries each.
+    let written = (1..=KIB)
+        .filter(|number| !is_limit(&world.write_back(&reader, writer.entry(1, task(*number)))));
+    // The quotas of the writer and of the reader allow 1024 entries each.
     let written = written.count();
     assert!((4..=16).contains(&written), "{written}");
 }
@@ -269,10 +198,7 @@ fn quota_r72_one_key_fills_at_most_twice_its_limit() {
     for seq in 1..=20 {
         let entry = writer.entry(seq, task(seq));
         match seq % 4 {
-            0 => {
-                let back = world.target(entry).write_back();
-                world.ask(&writer, 0, back);
-            }
+            0 => drop(world.write_back(&writer, entry)),
             peer => {
                 let peer = u16::try_from(peer).expect("below 4");
                 world.peer(peer, 0, PeerMessage::Relay { entry });

@@ -3,22 +3,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bts_core::codec;
-use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
+use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::content::{Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, TakeHash, VersionId};
-use bts_core::message::{ClientBody, TakeMessage};
 use bts_core::replica::{Input, Record};
 use bts_core::time::Span;
+use bts_core::verified::Verified;
 
-use crate::signed_messages::{Client, Target, bare, task};
+use crate::queries::statement_of;
+use crate::signed_messages::{Client, Target, task, vote_request_with};
 use crate::support::World;
 
 /// A deterministic source of random numbers.
-pub(crate) struct Dice(pub(crate) u64);
+pub(crate) struct Rng(pub(crate) u64);
 
-impl Dice {
+impl Rng {
     pub(crate) fn below(&mut self, n: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -33,7 +33,7 @@ impl Dice {
     }
 
     /// Returns a random set of replicas.
-    fn some(&mut self, n: u16) -> Vec<u16> {
+    fn replicas(&mut self, n: u16) -> Vec<u16> {
         let bias = 2 + 2 * self.below(2);
         (0..n).filter(|_| self.below(bias) > 0).collect()
     }
@@ -42,8 +42,7 @@ impl Dice {
 struct Attempt {
     client: usize,
     take: SignedBytes,
-    hash: TakeHash,
-    said: TakePayload,
+    verified: Verified<TakePayload>,
 }
 
 /// A cluster with a random history.
@@ -52,7 +51,7 @@ pub(crate) struct RandomHistory {
     clients: Vec<Client>,
     targets: Vec<Target>,
     attempts: Vec<Attempt>,
-    dice: Dice,
+    rng: Rng,
     next: u64,
 }
 
@@ -66,7 +65,7 @@ impl RandomHistory {
             clients,
             targets: Vec::new(),
             attempts: Vec::new(),
-            dice: Dice(seed),
+            rng: Rng(seed),
             next: 0,
         };
         for _ in 0..steps {
@@ -76,83 +75,76 @@ impl RandomHistory {
     }
 
     fn step(&mut self) {
-        match self.dice.below(18) {
+        match self.rng.below(18) {
             0..3 => self.write(),
             3..7 => self.take(),
-            7..9 => self.press(),
-            9..12 => self.spread(),
+            7..9 => self.repeat_take(),
+            9..12 => self.apply_decision(),
             12 => {
-                let span = Span::from_millis([20, 300, 3_000][self.dice.below(3) as usize]);
+                let span = Span::from_millis([20, 300, 3_000][self.rng.below(3) as usize]);
                 self.world.pass(span);
             }
             13 => {
-                let (from, to) = (self.dice.below(4) as u16, self.dice.below(4) as u16);
+                let (from, to) = (self.rng.below(4) as u16, self.rng.below(4) as u16);
                 self.world.cut.insert((from, to));
             }
             14 => self.world.heal(),
             15..17 => self.settle(),
-            _ => self.leave_or_come(),
+            _ => self.connect_or_disconnect(),
         }
     }
 
     fn write(&mut self) {
         self.next += 1;
-        let (number, at) = (self.next, self.dice.some(4));
+        let (number, at) = (self.next, self.rng.replicas(4));
         let target = self.world.out(&self.clients[0], number, task(number), &at);
         self.targets.push(target);
     }
 
     fn take(&mut self) {
         let newest = self.targets.len().saturating_sub(4);
-        let Some(target) = self.dice.pick(&self.targets[newest..]).cloned() else {
+        let Some(target) = self.rng.pick(&self.targets[newest..]).cloned() else {
             return;
         };
         self.next += 1;
-        let client = self.dice.below(2) as usize;
-        let replacement = (self.dice.below(3) > 0).then(|| task(0).into());
+        let client = self.rng.below(2) as usize;
+        let replacement = (self.rng.below(3) > 0).then(|| task(0).into());
         let take = self.clients[client].take_or_swap(&target, self.next, replacement);
-        let request = TakeMessage {
-            take: take.clone(),
-            content: Some(target.content),
-        };
-        for i in self.dice.some(4) {
-            let body = ClientBody::Take(request.clone());
-            self.world.ask(&self.clients[client], i, body);
+        let request = vote_request_with(take.clone(), &target.content);
+        for i in self.rng.replicas(4) {
+            self.world.ask(&self.clients[client], i, request.clone());
         }
-        let said = self.world.keys.verifier.take(take.clone()).expect("good");
-        let hash = said.hash();
+        let verified = self.world.verified(&take);
         self.attempts.push(Attempt {
             client,
             take,
-            hash,
-            said: TakePayload::clone(&said),
+            verified,
         });
     }
 
     /// Makes a client repeat a take request.
-    fn press(&mut self) {
-        let Some(attempt) = self.dice.pick(&self.attempts) else {
+    fn repeat_take(&mut self) {
+        let Some(attempt) = self.rng.pick(&self.attempts) else {
             return;
         };
         let (client, take) = (attempt.client, attempt.take.clone());
-        for i in self.dice.some(4) {
-            let body = ClientBody::Take(bare(&take));
-            self.world.ask(&self.clients[client], i, body);
+        for i in self.rng.replicas(4) {
+            self.world.ask_vote(&self.clients[client], i, &take);
         }
     }
 
     /// Makes some replicas apply a decision that follows from the votes in the logs.
-    fn spread(&mut self) {
-        let Some(attempt) = self.dice.pick(&self.attempts) else {
+    fn apply_decision(&mut self) {
+        let Some(attempt) = self.rng.pick(&self.attempts) else {
             return;
         };
         let Some(decision) = self.proof_of(attempt) else {
             return;
         };
-        if attempt.said.replacement.is_some() {
+        if attempt.verified.replacement.is_some() {
             self.targets.push(self.world.replacement_of(&decision));
         }
-        let at = self.dice.some(4);
+        let at = self.rng.replicas(4);
         self.world.decide(&at, &decision);
     }
 
@@ -164,9 +156,9 @@ impl RandomHistory {
         let mut kinds = [fast].into_iter().chain(kinds);
         kinds.find_map(|(kind, ballot, enough)| {
             let statement = Statement {
-                id: attempt.said.id.clone(),
+                id: attempt.verified.id.clone(),
                 ballot,
-                hash: attempt.hash,
+                hash: attempt.verified.hash(),
             };
             let voters = self.voters(kind, &statement);
             (voters.len() >= enough).then(|| Decision {
@@ -178,58 +170,48 @@ impl RandomHistory {
 
     /// Makes a client say that it knows the outcome of all its take requests. If this is false, it harms only the client.
     fn settle(&mut self) {
-        if let Some(client) = self.dice.pick(&self.clients) {
+        if let Some(client) = self.rng.pick(&self.clients) {
             self.world.settled.insert(client.at, self.next + 1);
         }
     }
 
     /// Connects or disconnects a client. Recoveries prefer the take requests of connected clients.
-    fn leave_or_come(&mut self) {
-        let Some(client) = self.dice.pick(&self.clients).map(|client| client.at) else {
+    fn connect_or_disconnect(&mut self) {
+        let Some(client) = self.rng.pick(&self.clients).map(|client| client.at) else {
             return;
         };
-        let comes = self.dice.below(2) == 0;
-        for i in self.dice.some(4) {
-            self.world.step(
-                i,
-                match comes {
-                    true => Input::ClientConnected(client),
-                    false => Input::ClientGone(client),
-                },
-            );
+        let connects = self.rng.below(2) == 0;
+        for i in self.rng.replicas(4) {
+            let input = match connects {
+                true => Input::ClientConnected(client),
+                false => Input::ClientGone(client),
+            };
+            self.world.step(i, input);
         }
-        self.world.pump();
+        self.world.deliver();
     }
 
     /// Returns the replicas that gave this vote, according to their logs.
     fn voters(&self, kind: VoteKind, statement: &Statement) -> Vec<u16> {
-        let voted = |i: &u16| {
-            self.world
-                .log_of(*i)
-                .iter()
-                .any(|(_, record)| match (kind, record) {
-                    (VoteKind::First, Record::FirstVote(take)) => {
-                        let take = self.world.keys.verifier.take(take.clone()).expect("logged");
-                        take.hash() == statement.hash && take.id == statement.id
-                    }
-                    (VoteKind::Commit, Record::CommitVote(prepared, _)) => {
-                        said(prepared) == *statement
-                    }
-                    _ => false,
-                })
+        let is_vote = |(_, record): &(_, Record)| match (kind, record) {
+            (VoteKind::First, Record::FirstVote(take)) => {
+                let take = self.world.verified(take);
+                take.hash() == statement.hash && take.id == statement.id
+            }
+            (VoteKind::Commit, Record::CommitVote(prepared, _)) => {
+                statement_of(prepared) == *statement
+            }
+            _ => false,
         };
+        let voted = |i: &u16| self.world.log_of(*i).iter().any(is_vote);
         (0..4).filter(voted).collect()
     }
 }
 
-pub(crate) fn said(certificate: &QuorumCertificate) -> Statement {
-    codec::decode_payload(&certificate.payload).expect("logged")
-}
-
-/// The facts that the logs of some replicas prove by their votes and acknowledgements. A faulty replica may have added its own to
-/// each.
+/// The facts that the logs of some replicas prove by their votes and acknowledgements. Each faulty replica may have added a vote
+/// or an acknowledgement.
 #[derive(Debug, Default)]
-pub(crate) struct Truth {
+pub(crate) struct Facts {
     /// Take requests that clients may believe to have won.
     pub(crate) won: BTreeSet<(VersionId, TakeHash)>,
     /// Entries that may have been acknowledged.
@@ -238,11 +220,11 @@ pub(crate) struct Truth {
     pub(crate) ended: BTreeSet<VersionId>,
 }
 
-impl Truth {
+impl Facts {
     /// Returns what the logs of these replicas prove, with this many faulty replicas beside them.
-    pub(crate) fn of(world: &World, correct: &[u16], liars: usize) -> Self {
+    pub(crate) fn of(world: &World, correct: &[u16], faulty: usize) -> Self {
         let size = world.keys.configuration.size();
-        let mut truth = Self::default();
+        let mut facts = Self::default();
         let mut firsts = BTreeMap::<(VersionId, TakeHash), BTreeSet<u16>>::new();
         let mut commits = BTreeMap::<Statement, BTreeSet<u16>>::new();
         let mut holders = BTreeMap::<VersionId, BTreeSet<u16>>::new();
@@ -250,44 +232,46 @@ impl Truth {
             for (_, record) in world.log_of(*i) {
                 match record {
                     Record::FirstVote(take) => {
-                        let take = world.keys.verifier.take(take.clone()).expect("logged");
+                        let take = world.verified(take);
                         let voters = firsts.entry((take.id.clone(), take.hash())).or_default();
                         voters.insert(*i);
                     }
                     Record::CommitVote(prepared, _) => {
-                        commits.entry(said(prepared)).or_default().insert(*i);
+                        commits
+                            .entry(statement_of(prepared))
+                            .or_default()
+                            .insert(*i);
                     }
                     Record::Entry(entry, _) => {
                         let entry = world.keys.verifier.entry(entry.clone()).expect("logged");
                         holders.entry(entry.id.clone()).or_default().insert(*i);
                     }
                     Record::Decided(decision) => {
-                        let said = said(&decision.certificate);
-                        let take = world.keys.verifier.take(decision.take.clone());
-                        if take.expect("logged").replacement.is_none() {
-                            truth.ended.insert(said.id.at(0));
+                        let stmt = statement_of(&decision.certificate);
+                        if world.verified(&decision.take).replacement.is_none() {
+                            facts.ended.insert(stmt.id.at(0));
                         }
-                        truth.won.insert((said.id, said.hash));
+                        facts.won.insert((stmt.id, stmt.hash));
                     }
                     _ => {}
                 }
             }
         }
-        let enough = |voters: &BTreeSet<u16>, quorum| voters.len() + liars >= quorum;
+        let enough = |voters: &BTreeSet<u16>, quorum| voters.len() + faulty >= quorum;
         let fast = firsts
             .into_iter()
             .filter(|(_, v)| enough(v, size.fast_quorum()));
-        truth.won.extend(fast.map(|(won, _)| won));
-        for (said, _) in commits
+        facts.won.extend(fast.map(|(won, _)| won));
+        for (stmt, _) in commits
             .into_iter()
             .filter(|(_, v)| enough(v, size.quorum()))
         {
-            truth.won.insert((said.id, said.hash));
+            facts.won.insert((stmt.id, stmt.hash));
         }
         let acked = holders
             .into_iter()
             .filter(|(_, v)| enough(v, size.quorum()));
-        truth.acknowledged = acked.map(|(id, _)| id).collect();
-        truth
+        facts.acknowledged = acked.map(|(id, _)| id).collect();
+        facts
     }
 }

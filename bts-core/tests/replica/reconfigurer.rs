@@ -15,14 +15,14 @@ use bts_test_signing::{CLUSTER, Keys, key, public};
 const OPERATOR: u8 = 100;
 
 /// The reconfigurer of s0, and a change with enough approvals.
-struct Scene {
+struct Fixture {
     keys: Keys,
     machine: Reconfigurer,
     change: SignedChange,
     now: Time,
 }
 
-impl Scene {
+impl Fixture {
     fn serving(snapshot_limit: u64) -> Self {
         let policy = Policy {
             operators: [public(&key(OPERATOR))].into(),
@@ -47,10 +47,10 @@ impl Scene {
     }
 
     fn stopped(snapshot_limit: u64) -> Self {
-        let mut scene = Self::serving(snapshot_limit);
-        assert!(scene.approve().contains(&Action::Stop));
-        scene.handle(Input::Stopped(Vec::new()));
-        scene
+        let mut fixture = Self::serving(snapshot_limit);
+        assert!(fixture.approve().contains(&Action::Stop));
+        fixture.handle(Input::Stopped(Vec::new()));
+        fixture
     }
 
     fn approve(&mut self) -> Vec<Action> {
@@ -58,7 +58,7 @@ impl Scene {
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
-    /// Lets a second pass, and then a peer announce a snapshot of this length. Returns the next request to this peer.
+    /// Lets a peer announce a snapshot of this length, and then a second pass. Returns the next request to this peer.
     fn announce(&mut self, peer: u16, length: u64) -> Option<Request> {
         let hash = Digest([7; 32]);
         let status = StoppedStatus {
@@ -90,37 +90,38 @@ impl Scene {
 #[test]
 fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     let is_fetch = |request| matches!(request, Some(Request::Fetch { .. }));
-    // The limit of the replica's own store does not matter then. Otherwise the cluster could never start again.
-    let mut scene = Scene::stopped(1 << 20);
-    assert!(is_fetch(scene.announce(1, 1000)));
-    assert!(!is_fetch(scene.announce(3, 1 << 30)));
-    assert!(is_fetch(scene.announce(2, 1 << 30)));
+    // The limit of the replica's own store does not matter if `f + 1` peers announce such a snapshot. Otherwise the cluster could
+    // never start again.
+    let mut fixture = Fixture::stopped(1 << 20);
+    assert!(is_fetch(fixture.announce(1, 1000)));
+    assert!(!is_fetch(fixture.announce(3, 1 << 30)));
+    assert!(is_fetch(fixture.announce(2, 1 << 30)));
 }
 
 #[test]
 fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
-    let mut scene = Scene::stopped(u64::MAX);
-    assert!(scene.announce(1, 0).is_some());
-    scene.change.change.replicas[0].name = "x".repeat(SIGNED_CHANGE_BYTES_MAX);
-    assert_eq!(scene.announce(1, 0), None);
+    let mut fixture = Fixture::stopped(u64::MAX);
+    assert!(fixture.announce(1, 0).is_some());
+    fixture.change.change.replicas[0].name = "x".repeat(SIGNED_CHANGE_BYTES_MAX);
+    assert_eq!(fixture.announce(1, 0), None);
 }
 
-/// A8: the snapshot of a replica that has lost records would be a lie. Lack of room only causes a warning.
+/// A8: the snapshot of a replica that has lost records would be a lie. Lack of disk space only causes a warning.
 #[test]
 fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     for has_lost_records in [true, false] {
-        let mut scene = Scene::serving(u64::MAX);
-        scene.handle(Input::Condition(Condition {
+        let mut fixture = Fixture::serving(u64::MAX);
+        fixture.handle(Input::Condition(Condition {
             has_lost_records,
             lacks_capacity: true,
         }));
-        let status = Request::Status(scene.keys.configuration.hash());
+        let status = Request::Status(fixture.keys.configuration.hash());
         let warning = Action::Reply(Reply::Serving {
             approvals: 0,
             has_capacity: false,
         });
-        let actions = scene.handle(Input::Request(scene.keys.key(1), status));
+        let actions = fixture.handle(Input::Request(fixture.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);
-        assert_eq!(scene.approve().contains(&Action::Stop), !has_lost_records);
+        assert_eq!(fixture.approve().contains(&Action::Stop), !has_lost_records);
     }
 }

@@ -3,65 +3,54 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::ids::{Ballot, Lsn, ReplicaId};
-use bts_core::message::{ClientBody, PeerMessage, ReadMode, ReplyBody, Since};
+use bts_core::message::{PeerMessage, ReadMode, ReplyBody, Since};
 use bts_core::replica::{BadRecord, Input, Outputs, Record, Replica};
-use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
 
-use crate::forget::{A_WHILE, ALL, swap};
-use crate::random_history::said as statement_of;
-use crate::signed_messages::{Client, any, bare, proposal, read, task, with_proposer};
-use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
-
-fn alone() -> (World, Client, Client) {
-    let mut world = World::with_real(&[0]);
-    let (one, other) = (world.client(1), world.client(2));
-    (world, one, other)
-}
+use crate::queries::{VOTED, statement_of};
+use crate::signed_messages::{any, list, proposal, task, vote_request};
+use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, VOTE_IS_LATE, World};
 
 /// A11: a replica that voted for a take request before a restart gives no first vote to another one afterwards.
 #[test]
 fn restart_a11_first_vote_is_kept() {
-    let (mut world, one, other) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
+    let (mut world, one, target) = World::with_entry(&[0]);
+    let other = world.client(2);
     let (mine, theirs) = (one.take(&target, 1), other.take(&target, 1));
-    world.ask(&one, 0, ClientBody::Take(bare(&mine)));
+    world.ask_vote(&one, 0, &mine);
     world.restart_with(0, &[&one, &other]);
-    let answer = world.ask(&other, 0, ClientBody::Take(bare(&theirs)));
-    assert_eq!(answer, None, "it gets no vote");
-    let again = world.ask(&one, 0, ClientBody::Take(bare(&mine)));
-    assert!(matches!(again, Some(ReplyBody::Voted)), "{again:?}");
+    assert_eq!(world.ask_vote(&other, 0, &theirs), None, "it gets no vote");
+    assert_eq!(world.ask_vote(&one, 0, &mine), VOTED);
 }
 
 /// A vote that was not durable has not left the replica, so it may be lost.
 #[test]
 fn restart_vote_that_was_not_durable_may_be_lost() {
-    let (mut world, one, other) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
+    let (mut world, one, target) = World::with_entry(&[0]);
+    let other = world.client(2);
     world.slow.insert(0);
-    let answer = world.ask(&one, 0, ClientBody::Take(bare(&one.take(&target, 1))));
+    let answer = world.ask_vote(&one, 0, &one.take(&target, 1));
     assert_eq!(answer, None, "it is not synced");
     world.slow.clear();
     world.restart_with(0, &[&one, &other]);
-    let answer = world.ask(&other, 0, ClientBody::Take(bare(&other.take(&target, 1))));
-    assert!(matches!(answer, Some(ReplyBody::Voted)), "{answer:?}");
+    assert_eq!(world.ask_vote(&other, 0, &other.take(&target, 1)), VOTED);
 }
 
 /// A10: a replica gives a prepare vote and restarts. Then the faulty proposer proposes another take request in the same ballot.
 /// The replica repeats its vote, and gives no other.
 #[test]
 fn restart_a10_prepare_vote_is_kept() {
-    let (mut world, one, other) = alone();
-    let target = with_proposer(&mut world, &one, 1, &[0]);
+    let (mut world, one) = World::with_client(&[0]);
+    let other = world.client(2);
+    let target = world.out_with_proposer(&one, 1, &[0]);
     let takes = [one.take(&target, 1), other.take(&target, 1)];
     let first = proposal(&world, &target.id, 1, &takes[0], &[1, 2, 3]);
     world.peer(1, 0, PeerMessage::Propose(first.clone()));
     let voted = world.votes_of(0, VoteKind::Prepare);
     assert_eq!(voted.len(), 1);
     world.restart(0);
-    let second = proposal(&world, &target.id, 1, &takes[1], &[1, 2, 3]);
-    world.peer(1, 0, PeerMessage::Propose(second));
+    world.propose(&takes[1]);
     world.peer(1, 0, PeerMessage::Propose(first));
     let voted_again = world.votes_of(0, VoteKind::Prepare).split_off(1);
     assert_eq!(voted_again, voted, "the vote that was given is repeated");
@@ -70,40 +59,36 @@ fn restart_a10_prepare_vote_is_kept() {
 /// A11: a replica that entered ballot 1 before a restart gives no first vote afterwards. It repeats its promise unchanged.
 #[test]
 fn restart_promise_is_kept_and_repeated() {
-    let (mut world, one, other) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
-    world.send(&one, 0, ClientBody::Take(bare(&one.take(&target, 1))));
+    let (mut world, one, target) = World::with_entry(&[0]);
+    let other = world.client(2);
+    world.send(&one, 0, vote_request(&one.take(&target, 1)));
     world.pass(BALLOT_TIMEOUT);
-    let promises = |world: &World| {
-        let promise = |m: &PeerMessage| match m {
-            PeerMessage::Promise { promise, .. } => Some(promise.clone()),
-            _ => None,
-        };
-        let all = world.wire.iter().filter_map(|(_, _, m)| promise(m));
-        all.collect::<Vec<_>>()
-    };
-    let before = promises(&world);
+    let before = world.sent_promises();
     assert!(!before.is_empty(), "it entered ballot 1");
     world.wire.clear();
     world.restart_with(0, &[&one, &other]);
     world.step(0, Input::PeerConnected(ReplicaId(2), 0));
-    assert_eq!(promises(&world), before[..1], "to the one who connected");
+    assert_eq!(world.sent_promises(), before[..1], "to the new connection");
     world.pass(BALLOT_TIMEOUT.doubled(2));
     assert!(
-        promises(&world).len() > 3,
+        world.sent_promises().len() > 3,
         "to all, once per ballot timeout"
     );
-    assert!(promises(&world).iter().all(|promise| *promise == before[0]));
-    let answer = world.ask(&other, 0, ClientBody::Take(bare(&other.take(&target, 1))));
+    assert!(
+        world
+            .sent_promises()
+            .iter()
+            .all(|promise| *promise == before[0])
+    );
+    let answer = world.ask_vote(&other, 0, &other.take(&target, 1));
     assert_eq!(answer, None, "it gets no vote");
 }
 
 /// After a restart, the timers of pending instances run again, even if nobody sends the take request again.
 #[test]
 fn restart_timers_of_pending_instances_continue() {
-    let (mut world, one, _) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
-    world.ask(&one, 0, ClientBody::Take(bare(&one.take(&target, 1))));
+    let (mut world, one, target) = World::with_entry(&[0]);
+    world.ask_vote(&one, 0, &one.take(&target, 1));
     world.restart_with(0, &[&one]);
     world.pass(BALLOT_TIMEOUT.doubled(1));
     assert_eq!(world.ballot(0, &target.id), Ballot(1));
@@ -113,43 +98,32 @@ fn restart_timers_of_pending_instances_continue() {
 /// promise.
 #[test]
 fn restart_prepared_certificate_is_kept() {
-    let (mut world, one, _) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
+    let (mut world, one, target) = World::with_entry(&[0]);
     let take = one.take(&target, 1);
-    world.ask(&one, 0, ClientBody::Take(bare(&take)));
-    let said = statement(&target.id, 0, world.hash(&take));
-    world.votes(&[1, 2], 0, VoteKind::First, &said);
+    world.ask_vote(&one, 0, &take);
+    let stmt = statement(&target.id, 0, world.hash(&take));
+    world.votes(&[1, 2], 0, VoteKind::First, &stmt);
     world.pass(VOTE_IS_LATE);
-    assert_eq!(
-        world.votes_of(0, VoteKind::Commit),
-        std::slice::from_ref(&said)
-    );
+    let expected = [stmt.clone()];
+    assert_eq!(world.votes_of(0, VoteKind::Commit), expected);
     world.wire.clear();
     world.restart_with(0, &[&one]);
-    assert_eq!(
-        world.votes_of(0, VoteKind::Commit),
-        std::slice::from_ref(&said)
-    );
+    assert_eq!(world.votes_of(0, VoteKind::Commit), expected);
     world.pass(BALLOT_TIMEOUT.times(2));
     let prepared = world.first_promise().prepared.clone();
-    assert_eq!(prepared.map(|prepared| statement_of(&prepared)), Some(said));
+    assert_eq!(prepared.map(|prepared| statement_of(&prepared)), Some(stmt));
 }
 
 /// After a restart, a swap is still applied as a whole.
 #[test]
 fn restart_decision_is_kept() {
-    let (mut world, one, _) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
+    let (mut world, one, target) = World::with_entry(&[0]);
     let done = Tuple(vec!["done".into(), 1_u64.into()]);
-    let decision = world.decision(&one.take_and_replace(&target, 1, done));
-    world.peer(1, 0, PeerMessage::Decide(decision));
+    world.receive_decision(&one.take_and_replace(&target, 1, done));
     world.restart_with(0, &[&one]);
     assert!(world.is_removed(&one, 0, &target.id));
     for (kind, present) in [("task", 0), ("done", 1)] {
-        let answer = world.ask(&one, 0, read(any(kind), ReadMode::Rdp));
-        let Some(ReplyBody::Found { candidates, .. }) = answer else {
-            panic!("{answer:?}");
-        };
+        let (candidates, _) = world.find(&one, any(kind), ReadMode::Rdp);
         assert_eq!(candidates.len(), present, "{kind}");
     }
 }
@@ -157,7 +131,8 @@ fn restart_decision_is_kept() {
 /// After a restart, templates match the same entries as before, in all spaces and by all writers.
 #[test]
 fn restart_templates_match_the_same_entries() {
-    let (mut world, one, other) = alone();
+    let (mut world, one) = World::with_client(&[0]);
+    let other = world.client(2);
     let targets: Vec<_> = (1..=6)
         .map(|seq| {
             let writer = if seq % 2 == 0 { &one } else { &other };
@@ -166,74 +141,38 @@ fn restart_templates_match_the_same_entries() {
         .collect();
     for (place, target) in targets.iter().enumerate().take(2) {
         let take = one.take(target, 1 + place as u64);
-        let decision = world.decision(&take);
-        world.peer(1, 0, PeerMessage::Decide(decision));
+        world.receive_decision(&take);
     }
-    let list = |world: &mut World, after_restart: bool| {
-        if after_restart {
-            world.restart_with(0, &[&one, &other]);
-        }
-        let template = any("task");
-        let space = targets[0].id.space().clone();
-        let body = ClientBody::List {
-            space,
-            template,
-            after: None,
-        };
-        world.ask(&one, 0, body).expect("an answer")
+    let page = |world: &mut World| match world.ask(&one, 0, list(any("task"), None)) {
+        Some(ReplyBody::Page { candidates, next }) => (candidates, next),
+        other => panic!("{other:?}"),
     };
-    let before = list(&mut world, false);
-    let ReplyBody::Page {
-        candidates: entries,
-        ..
-    } = &before
-    else {
-        panic!("{before:?}");
-    };
-    assert_eq!(entries.len(), 4);
-    assert_eq!(list(&mut world, true), before);
+    let before = page(&mut world);
+    assert_eq!(before.0.len(), 4);
+    world.restart_with(0, &[&one, &other]);
+    assert_eq!(page(&mut world), before);
     // Later changes are found as well.
     world.out(&one, 8, task(8), &[0]);
-    let decision = world.decision(&one.take(&targets[2], 3));
-    world.peer(1, 0, PeerMessage::Decide(decision));
-    let ReplyBody::Page {
-        candidates: entries,
-        ..
-    } = list(&mut world, false)
-    else {
-        panic!("a listing");
-    };
-    assert_eq!(entries.len(), 4);
+    world.receive_decision(&one.take(&targets[2], 3));
+    assert_eq!(page(&mut world).0.len(), 4);
 }
 
 /// B3 (iv): the absence checks of a replica end when it restarts. A new absence check does not answer for an old one.
 #[test]
 fn restart_b3_iv_absence_checks_end() {
-    let (mut world, one, _) = alone();
-    let check = |world: &mut World, kind| match world.ask(&one, 0, read(any(kind), ReadMode::Rdp)) {
-        Some(ReplyBody::Found { check, .. }) => check.expect("it is empty"),
-        other => panic!("{other:?}"),
-    };
-    let old = check(&mut world, "task");
+    let (mut world, one) = World::with_client(&[0]);
+    let old = world.absence_check(&one, "task");
     world.out(&one, 1, task(1), &[0]);
     world.restart_with(0, &[&one]);
-    check(&mut world, "other");
-    let body = ClientBody::StillEmpty {
-        check: old,
-        nonce: 7,
-    };
-    let answer = world.ask(&one, 0, body);
-    let Some(ReplyBody::EmptySince { since, .. }) = answer else {
-        panic!("{answer:?}");
-    };
-    assert_eq!(since, Since::UnknownCheck);
+    world.absence_check(&one, "other");
+    assert_eq!(world.since(&one, old), Since::UnknownCheck);
 }
 
 /// If the records of a log contradict each other, the replica returns an error instead of panicking.
 #[test]
 fn restart_contradicting_log_is_refused() {
-    let (mut world, one, other) = alone();
-    let target = world.out(&one, 1, task(1), &[0]);
+    let (mut world, one, target) = World::with_entry(&[0]);
+    let other = world.client(2);
     let votes = [&one, &other].map(|client| Record::FirstVote(client.take(&target, 1)));
     let entry = Record::Entry(one.entry(1, task(1)), None);
     let recover = |records: Vec<Record>| {
@@ -255,19 +194,16 @@ fn restart_contradicting_log_is_refused() {
 /// with the next decision that they keep, unless the replica has it.
 #[test]
 fn restart_h6_decisions_of_the_log_are_not_sent_again() {
-    let mut world = World::of_four();
-    let client = world.client(1);
-    world.settled.insert(client.at, 100);
-    let mut last = world.out(&client, 1, task(1), &ALL);
+    let (mut world, client, mut last) = World::with_entry_of_settled_client();
     for number in 0..5 {
-        (_, last) = swap(&mut world, &client, &ALL, &last, number);
-        world.pass(A_WHILE);
+        (_, last) = world.swap(&client, &ALL, &last, number);
+        world.pass(SECOND);
     }
     world.restart_with(2, &[&client]);
     assert!(world.replica(2).kept().count() > 1);
     world.heal();
     world.wire.clear();
-    world.pass(Span::from_millis(60_000));
+    world.pass_ms(60_000);
     assert_eq!(world.replica(2).kept().count(), 1);
     assert_eq!(world.sent(|m| matches!(m, PeerMessage::Decide(_))), 0);
 }

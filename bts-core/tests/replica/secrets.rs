@@ -4,17 +4,18 @@
 use std::collections::BTreeSet;
 
 use bts_core::codec;
-use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, Decision, NewTuple};
+use bts_core::configuration::Policy;
+use bts_core::content::{Attributes, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::SpaceName;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 
-use crate::anti_entropy::is_held;
-use crate::signed_messages::{Client, Target, any, bare, read, task};
-use crate::support::{Plan, World};
+use crate::queries::VOTED;
+use crate::signed_messages::{
+    Client, Target, access, any, jobs, key_of, list, read, readable_by, task, vote_request,
+};
+use crate::support::World;
 
 /// The text that Bob must not receive.
 const SECRET: &str = "the word is swordfish";
@@ -30,11 +31,7 @@ struct Fixture {
 
 impl Fixture {
     fn new(policy: Policy, attributes: impl Fn(&Client) -> Option<Attributes>) -> Self {
-        let mut world = World::new(Plan {
-            real: vec![0],
-            policy,
-            ..Plan::default()
-        });
+        let mut world = World::with_policy(&[0], policy);
         let (alice, bob) = (world.client(1), world.client(2));
         let target = world.out(&alice, 1, task(1), &[0]);
         let replacement = NewTuple {
@@ -52,16 +49,17 @@ impl Fixture {
     }
 
     fn hidden() -> Self {
-        Self::new(Policy::default(), |alice| only(&[alice]))
+        Self::new(Policy::default(), |alice| {
+            access(Some(&[alice.at.key]), None)
+        })
     }
 
-    fn decision(&self) -> Decision {
-        self.world.decision(&self.take)
+    fn replacement(&self) -> Target {
+        self.world.replacement_of(&self.world.decision(&self.take))
     }
 
     fn decide(&mut self) {
-        let decision = self.decision();
-        self.world.peer(1, 0, PeerMessage::Decide(decision));
+        self.world.receive_decision(&self.take);
     }
 
     fn bob_asks(&mut self, body: ClientBody) -> ReplyBody {
@@ -70,8 +68,8 @@ impl Fixture {
     }
 
     /// Asserts that no reply to Bob contained the secret, and that Alice receives it when she asks for the replacement.
-    fn demand_secrecy(&mut self) {
-        let replacement = self.world.replacement_of(&self.decision());
+    fn assert_secret_is_kept(&mut self) {
+        let replacement = self.replacement();
         self.world.ask(&self.alice, 0, replacement.fetch());
         let knows = |client: &Client| {
             let mut replies = self.world.replies.iter();
@@ -85,29 +83,16 @@ impl Fixture {
         assert!(knows(&self.alice), "Alice may know it");
     }
 
-    /// Returns a request for all tuples with this many fields.
-    fn list(&self, fields: usize) -> ClientBody {
-        ClientBody::List {
-            space: self.target.id.space().clone(),
-            template: Template(vec![Pattern::Any; fields]),
-            after: None,
-        }
-    }
-
-    fn gone(&self) -> ReplyBody {
+    fn removed(&self) -> ReplyBody {
         ReplyBody::Removed {
             id: self.target.id.clone(),
         }
     }
 }
 
-/// Returns an access list with only these readers.
-fn only(readers: &[&Client]) -> Option<Attributes> {
-    Some(Attributes {
-        read: Some(readers.iter().map(|reader| reader.at.key).collect()),
-        take: None,
-        expiry: None,
-    })
+/// Returns a request for all tuples with this many fields.
+fn list_all(fields: usize) -> ClientBody {
+    list(Template(vec![Pattern::Any; fields]), None)
 }
 
 /// a client that asks for a removed entry learns that it is gone, but not which tuple replaced it.
@@ -119,46 +104,43 @@ fn secrets_g1_removal_does_not_reveal_the_replacement() {
     for body in [
         fixture.target.fetch(),
         fixture.target.write_back(),
-        ClientBody::Take(bare(&theft)),
+        vote_request(&theft),
     ] {
-        assert_eq!(fixture.bob_asks(body), fixture.gone());
+        assert_eq!(fixture.bob_asks(body), fixture.removed());
     }
     for mode in [ReadMode::Rdp, ReadMode::Inp, ReadMode::In] {
         let answer = fixture.bob_asks(read(any("task"), mode));
         assert!(matches!(answer, ReplyBody::Found { candidates, .. } if candidates.is_empty()));
     }
-    fixture.demand_secrecy();
+    fixture.assert_secret_is_kept();
 }
 
 #[test]
 fn secrets_g1_losing_client_learns_only_that_it_lost() {
     let mut fixture = Fixture::hidden();
-    let rival = fixture.bob.take(&fixture.target, 1);
-    let asked = fixture
-        .world
-        .send(&fixture.bob, 0, ClientBody::Take(bare(&rival)));
-    let take = ClientBody::Take(bare(&fixture.take));
+    let losing = vote_request(&fixture.bob.take(&fixture.target, 1));
+    let asked = fixture.world.send(&fixture.bob, 0, losing);
+    let take = vote_request(&fixture.take);
     fixture.world.send(&fixture.alice, 0, take);
     fixture.decide();
-    let told = fixture.world.answer(0, &fixture.bob, asked);
-    assert_eq!(told, Some(fixture.gone()));
-    fixture.demand_secrecy();
+    let answer = fixture.world.answer(0, &fixture.bob, asked);
+    assert_eq!(answer, Some(fixture.removed()));
+    fixture.assert_secret_is_kept();
 }
 
 /// R-4.2d: reads that wait until a pending take request is decided are not sent this take request.
 #[test]
 fn secrets_g1_pending_take_is_not_sent_to_readers() {
     let mut fixture = Fixture::hidden();
-    let vote = ClientBody::Take(bare(&fixture.take));
-    let told = fixture.world.ask(&fixture.alice, 0, vote);
-    assert_eq!(told, Some(ReplyBody::Voted));
+    let vote = vote_request(&fixture.take);
+    assert_eq!(fixture.world.ask(&fixture.alice, 0, vote), VOTED);
     let reads = [
         read(any("task"), ReadMode::Rdp),
         read(Template(vec![Pattern::Any]), ReadMode::Rdp),
         fixture.target.write_back(),
     ];
     let requests = reads.map(|body| fixture.world.send(&fixture.bob, 0, body));
-    let list = fixture.bob_asks(fixture.list(2));
+    let list = fixture.bob_asks(list_all(2));
     assert!(matches!(list, ReplyBody::Page { candidates, .. } if candidates.len() == 1));
     let answer = fixture.bob_asks(fixture.target.fetch());
     assert!(matches!(answer, ReplyBody::FetchReply { .. }), "{answer:?}");
@@ -166,7 +148,7 @@ fn secrets_g1_pending_take_is_not_sent_to_readers() {
     for request in requests {
         assert!(fixture.world.answer(0, &fixture.bob, request).is_some());
     }
-    fixture.demand_secrecy();
+    fixture.assert_secret_is_kept();
 }
 
 /// Bob gets the replacement neither by its id nor in a listing. Its proof is the decision.
@@ -174,108 +156,78 @@ fn secrets_g1_pending_take_is_not_sent_to_readers() {
 fn secrets_g1_replacement_is_hidden_from_other_clients() {
     let mut fixture = Fixture::hidden();
     fixture.decide();
-    let replacement = fixture.world.replacement_of(&fixture.decision());
+    let replacement = fixture.replacement();
     let answer = fixture.bob_asks(replacement.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
-    let list = fixture.bob_asks(fixture.list(1));
+    let list = fixture.bob_asks(list_all(1));
     assert!(matches!(list, ReplyBody::Page { candidates, .. } if candidates.is_empty()));
-    fixture.demand_secrecy();
+    fixture.assert_secret_is_kept();
 }
 
-/// A client that may read one content of an id may not read the others for that reason.
+/// A client that may read one content of an id cannot therefore read its other contents.
 #[test]
 fn secrets_g1_each_content_has_its_own_readers() {
     let mut fixture = Fixture::hidden();
     let (id, secret) = (fixture.target.id.clone(), Tuple(vec![SECRET.into()]));
-    let entry = fixture
-        .alice
-        .key
-        .entry_with(id, secret, only(&[&fixture.alice]));
+    let only_alice = access(Some(&[fixture.alice.at.key]), None);
+    let entry = fixture.alice.key.entry_with(id, secret, only_alice);
     let second = fixture.world.target(entry);
     fixture.world.ask(&fixture.alice, 0, second.write_back());
-    let told = fixture.world.ask(&fixture.alice, 0, second.fetch());
+    let answer = fixture.world.ask(&fixture.alice, 0, second.fetch());
     assert!(
-        matches!(told, Some(ReplyBody::FetchReply { .. })),
-        "{told:?}"
+        matches!(answer, Some(ReplyBody::FetchReply { .. })),
+        "{answer:?}"
     );
     let answer = fixture.bob_asks(second.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
     let answer = fixture.bob_asks(fixture.target.fetch());
     assert!(matches!(answer, ReplyBody::FetchReply { .. }), "{answer:?}");
-    fixture.demand_secrecy();
+    fixture.assert_secret_is_kept();
 }
 
 /// A replacement without an access list is secret if Bob may not read its space.
 #[test]
 fn secrets_g1_replacement_is_hidden_if_the_space_may_not_be_read() {
-    let alice = World::with_real(&[0]).client(1).at.key;
-    let rights = SpacePolicy {
-        read: Allow::Keys([alice].into()),
-        ..SpacePolicy::default()
-    };
-    let mut policy = Policy::default();
-    let name = SpaceName::new("jobs").expect("a good name");
-    policy.spaces.insert(name, rights);
-    let mut fixture = Fixture::new(policy, |_| None);
+    let mut fixture = Fixture::new(readable_by(&[key_of(1)]), |_| None);
     fixture.decide();
-    let replacement = fixture.world.replacement_of(&fixture.decision());
+    let replacement = fixture.replacement();
     let answer = fixture.bob_asks(replacement.fetch());
     assert!(matches!(answer, ReplyBody::NotHeld { .. }), "{answer:?}");
-    let list = fixture.bob_asks(fixture.list(1));
+    let list = fixture.bob_asks(list_all(1));
     assert!(matches!(list, ReplyBody::Refused(Refused::Forbidden(_))));
-    fixture.demand_secrecy();
+    fixture.assert_secret_is_kept();
 }
 
 /// All clients get a replacement that all may read, even if only Alice may take it. A replacement that nobody may read is not
 /// sent to its writer either.
 #[test]
 fn secrets_replacement_is_sent_to_its_readers() {
-    let for_alice_to_take = |alice: &Client| {
-        let take = Some(vec![alice.at.key]);
-        Some(Attributes {
-            read: None,
-            take,
-            expiry: None,
-        })
-    };
-    let nobody_to_read = |_: &Client| only(&[]);
-    let are_given_it = |mut fixture: Fixture| {
+    let for_alice_to_take = |alice: &Client| access(None, Some(&[alice.at.key]));
+    let nobody_to_read = |_: &Client| access(Some(&[]), None);
+    let who_receives_it = |mut fixture: Fixture| {
         fixture.decide();
-        let replacement = fixture.world.replacement_of(&fixture.decision());
-        [fixture.alice, fixture.bob]
-            .map(|client| is_held(&mut fixture.world, &client, 0, &replacement))
+        let replacement = fixture.replacement();
+        [fixture.alice, fixture.bob].map(|client| fixture.world.is_held(&client, 0, &replacement))
     };
     let fixture = Fixture::new(Policy::default(), for_alice_to_take);
-    assert_eq!(are_given_it(fixture), [true, true]);
+    assert_eq!(who_receives_it(fixture), [true, true]);
     let fixture = Fixture::new(Policy::default(), nobody_to_read);
-    assert_eq!(are_given_it(fixture), [false, false]);
+    assert_eq!(who_receives_it(fixture), [false, false]);
 }
 
-/// A report names the spaces that its receiver may read, and no other client. Operators see all.
+/// A report names only the spaces that its receiver may read, and accuses no other client. Operators see everything.
 #[test]
 fn secrets_report_is_complete_for_operators_only() {
-    let mut world = World::with_real(&[0]);
-    let [alice, bob, operator] = [1, 2, 3].map(|seed| world.client(seed).at.key);
-    let rights = SpacePolicy {
-        read: Allow::Keys([alice].into()),
-        ..SpacePolicy::default()
-    };
-    let name = SpaceName::new("jobs").expect("a good name");
-    let mut world = World::new(Plan {
-        real: vec![0],
-        policy: Policy {
-            spaces: [(name.clone(), rights)].into(),
-            operators: [operator].into(),
-            ..Policy::default()
-        },
-        ..Plan::default()
-    });
+    let [alice, bob, operator] = [1, 2, 3].map(key_of);
+    let mut policy = readable_by(&[alice]);
+    policy.operators = [operator].into();
+    let mut world = World::with_policy(&[0], policy);
     let clients = [1, 2, 3].map(|seed| world.client(seed));
     world.out(&clients[0], 1, task(1), &[0]);
     let mut forged = clients[1].entry(1, task(2));
     forged.payload.reverse();
     let entry = forged.clone();
-    world.ask(&clients[1], 0, ClientBody::Out { entry });
+    world.ask_out(&clients[1], entry);
     world.peer(2, 0, PeerMessage::Relay { entry: forged });
     let replica = world.keys.replicas[2].public();
     let reports = clients.map(|client| {
@@ -285,9 +237,9 @@ fn secrets_report_is_complete_for_operators_only() {
         (spaces, accused)
     });
     let expected = [
-        (vec![name.clone()], [replica].into()),
+        (vec![jobs()], [replica].into()),
         (vec![], [replica, bob].into()),
-        (vec![name], [replica, bob].into()),
+        (vec![jobs()], [replica, bob].into()),
     ];
     assert_eq!(reports, expected);
 }
@@ -295,21 +247,10 @@ fn secrets_report_is_complete_for_operators_only() {
 /// Templates contain data. So a client sees only its own, and an operator only those in spaces that it may read.
 #[test]
 fn secrets_report_shows_blocked_operations_only_to_their_owner_and_to_operators() {
-    let mut world = World::with_real(&[0]);
-    let [alice, bob, reader, outsider] = [1, 2, 3, 4].map(|seed| world.client(seed).at.key);
-    let rights = SpacePolicy {
-        read: Allow::Keys([alice, bob, reader].into()),
-        ..SpacePolicy::default()
-    };
-    let mut world = World::new(Plan {
-        real: vec![0],
-        policy: Policy {
-            spaces: [(SpaceName::new("jobs").expect("a good name"), rights)].into(),
-            operators: [reader, outsider].into(),
-            ..Policy::default()
-        },
-        ..Plan::default()
-    });
+    let [alice, bob, reader, outsider] = [1, 2, 3, 4].map(key_of);
+    let mut policy = readable_by(&[alice, bob, reader]);
+    policy.operators = [reader, outsider].into();
+    let mut world = World::with_policy(&[0], policy);
     let clients = [1, 2, 3, 4].map(|seed| world.client(seed));
     // Alice's many operations must neither hide Bob's, nor make the report long.
     for _ in 0..200 {

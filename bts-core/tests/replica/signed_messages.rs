@@ -1,26 +1,19 @@
 //! Test clients, and messages that tests sign for clients and replicas.
 
-use bts_core::codec;
-use bts_core::consensus::ballot;
-use bts_core::consensus::certificate::{Statement, VoteKind};
+use bts_core::configuration::{Allow, Policy};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Content, Decision, NewTuple};
+use bts_core::content::{Attributes, Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, Lsn, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
+    Ballot, ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
 };
-use bts_core::message::{
-    ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, StatusReport, TakeMessage,
-};
-use bts_core::replica::Record;
+use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, TakeMessage};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
-use bts_core::verified::Verified;
 use bts_test_signing::forge::ClientForge;
 
-use crate::random_history::said;
-use crate::support::{Plan, World};
+use crate::support::World;
 
 /// An entry that can be taken.
 #[derive(Clone)]
@@ -53,7 +46,7 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Returns the key with the current session, which tests may change.
+    /// Returns a signer for the current session, which tests may change.
     pub(crate) fn forge(&self) -> ClientForge {
         self.key.in_session(self.at.session)
     }
@@ -64,7 +57,7 @@ impl Client {
 
     /// Returns the id of an entry that this client writes.
     pub(crate) fn id_in(&self, space: &str, seq: u64) -> VersionId {
-        let space = SpaceName::new(space).expect("a good name");
+        let space = SpaceName::new(space).expect("a valid name");
         VersionId::written(space, self.at.key, self.at.session, Seq(seq))
     }
 
@@ -97,6 +90,10 @@ impl Client {
     }
 }
 
+pub(crate) fn jobs() -> SpaceName {
+    SpaceName::new("jobs").expect("a valid name")
+}
+
 pub(crate) fn task(number: u64) -> Tuple {
     Tuple(vec!["task".into(), number.into()])
 }
@@ -125,7 +122,7 @@ pub(crate) fn applied(after: u64, items: Vec<(u64, VersionId, TakeHash)>) -> Pee
 
 pub(crate) fn read(template: Template, mode: ReadMode) -> ClientBody {
     ClientBody::Read(ReadRequest {
-        space: SpaceName::new("jobs").expect("a good name"),
+        space: jobs(),
         template,
         mode,
         start: 0,
@@ -134,12 +131,48 @@ pub(crate) fn read(template: Template, mode: ReadMode) -> ClientBody {
     })
 }
 
+/// Returns the request for a page of a listing.
+pub(crate) fn list(template: Template, after: Option<Digest>) -> ClientBody {
+    ClientBody::List {
+        space: jobs(),
+        template,
+        after,
+    }
+}
+
 /// Returns a request for a vote, without the content of the entry.
-pub(crate) fn bare(take: &SignedBytes) -> TakeMessage {
-    TakeMessage {
+pub(crate) fn vote_request(take: &SignedBytes) -> ClientBody {
+    ClientBody::Take(TakeMessage {
         take: take.clone(),
         content: None,
-    }
+    })
+}
+
+/// Returns a request for a vote, with the content of the entry.
+pub(crate) fn vote_request_with(take: SignedBytes, content: &Content) -> ClientBody {
+    let content = Some(content.clone());
+    ClientBody::Take(TakeMessage { take, content })
+}
+
+/// Returns attributes with these access lists. `None` allows all clients.
+pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> Option<Attributes> {
+    Some(Attributes {
+        read: read.map(Vec::from),
+        take: take.map(Vec::from),
+        expiry: None,
+    })
+}
+
+/// Returns a policy that allows only these clients to read the space `jobs`.
+pub(crate) fn readable_by(readers: &[PublicKey]) -> Policy {
+    let mut policy = Policy::default();
+    policy.spaces.entry(jobs()).or_default().read = Allow::Keys(readers.iter().copied().collect());
+    policy
+}
+
+/// Returns the key of the client that [`World::client`] creates for this seed.
+pub(crate) fn key_of(seed: u8) -> PublicKey {
+    World::with_real(&[]).client(seed).at.key
 }
 
 /// Returns a promise without first vote and prepared certificate.
@@ -151,24 +184,6 @@ pub(crate) fn promise_of(id: &VersionId, ballot: u32, takes: &[TakeHash]) -> Pro
         prepared: None,
         takes: takes.to_vec(),
     }
-}
-
-/// Writes an entry with this proposer in ballot 1, at these replicas.
-pub(crate) fn with_proposer(
-    world: &mut World,
-    client: &Client,
-    proposer: u16,
-    at: &[u16],
-) -> Target {
-    let size = world.keys.configuration.size();
-    let fits = |seq: &u64| {
-        let id = client.id_in("jobs", *seq);
-        ballot::proposer(size, &id, Ballot(1)) == ReplicaId(proposer)
-    };
-    let seq = (1000..)
-        .find(fits)
-        .expect("each replica is the proposer for some entry");
-    world.out(client, seq, task(seq), at)
 }
 
 /// Returns a valid proposal of this take request. The promises behind it contain no votes or prepared certificates.
@@ -189,127 +204,5 @@ pub(crate) fn proposal(
         hash,
         promises: promises.collect(),
         takes: vec![take.clone()],
-    }
-}
-
-impl World {
-    /// Creates a cluster of four, of which these are real replicas, and an entry that they hold.
-    pub(crate) fn with_entry(real: &[u16]) -> (Self, Client, Target) {
-        let mut world = Self::with_real(real);
-        let client = world.client(1);
-        let target = world.out(&client, 1, task(1), real);
-        (world, client, target)
-    }
-
-    /// Returns the report of a replica for this client.
-    pub(crate) fn report(&mut self, client: &Client, at: u16) -> Box<StatusReport> {
-        match self.ask(client, at, ClientBody::Inspect) {
-            Some(ReplyBody::Report(report)) => report,
-            other => panic!("no report: {other:?}"),
-        }
-    }
-
-    /// Returns how many messages between replicas `is_it` selects.
-    pub(crate) fn sent(&self, is_it: impl Fn(&PeerMessage) -> bool) -> usize {
-        self.wire.iter().filter(|(_, _, m)| is_it(m)).count()
-    }
-
-    /// Returns the first promise that a replica has sent.
-    pub(crate) fn first_promise(&self) -> Verified<PromisePayload> {
-        let promise = self.wire.iter().find_map(|(_, _, m)| match m {
-            PeerMessage::Promise { promise, .. } => Some(promise.clone()),
-            _ => None,
-        });
-        let promise = self
-            .keys
-            .verifier
-            .signed_promise(promise.expect("a promise"));
-        promise.expect("a good promise").promise
-    }
-
-    /// Returns the tuple that a swap put in place.
-    pub(crate) fn replacement_of(&self, decision: &Decision) -> Target {
-        let take = self.keys.verifier.take(decision.take.clone());
-        let take = take.expect("a good Take");
-        Target {
-            id: take.id.next(),
-            hash: ContentHash(take.hash().0),
-            content: Content::Replacement(Box::new(decision.clone())),
-        }
-    }
-
-    /// Creates a cluster of a single replica.
-    pub(crate) fn of_one() -> Self {
-        Self::new(Plan {
-            n: 1,
-            faults: 0,
-            real: vec![0],
-            ..Plan::default()
-        })
-    }
-}
-
-impl World {
-    /// Sends a replica the votes of these replicas for one statement.
-    pub(crate) fn votes(&mut self, by: &[u16], to: u16, kind: VoteKind, said: &Statement) {
-        for voter in by {
-            let batch = self.keys.batch(*voter, kind, said.clone());
-            self.peer(*voter, to, PeerMessage::Votes(batch));
-        }
-    }
-
-    /// Returns the votes of this kind that a replica has sent to its peers, in order.
-    pub(crate) fn votes_of(&self, from: u16, kind: VoteKind) -> Vec<Statement> {
-        let first_peer = u16::from(from == 0);
-        let sent = self.wire.iter().filter_map(|(by, to, message)| {
-            let PeerMessage::Votes(batch) = message else {
-                return None;
-            };
-            ((*by, *to) == (from, first_peer)).then_some(&batch.votes)
-        });
-        let of_kind = sent.flatten().filter(|(sent, _)| *sent == kind);
-        let statement = |payload| codec::decode_payload(payload).expect("a good vote");
-        of_kind.map(|(_, payload)| statement(payload)).collect()
-    }
-
-    /// Has these replicas apply a decision, as if they had counted its votes.
-    pub(crate) fn decide(&mut self, at: &[u16], decision: &Decision) {
-        for i in at {
-            self.peer(*i, *i, PeerMessage::Decide(decision.clone()));
-        }
-    }
-
-    /// Returns the highest ballot of an entry that a replica has entered, according to its log.
-    pub(crate) fn ballot(&self, at: u16, id: &VersionId) -> Ballot {
-        let promises = self.log_of(at).iter().filter_map(|(_, record)| {
-            let Record::Entered(promise, _) = record else {
-                return None;
-            };
-            let signed = self.keys.verifier.signed_promise(promise.clone());
-            Some(signed.expect("a logged promise").promise)
-        });
-        let ballots = promises.filter(|promise| promise.id == *id);
-        let highest = ballots.map(|promise| promise.ballot).max();
-        highest.unwrap_or(Ballot::ZERO)
-    }
-
-    /// Returns the decision about an entry that a replica has applied, according to its log.
-    pub(crate) fn decided(&self, at: u16, id: &VersionId) -> Option<Decision> {
-        self.log_of(at).iter().find_map(|(_, record)| match record {
-            Record::Decided(decision) if said(&decision.certificate).id == *id => {
-                Some(decision.clone())
-            }
-            _ => None,
-        })
-    }
-
-    /// Returns whether the replica reports the entry as removed.
-    pub(crate) fn is_removed(&mut self, client: &Client, at: u16, id: &VersionId) -> bool {
-        let fetch = ClientBody::Fetch {
-            id: id.clone(),
-            hash: ContentHash(Digest([0; 32])),
-        };
-        let answer = self.ask(client, at, fetch);
-        matches!(answer, Some(ReplyBody::Removed { .. }))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Content, Decision};
+use bts_core::content::{Content, Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
     ClientRef, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
@@ -15,6 +15,7 @@ use bts_core::reconfiguration::InitialState;
 use bts_core::replica::{Event, Input, Limits, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
+use bts_core::verified::Verified;
 use bts_test_signing::{CLUSTER, Keys, statement};
 
 use crate::signed_messages::{Client, Target};
@@ -24,8 +25,11 @@ pub(crate) const BALLOT_TIMEOUT: Span = Span::from_millis(1000);
 /// First votes that are missing after this time are late.
 pub(crate) const VOTE_IS_LATE: Span = Span::from_millis(1010);
 pub(crate) const RESERVATION: Span = Span::from_millis(200);
+pub(crate) const SECOND: Span = Span::from_millis(1000);
+/// The replicas of a cluster of four.
+pub(crate) const ALL: [u16; 4] = [0, 1, 2, 3];
 
-/// A cluster in which some members are real replicas, and the test plays the others.
+/// A cluster in which some replicas are real, and the test plays the others.
 pub(crate) struct World {
     pub(crate) keys: Keys,
     pub(crate) now: Time,
@@ -93,7 +97,7 @@ impl World {
         Self::with_initial_state(plan, None)
     }
 
-    /// Creates a world whose real replicas begin with this initial log, except those that begin with an empty one.
+    /// Creates a cluster whose real replicas begin with an initial state. The replicas listed with it begin with an empty log.
     pub(crate) fn with_initial_state(plan: Plan, initial: Option<(&InitialState, &[u16])>) -> Self {
         let number = if initial.is_some() { 2 } else { 1 };
         let root = initial.map(|(state, _)| state.decisions_root);
@@ -141,7 +145,7 @@ impl World {
                 world.step(one, Input::PeerConnected(ReplicaId(other), 0));
             }
         }
-        world.pump();
+        world.deliver();
         world
     }
 
@@ -156,7 +160,7 @@ impl World {
         real.map(|(i, _)| i).collect()
     }
 
-    /// Hands one input to a replica. What it logs is durable at once unless its disk is slow.
+    /// Hands one input to a replica. Its records are durable at once, unless its disk is slow.
     pub(crate) fn step(&mut self, i: u16, input: Input) {
         let now = self.now;
         let Some(replica) = self.replicas[usize::from(i)].as_mut() else {
@@ -166,7 +170,7 @@ impl World {
         replica.handle(now, input, &mut out);
         let deadline = replica.deadline();
         assert!(deadline.is_none_or(|(at, _)| at >= now), "{deadline:?}");
-        self.gather(i, out);
+        self.collect_outputs(i, out);
         if !self.slow.contains(&i) {
             self.sync(i);
         }
@@ -184,9 +188,9 @@ impl World {
         records.truncate(*synced);
         let mut out = Outputs::default();
         let replica = Replica::restore(options.clone(), self.now, records.clone(), &mut out);
-        self.replicas[usize::from(i)] = Some(replica.expect("a log of our own"));
+        self.replicas[usize::from(i)] = Some(replica.expect("a valid log"));
         self.logged[usize::from(i)] = records.last().map_or(0, |(lsn, _)| lsn.0);
-        self.gather(i, out);
+        self.collect_outputs(i, out);
         self.sync(i);
     }
 
@@ -214,7 +218,7 @@ impl World {
         let gone = obsolete.filter(|lsn| **lsn != last && chosen());
         let gone: BTreeSet<_> = gone.collect();
         let (records, synced) = &mut self.disks[usize::from(i)];
-        assert_eq!(records.len(), *synced, "all is durable");
+        assert_eq!(records.len(), *synced, "all records are durable");
         records.retain(|(lsn, _)| !gone.contains(lsn));
         *synced = records.len();
     }
@@ -226,13 +230,13 @@ impl World {
         let disk = &mut self.disks[usize::from(i)];
         disk.1 = disk.0.len();
         self.replica(i).handle(now, Input::Synced(lsn), &mut out);
-        self.gather(i, out);
+        self.collect_outputs(i, out);
         if Lsn(self.logged[usize::from(i)]) > lsn && !self.slow.contains(&i) {
             self.sync(i);
         }
     }
 
-    fn gather(&mut self, i: u16, out: Outputs) {
+    fn collect_outputs(&mut self, i: u16, out: Outputs) {
         if let Some((last, _)) = out.records.last() {
             self.logged[usize::from(i)] = last.0;
         }
@@ -255,7 +259,7 @@ impl World {
     }
 
     /// Delivers the messages between replicas until none is left.
-    pub(crate) fn pump(&mut self) {
+    pub(crate) fn deliver(&mut self) {
         let mut steps = 0;
         while let Some((from, to, message)) = self.queue.pop_front() {
             steps += 1;
@@ -269,7 +273,7 @@ impl World {
     /// Delivers a message of a replica that the test plays, and all messages that follow from it.
     pub(crate) fn peer(&mut self, from: u16, to: u16, message: PeerMessage) {
         self.step(to, Input::Peer(ReplicaId(from), message));
-        self.pump();
+        self.deliver();
     }
 
     /// Lets time pass, deadline by deadline.
@@ -286,15 +290,24 @@ impl World {
             for i in self.real() {
                 self.step(i, Input::Tick);
             }
-            self.pump();
+            self.deliver();
         }
         panic!("the deadlines do not advance");
+    }
+
+    pub(crate) fn pass_ms(&mut self, ms: u64) {
+        self.pass(Span::from_millis(ms));
     }
 
     /// Separates a replica from all others.
     pub(crate) fn isolate(&mut self, i: u16) {
         let others = (0..self.keys.replicas.len() as u16).filter(|j| *j != i);
         self.cut.extend(others.flat_map(|j| [(i, j), (j, i)]));
+    }
+
+    /// Cuts all links between replicas.
+    pub(crate) fn isolate_all(&mut self) {
+        ALL.into_iter().for_each(|i| self.isolate(i));
     }
 
     /// Restores all links, and connects all replicas again.
@@ -307,7 +320,7 @@ impl World {
                 self.step(one, Input::PeerConnected(ReplicaId(other), next));
             }
         }
-        self.pump();
+        self.deliver();
     }
 
     /// Connects a client to every real replica.
@@ -349,7 +362,7 @@ impl World {
     /// Sends a request to one replica, delivers the messages that follow from it, and returns the answer.
     pub(crate) fn ask(&mut self, client: &Client, to: u16, body: ClientBody) -> Option<ReplyBody> {
         let request = self.send(client, to, body);
-        self.pump();
+        self.deliver();
         self.answer(to, client, request)
     }
 
@@ -387,7 +400,7 @@ impl World {
             .keys
             .verifier
             .entry(entry.clone())
-            .expect("a good entry");
+            .expect("a valid entry");
         Target {
             id: verified.id.clone(),
             hash: ContentHash(verified.leaf()),
@@ -395,18 +408,21 @@ impl World {
         }
     }
 
-    /// Returns the hash of a take request, which votes name.
-    pub(crate) fn hash(&self, take: &SignedBytes) -> TakeHash {
+    pub(crate) fn verified(&self, take: &SignedBytes) -> Verified<TakePayload> {
         self.keys
             .verifier
             .take(take.clone())
-            .expect("a good Take")
-            .hash()
+            .expect("a valid take request")
+    }
+
+    /// Returns the hash by which votes refer to a take request.
+    pub(crate) fn hash(&self, take: &SignedBytes) -> TakeHash {
+        self.verified(take).hash()
     }
 
     /// Returns a decision by `q` commit votes in ballot 1, as if other replicas had reached it.
     pub(crate) fn decision(&self, take: &SignedBytes) -> Decision {
-        let verified = self.keys.verifier.take(take.clone()).expect("a good Take");
+        let verified = self.verified(take);
         let statement = statement(&verified.id, 1, verified.hash());
         let size = self.keys.configuration.size();
         let voters = (0..size.replicas() as u16).rev().take(size.quorum());

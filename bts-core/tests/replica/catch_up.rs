@@ -2,7 +2,7 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, Lsn, ReplicaId, TakeHash};
+use bts_core::ids::{Ballot, ReplicaId, TakeHash};
 use bts_core::limits::RANGE_CONTENTS_MAX;
 use bts_core::message::{
     AntiEntropyProgress, FetchReply, PeerMessage, RangeContents, ReadMode, ReplyBody,
@@ -12,71 +12,64 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 use bts_test_signing::statement;
 
-use crate::anti_entropy::{
-    PASS_TIME, counter, is_compare, is_fetch_of_content, is_held, list_of_all, traffic,
-};
-use crate::forget::{A_WHILE, ALL, Said, said, swap, take};
+use crate::anti_entropy::{PASS_TIME, is_fetch_of_content, is_range_message, list_of_all, traffic};
+use crate::queries::State;
 use crate::signed_messages::{Client, Target, any, applied, forgotten, read, task};
-use crate::support::World;
+use crate::support::{ALL, SECOND, World};
 
 /// Returns the progress of anti-entropy with a peer, as the replica reports it to operators.
-pub(crate) fn comparing(
+pub(crate) fn progress(
     world: &mut World,
     client: &Client,
     at: u16,
     peer: u16,
 ) -> AntiEntropyProgress {
     let mut of = world.report(client, at).anti_entropy.into_iter();
-    let found = of.find(|comparing| comparing.peer == ReplicaId(peer));
-    found.expect("the peer is in reach")
+    let found = of.find(|progress| progress.peer == ReplicaId(peer));
+    found.expect("the peer is connected")
 }
 
 #[test]
-fn missed_r66_catching_up_is_reported() {
-    let mut world = World::with_real(&[0, 1]);
-    let client = world.client(1);
-    let old: Vec<_> = (0..40)
-        .map(|seq| world.out(&client, seq, task(seq), &[0, 1]))
-        .collect();
+fn catch_up_r66_catching_up_is_reported() {
+    let (mut world, client) = World::with_client(&[0, 1]);
+    let old = world.out_tasks(&client, 0..40, &[0, 1]);
     world.pass(PASS_TIME);
-    let quiet = comparing(&mut world, &client, 0, 1);
-    assert!(quiet.is_caught_up && quiet.complete_at_us.is_some());
+    let before = progress(&mut world, &client, 0, 1);
+    assert!(before.is_caught_up && before.complete_at_us.is_some());
     world.isolate(0);
     for (number, target) in (0..).zip(&old[..20]) {
         let decision = world.decision(&client.take(target, number));
         let decide = PeerMessage::Decide(decision);
         world.step(1, Input::Peer(ReplicaId(2), decide));
     }
-    for seq in 100..200 {
-        world.out(&client, seq, task(seq), &[1]);
-    }
-    world.pass(Span::from_millis(20_000));
+    world.out_tasks(&client, 100..200, &[1]);
+    world.pass_ms(20_000);
     // The answers of the peer are lost.
     world.cut = [(1, 0)].into();
     for (one, other) in [(0, 1), (1, 0)] {
         world.step(one, Input::PeerConnected(ReplicaId(other), u64::MAX));
     }
-    world.pass(Span::from_millis(100));
-    let asking = comparing(&mut world, &client, 0, 1);
+    world.pass_ms(100);
+    let asking = progress(&mut world, &client, 0, 1);
     assert!(!asking.is_caught_up && asking.complete_at_us.is_none());
     assert_eq!((asking.passed, asking.fetched, asking.fetching), (0, 0, 0));
     let list = world.replica(1).live().collect();
     world.peer(1, 0, list_of_all(list));
-    let fetching = comparing(&mut world, &client, 0, 1);
+    let fetching = progress(&mut world, &client, 0, 1);
     assert!(!fetching.is_caught_up);
     assert_eq!((fetching.began_with, fetching.passed), (40, 40));
     assert_eq!((fetching.fetched, fetching.fetching), (0, 100));
     assert_eq!(fetching.maybe_removed, 20);
     world.cut.clear();
     world.pass(PASS_TIME);
-    let done = comparing(&mut world, &client, 0, 1);
-    assert!(done.is_caught_up && done.complete_at_us > quiet.complete_at_us);
+    let done = progress(&mut world, &client, 0, 1);
+    assert!(done.is_caught_up && done.complete_at_us > before.complete_at_us);
     assert_eq!((done.fetching, done.maybe_removed), (0, 0));
     assert_eq!(world.replica(0).live().count(), 120);
     // There is no progress to report while the peer is disconnected.
     world.step(0, Input::PeerGone(ReplicaId(1)));
-    let comparing = world.report(&client, 0).anti_entropy;
-    assert!(comparing.iter().all(|of| of.peer != ReplicaId(1)));
+    let progress = world.report(&client, 0).anti_entropy;
+    assert!(progress.iter().all(|of| of.peer != ReplicaId(1)));
 }
 
 /// Returns whether this is an answer to a request for an entry or a decision.
@@ -87,21 +80,19 @@ fn is_answer(message: &PeerMessage) -> bool {
     )
 }
 
-/// The operations that replica 0 missed. They took the entries in `old`, which it holds. Of the new entries, only those in `left`
-/// are still present.
-struct Missed {
+/// The operations that ran while replica 0 was cut off. They took the entries in `old`, which replica 0 holds. Of the new
+/// entries, only those in `left` are still present.
+struct Outage {
     operations: u64,
     old: Vec<Target>,
     left: Vec<Target>,
 }
 
-impl Missed {
+impl Outage {
     /// Cuts replica 0 off, and writes and takes entries at the others.
-    fn happen(world: &mut World, client: &Client, operations: u64) -> Self {
+    fn run(world: &mut World, client: &Client, operations: u64) -> Self {
         let all = world.real();
-        let old: Vec<_> = (0..operations / 5)
-            .map(|seq| world.out(client, seq, task(seq), &all))
-            .collect();
+        let old = world.out_tasks(client, 0..operations / 5, &all);
         world.isolate(0);
         let up = &all[1..];
         let new: Vec<_> = (0..operations / 2)
@@ -117,12 +108,12 @@ impl Missed {
                 world.step(*i, Input::Peer(by, decide));
             }
             if number % 500 == 0 {
-                world.pass(Span::from_millis(20));
+                world.pass_ms(20);
                 world.wire.clear();
             }
         }
-        world.pump();
-        world.pass(Span::from_millis(20_000));
+        world.deliver();
+        world.pass_ms(20_000);
         world.wire.clear();
         world.bursts.clear();
         let left = left.into_iter().map(|(_, target)| target).collect();
@@ -139,30 +130,33 @@ impl Missed {
     }
 
     /// Lets time pass until replica 0 has caught up, and prints how many messages this took.
-    fn caught_up(&self, world: &mut World, client: &Client) {
+    fn await_catch_up(&self, world: &mut World, client: &Client) {
         let began = world.now;
         while !self.is_caught_up(world) {
-            world.pass(Span::from_millis(100));
-            assert!(world.now < began + PASS_TIME.times(100), "it never ends");
+            world.pass_ms(100);
+            assert!(
+                world.now < began + PASS_TIME.times(100),
+                "s0 does not catch up"
+            );
         }
         let took = world.now.since(began).as_micros() / 1000;
-        let (compared, bytes) = traffic(world, is_compare);
+        let (compared, bytes) = traffic(world, is_range_message);
         let (asked, asked_bytes) = traffic(world, |m| matches!(m, PeerMessage::Fetch(_)));
-        let (moved, moved_bytes) = traffic(world, is_answer);
+        let (answers, answer_bytes) = traffic(world, is_answer);
         let (messages, at_once) = largest_burst(world, 1);
         println!(
-            "{} operations missed, nothing after {took} ms: {compared} messages of {bytes} bytes to \
-             compare, {asked} of {asked_bytes} bytes that ask, {moved} of {moved_bytes} bytes that \
-             moved; a peer sent at most {messages} messages of {at_once} bytes at once",
+            "caught up with {} operations in {took} ms: {compared} messages of {bytes} bytes to \
+             compare, {asked} requests of {asked_bytes} bytes, {answers} answers of {answer_bytes} \
+             bytes; a peer sent at most {messages} messages of {at_once} bytes at once",
             self.operations
         );
         for target in &self.left {
-            assert!(is_held(world, client, 0, target), "{}", target.id);
+            assert!(world.is_held(client, 0, target), "{}", target.id);
         }
         for target in &self.old {
             assert!(world.is_removed(client, 0, &target.id), "{}", target.id);
         }
-        let (fetched, _) = traffic(world, is_fetch_of_content);
+        let fetched = world.sent(is_fetch_of_content);
         assert_eq!(fetched, self.left.len(), "each is fetched once");
     }
 }
@@ -170,49 +164,41 @@ impl Missed {
 /// Entries were written and taken while a replica was away, and the streams of decisions do not mention them any more.
 /// Anti-entropy still brings the entries that are left, and removes those that were taken.
 #[test]
-fn missed_r66_only_remaining_entries_are_fetched() {
-    let mut world = World::with_real(&[0, 1]);
-    let client = world.client(1);
-    let missed = Missed::happen(&mut world, &client, 10_000);
+fn catch_up_r66_only_remaining_entries_are_fetched() {
+    let (mut world, client) = World::with_client(&[0, 1]);
+    let outage = Outage::run(&mut world, &client, 10_000);
     world.cut.clear();
     // From now on, the replica believes that it has received the whole stream of its peer.
-    let last = (
-        u64::MAX / 2,
-        missed.old[0].id.clone(),
-        TakeHash(Digest([0; 32])),
-    );
-    let news = PeerMessage::Applied {
-        after: 0,
-        items: vec![last],
-        durable: Lsn(0),
-    };
-    world.peer(1, 0, news);
+    let (id, hash) = (outage.old[0].id.clone(), TakeHash(Digest([0; 32])));
+    world.peer(1, 0, applied(0, vec![(u64::MAX / 2, id, hash)]));
     for (one, other) in [(0, 1), (1, 0)] {
         world.step(one, Input::PeerConnected(ReplicaId(other), u64::MAX));
     }
-    missed.caught_up(&mut world, &client);
-    let (moved, _) = traffic(&world, is_answer);
-    assert!(moved <= missed.left.len() + 2 * missed.old.len(), "{moved}");
+    outage.await_catch_up(&mut world, &client);
+    let answers = world.sent(is_answer);
+    assert!(
+        answers <= outage.left.len() + 2 * outage.old.len(),
+        "{answers}"
+    );
 }
 
 /// The peers have forgotten the decisions that the replica missed, and say only that the entries are gone.
 ///
 /// To try more operations:
-/// `BTS_MISSED=100000 cargo test --release -p bts-core --test replica -- --nocapture missed_r66_forgotten`
+/// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica -- --nocapture catch_up_r66_forgotten`
 #[test]
-fn missed_r66_forgotten_decisions_do_not_prevent_catching_up() {
-    let more = option_env!("BTS_MISSED");
+fn catch_up_r66_forgotten_decisions_do_not_prevent_catching_up() {
+    let more = option_env!("BTS_OUTAGE");
     let operations = more.map_or(2_000, |more| more.parse().expect("a number"));
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     world.settled.insert(client.at, u64::MAX);
-    let missed = Missed::happen(&mut world, &client, operations);
+    let outage = Outage::run(&mut world, &client, operations);
     for i in 1..4 {
-        let forgotten = counter(&mut world, &client, i, "forgotten");
+        let forgotten = world.counter(&client, i, "forgotten");
         assert!(forgotten.is_some_and(|count| count * 20 == operations * 13));
     }
     world.heal();
-    missed.caught_up(&mut world, &client);
+    outage.await_catch_up(&mut world, &client);
 }
 
 /// Returns the largest number of messages, and of bytes, that a replica sent its peers because of one input.
@@ -234,20 +220,17 @@ fn largest_burst(world: &World, by: u16) -> (usize, usize) {
 /// A faulty peer lists the same entries as a correct one, but does not send them. The replica soon gets all of them from the
 /// correct peer.
 #[test]
-fn missed_c6_peer_that_sends_no_contents_delays_little() {
-    let mut world = World::with_real(&[0, 1]);
+fn catch_up_c6_peer_that_sends_no_contents_delays_little() {
+    let (mut world, client) = World::with_client(&[0, 1]);
     world.isolate(0);
-    let client = world.client(1);
     let entries = 3_000;
-    for seq in 0..entries {
-        world.out(&client, seq, task(seq), &[1]);
-    }
+    world.out_tasks(&client, 0..entries, &[1]);
     world.wire.clear();
     world.step(0, Input::PeerConnected(ReplicaId(2), 0));
     let (began, mut seen) = (world.now, 0);
     while world.replica(0).live().count() < entries as usize {
-        world.pass(Span::from_millis(10));
-        assert!(world.now < began + PASS_TIME, "it is kept from it");
+        world.pass_ms(10);
+        assert!(world.now < began + PASS_TIME, "s0 does not catch up");
         // The faulty peer connects first.
         if world.cut.contains(&(1, 0)) && world.now > began + Span::from_millis(200) {
             world.heal();
@@ -281,53 +264,47 @@ fn missed_c6_peer_that_sends_no_contents_delays_little() {
 /// forgotten. A late replica must not conclude that the whole entry is, because the winner of the real version does not know yet
 /// that it won.
 #[test]
-fn missed_a5_invented_version_does_not_remove_the_entry() {
+fn catch_up_a5_invented_version_does_not_remove_the_entry() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.isolate(2);
-    let decision = take(&mut world, &client, &[0, 1], &target, 5);
+    let decision = world.take(&client, &[0, 1], &target, 5);
     world.heal();
     let hash = world.hash(&decision.take);
     world.peer(3, 2, applied(0, vec![(1, target.id.at(7), hash)]));
-    world.pass(A_WHILE);
-    for i in [0, 1, 2] {
-        assert_eq!(said(&mut world, &client, i, &target), Said::Decided);
-    }
+    world.pass(SECOND);
+    world.assert_state(&client, &[0, 1, 2], &target, State::Decided);
 }
 
 /// A5: the others have forgotten the take request that ended an entry, but they keep an earlier swap, whose winner does not know
 /// that it won. A late replica must get this swap, or it would tell the winner that it lost.
 #[test]
-fn missed_a5_swap_before_a_forgotten_take_is_fetched() {
+fn catch_up_a5_swap_before_a_forgotten_take_is_fetched() {
     let mut world = World::with_real(&[0, 1, 2]);
     let (writer, winner, last) = (world.client(1), world.client(2), world.client(3));
     let target = world.out(&writer, 1, task(1), &[0, 1, 2]);
     world.isolate(2);
-    let (swapped, replacement) = swap(&mut world, &winner, &[0, 1], &target, 0);
+    let (swapped, replacement) = world.swap(&winner, &[0, 1], &target, 0);
     world.settled.insert(last.at, 100);
-    let taken = take(&mut world, &last, &[0, 1], &replacement, 0);
-    for (i, decision) in [0, 1]
-        .into_iter()
-        .flat_map(|i| [(i, &swapped), (i, &taken)])
-    {
-        world.peer(3, i, PeerMessage::Decide(decision.clone()));
+    let taken = world.take(&last, &[0, 1], &replacement, 0);
+    for i in [0, 1] {
+        for decision in [&swapped, &taken] {
+            world.peer(3, i, PeerMessage::Decide(decision.clone()));
+        }
     }
-    world.pass(A_WHILE);
-    assert_eq!(said(&mut world, &last, 0, &replacement), Said::Forgotten);
+    world.pass(SECOND);
+    world.assert_state(&last, &[0], &replacement, State::Forgotten);
     let hash = world.hash(&taken.take);
     world.peer(3, 2, applied(0, vec![(1, replacement.id, hash)]));
     world.heal();
-    world.pass(Span::from_millis(60_000));
-    for i in [0, 1, 2] {
-        assert_eq!(said(&mut world, &winner, i, &target), Said::Decided);
-    }
+    world.pass_ms(60_000);
+    world.assert_state(&winner, &[0, 1, 2], &target, State::Decided);
 }
 
 /// A replica that was away skips the versions that the others have forgotten. It also forgets the proof of the version that it
 /// held, because such proofs count for the client that swaps.
 #[test]
-fn missed_r67_proofs_of_skipped_versions_are_forgotten() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+fn catch_up_r67_proofs_of_skipped_versions_are_forgotten() {
+    let (mut world, client) = World::with_client(&ALL);
     let mut last = world.out(&client, 1, task(0), &ALL);
     for number in 0..9 {
         world.settled.insert(client.at, number + 1);
@@ -339,11 +316,11 @@ fn missed_r67_proofs_of_skipped_versions_are_forgotten() {
         if at.len() < ALL.len() {
             world.isolate(2);
         }
-        (_, last) = swap(&mut world, &client, at, &last, number);
-        world.pass(A_WHILE);
+        (_, last) = world.swap(&client, at, &last, number);
+        world.pass(SECOND);
         if number % 3 == 2 {
             world.heal();
-            world.pass(Span::from_millis(600_000));
+            world.pass_ms(600_000);
             assert_eq!(world.replica(2).kept().count(), 1);
         }
     }
@@ -352,14 +329,14 @@ fn missed_r67_proofs_of_skipped_versions_are_forgotten() {
 /// Peers announce decisions that they then forget, so the replica never applies them. These announcements must not use up the
 /// limited memory for them. Otherwise the replica would miss a later swap, and a read would wait forever.
 #[test]
-fn missed_r42d_announcements_of_forgotten_decisions_free_their_memory() {
+fn catch_up_r42d_announcements_of_forgotten_decisions_free_their_memory() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let done = Tuple(vec!["done".into(), 1_u64.into()]);
     let decision = world.decision(&client.take_and_replace(&target, 0, done));
     let hash = world.hash(&decision.take);
-    let (mut next, missed) = (1, 512);
+    let (mut next, per_part) = (1, 512);
     for part in 0..129 {
-        let seqs = 1_000 + part * missed..1_000 + (part + 1) * missed;
+        let seqs = 1_000 + part * per_part..1_000 + (part + 1) * per_part;
         let ids: Vec<_> = seqs.map(|seq| client.id_in("jobs", seq)).collect();
         for peer in [1, 2] {
             let items = (next..)
@@ -367,13 +344,12 @@ fn missed_r42d_announcements_of_forgotten_decisions_free_their_memory() {
                 .map(|(number, id)| (number, id.clone(), hash));
             world.peer(peer, 0, applied(next - 1, items.collect()));
         }
-        for (peer, id) in [1, 2]
-            .into_iter()
-            .flat_map(|peer| ids.iter().map(move |id| (peer, id)))
-        {
-            world.peer(peer, 0, forgotten(id));
+        for peer in [1, 2] {
+            for id in &ids {
+                world.peer(peer, 0, forgotten(id));
+            }
         }
-        next += missed;
+        next += per_part;
         world.wire.clear();
     }
     for peer in [1, 2] {
@@ -382,38 +358,33 @@ fn missed_r42d_announcements_of_forgotten_decisions_free_their_memory() {
     }
     world.decide(&[0], &decision);
     let answer = world.ask(&client, 0, read(any("task"), ReadMode::Rdp));
-    assert!(
-        matches!(answer, Some(ReplyBody::Found { .. })),
-        "{answer:?}"
-    );
+    let is_answered = matches!(answer, Some(ReplyBody::Found { .. }));
+    assert!(is_answered, "{answer:?}");
 }
 
 /// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it skips this
 /// version, because others have forgotten it. A take request of version 1 that arrives late must not make it log anything about
 /// that version: the replica could not restart from such a log.
 #[test]
-fn missed_r45_skipped_version_is_not_voted_on() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
-    let first = world.out(&client, 1, task(1), &[0]);
+fn catch_up_r45_skipped_version_is_not_voted_on() {
+    let (mut world, client, first) = World::with_entry(&[0]);
     let decision = world.decision(&client.take_and_replace(&first, 0, task(2)));
     let second = world.replacement_of(&decision);
     let takes = [3, 4, 5].map(|number| client.take_and_replace(&second, number, task(number)));
     let decision = world.decision(&takes[0]);
     let third = world.replacement_of(&decision);
     for (by, take) in (1..).zip(&takes) {
-        let said = statement(&second.id, 0, world.hash(take));
-        world.votes(&[by], 0, VoteKind::First, &said);
+        let stmt = statement(&second.id, 0, world.hash(take));
+        world.votes(&[by], 0, VoteKind::First, &stmt);
     }
-    let said = statement(&second.id, 1, world.hash(&takes[0]));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &said);
-    world.pass(Span::from_millis(60));
+    let stmt = statement(&second.id, 1, world.hash(&takes[0]));
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    world.pass_ms(60);
     for by in [1, 2] {
         let id = first.id.clone();
         world.peer(by, 0, PeerMessage::Forgotten { id, until: 2 });
     }
-    let decision = world.decision(&client.take(&third, 9));
-    world.peer(1, 0, PeerMessage::Decide(decision));
+    world.receive_decision(&client.take(&third, 9));
     assert!(world.is_removed(&client, 0, &second.id), "skipped");
     let late = FetchReply::Take(takes[0].clone());
     world.peer(3, 0, PeerMessage::FetchReply(late));

@@ -3,57 +3,56 @@
 use std::collections::BTreeSet;
 
 use bts_core::ids::{Lsn, VersionId};
-use bts_core::message::{ClientBody, PeerMessage};
+use bts_core::message::PeerMessage;
 use bts_core::replica::{Outputs, Record, Replica};
-use bts_core::time::Span;
 
-use crate::forget::{ALL, Said, said, swap, take};
-use crate::random_history::{Dice, said as decided};
-use crate::signed_messages::{Client, Target, bare, task};
-use crate::support::World;
+use crate::queries::{State, statement_of};
+use crate::random_history::Rng;
+use crate::signed_messages::{Client, Target, task, vote_request};
+use crate::support::{ALL, World};
 
-/// Returns what a replica says of each of these entries.
-fn picture(world: &mut World, client: &Client, at: u16, targets: &[Target]) -> Vec<Said> {
+/// Returns the state of each of these entries at a replica.
+fn states(world: &mut World, client: &Client, at: u16, targets: &[Target]) -> Vec<State> {
     targets
         .iter()
-        .map(|target| said(world, client, at, target))
+        .map(|target| world.state(client, at, target))
         .collect()
 }
 
 /// Runs a random history of four replicas, with writes, swaps and takes. One client never settles, and one replica is away for a
 /// part of the time.
-fn live(seed: u64) -> (World, Client, Vec<Target>) {
-    let mut dice = Dice(seed);
+fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
+    let mut rng = Rng(seed);
     let mut world = World::of_four();
     let (client, crashed) = (world.client(1), world.client(2));
     let mut all = Vec::new();
     let mut present: Vec<Target> = Vec::new();
     let (mut number, mut at) = (0, ALL.to_vec());
     for seq in 0..30 {
-        match dice.below(10) {
+        match rng.below(10) {
             0..3 => {
                 let target = world.out(&client, seq, task(seq), &at);
                 present.push(target.clone());
                 all.push(target);
             }
             3..8 if !present.is_empty() => {
-                let target = present.swap_remove(dice.below(present.len() as u64) as usize);
-                let who = match dice.below(4) {
+                let target = present.swap_remove(rng.below(present.len() as u64) as usize);
+                let who = match rng.below(4) {
                     0 => &crashed,
                     _ => &client,
                 };
-                let is_swap = dice.below(5) > 1;
-                if dice.below(2) == 0 {
-                    let vote = ClientBody::Take(bare(&client.take(&target, 500)));
+                let is_swap = rng.below(5) > 1;
+                if rng.below(2) == 0 {
+                    let vote = vote_request(&client.take(&target, 500));
                     world.send(&client, 0, vote);
                 }
                 match is_swap {
                     true => {
-                        let (_, replacement) = swap(&mut world, who, &at, &target, number);
+                        let (_, replacement) = world.swap(who, &at, &target, number);
                         present.push(replacement.clone());
                         all.push(replacement);
                     }
-                    false => drop(take(&mut world, who, &at, &target, number)),
+                    false => drop(world.take(who, &at, &target, number)),
                 }
                 number += 1;
             }
@@ -72,7 +71,7 @@ fn live(seed: u64) -> (World, Client, Vec<Target>) {
             }
             _ => {
                 world.settled.insert(client.at, number);
-                world.pass(Span::from_millis(200));
+                world.pass_ms(200);
             }
         }
     }
@@ -80,45 +79,45 @@ fn live(seed: u64) -> (World, Client, Vec<Target>) {
     world.settled.insert(client.at, number);
     if !all.is_empty() {
         for i in ALL {
-            said(&mut world, &client, i, &all[0].clone());
+            world.state(&client, i, &all[0].clone());
         }
     }
-    world.pass(Span::from_millis(60_000));
+    world.pass_ms(60_000);
     (world, client, all)
 }
 
 /// Returns whether the answers before and after a restart agree. A forgotten swap may be known again, because no record says that
 /// it was forgotten.
-fn is_same(before: &[Said], after: &[Said], all: &[Target]) -> bool {
+fn is_same(before: &[State], after: &[State], all: &[Target]) -> bool {
     let is_swapped = |id: &VersionId| all.iter().any(|target| target.id == id.next());
     let mut pairs = all.iter().zip(before.iter().zip(after));
-    pairs.all(|(target, said)| match said {
-        (Said::Forgotten, Said::Decided) => is_swapped(&target.id),
+    pairs.all(|(target, pair)| match pair {
+        (State::Forgotten, State::Decided) => is_swapped(&target.id),
         (before, after) => before == after,
     })
 }
 
 /// A replica has the same state after a restart, whichever obsolete records were deleted from its log.
 #[test]
-fn forget_compacted_log_restores_the_same_state() {
+fn compaction_shortened_log_restores_the_same_state() {
     for seed in 0..100 {
-        let (mut world, client, all) = live(seed);
+        let (mut world, client, all) = random_run(seed);
         for at in [0, 3] {
-            let before = picture(&mut world, &client, at, &all);
+            let before = states(&mut world, &client, at, &all);
             let whole = world.log_of(at).to_vec();
-            let mut dice = Dice(seed);
+            let mut rng = Rng(seed);
             for share in [0, 1, 2, 4] {
-                world.prune(at, || dice.below(4) < share);
+                world.prune(at, || rng.below(4) < share);
                 world.isolate(at);
                 world.restart_with(at, &[&client]);
-                let told = world.wire.len();
-                world.pass(Span::from_millis(3_000));
+                world.wire.clear();
+                world.pass_ms(3_000);
                 let is_promise = |(by, _, m): &(u16, u16, PeerMessage)| {
                     *by == at && matches!(m, PeerMessage::Promise { .. })
                 };
-                let contests = world.wire[told..].iter().filter(|m| is_promise(m)).count();
-                assert_eq!(contests, 0, "seed {seed}: an instance of nothing");
-                let after = picture(&mut world, &client, at, &all);
+                let promises = world.wire.iter().filter(|m| is_promise(m)).count();
+                assert_eq!(promises, 0, "seed {seed}: a promise about a removed entry");
+                let after = states(&mut world, &client, at, &all);
                 assert!(
                     is_same(&before, &after, &all),
                     "seed {seed}, replica {at}, share {share}: {before:?} {after:?}"
@@ -132,29 +131,32 @@ fn forget_compacted_log_restores_the_same_state() {
 
 /// After a restart, a replica reports the obsolete records of its log again, and each only once.
 #[test]
-fn forget_obsolete_records_are_reported_again_after_a_restart() {
-    let (world, _, _) = live(3);
+fn compaction_obsolete_records_are_reported_again_after_a_restart() {
+    let (world, _, _) = random_run(3);
     let mut out = Outputs::default();
     let log: Vec<(Lsn, Record)> = world.log_of(0).to_vec();
     let replica = Replica::restore(world.options_of(0), world.now, log, &mut out);
     let replica = replica.expect("a log of our own");
     let kept: BTreeSet<_> = replica.kept().map(|(id, _)| id).collect();
-    let mut told: Vec<_> = world.obsolete_of(0).to_vec();
+    let mut reported: Vec<_> = world.obsolete_of(0).to_vec();
     let mut again: Vec<_> = out.obsolete;
-    told.sort_unstable();
+    reported.sort_unstable();
     again.sort_unstable();
     // Some decisions are needed again until peers say that they have forgotten them.
     let is_needed = |lsn: &Lsn| {
         let mut records = world.log_of(0).iter();
         records.any(|(at, record)| match record {
             Record::Decided(decision) => {
-                at == lsn && kept.contains(&decided(&decision.certificate).id)
+                at == lsn && kept.contains(&statement_of(&decision.certificate).id)
             }
             _ => false,
         })
     };
-    let unsaid = told.iter().filter(|lsn| !again.contains(lsn));
-    let unsaid: Vec<_> = unsaid.filter(|lsn| !is_needed(lsn)).collect();
-    assert!(unsaid.is_empty(), "not named again: {unsaid:?}");
-    assert!(told.windows(2).all(|pair| pair[0] < pair[1]), "named twice");
+    let omitted = reported.iter().filter(|lsn| !again.contains(lsn));
+    let omitted: Vec<_> = omitted.filter(|lsn| !is_needed(lsn)).collect();
+    assert!(omitted.is_empty(), "not reported again: {omitted:?}");
+    assert!(
+        reported.windows(2).all(|pair| pair[0] < pair[1]),
+        "reported twice"
+    );
 }
