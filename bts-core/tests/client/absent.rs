@@ -1,11 +1,11 @@
-//! Tests of the proof of None (R-4.2c).
+//! Tests of the two rounds that prove that nothing matches (R-4.2c).
 
 use bts_core::client::{Input, Outcome};
 use bts_core::ids::{AbsenceCheckId, ReplicaId, RequestId};
 use bts_core::message::{ClientBody, ReadMode, ReplyBody, Since};
 
-use crate::harness::{Harness, is_read};
-use crate::reports::{empty, in_full, named};
+use crate::harness::{Harness, Sent, is_read};
+use crate::reports::{empty, found_entry};
 
 pub(crate) struct Round2 {
     to: u16,
@@ -15,27 +15,32 @@ pub(crate) struct Round2 {
 }
 
 pub(crate) fn round_2(harness: &mut Harness) -> Vec<Round2> {
-    let sent = harness.sent_of(|body| match body {
-        ClientBody::StillEmpty { check, nonce } => Some((*check, *nonce)),
-        _ => None,
-    });
-    sent.into_iter()
-        .map(|(to, request, (check, nonce))| Round2 {
-            to,
-            request,
+    let question = |sent: Sent| match sent.body {
+        ClientBody::StillEmpty { check, nonce } => Some(Round2 {
+            to: sent.to,
+            request: sent.request,
             check,
             nonce,
-        })
-        .collect()
+        }),
+        _ => None,
+    };
+    harness.sent().into_iter().filter_map(question).collect()
 }
 
-pub(crate) fn answer(harness: &mut Harness, asked: &Round2, since: Since) {
+fn answer(harness: &mut Harness, asked: &Round2, since: Since) {
     let body = ReplyBody::EmptySince {
         nonce: asked.nonce,
         check: asked.check,
         since,
     };
     harness.reply(asked.to, asked.request, body);
+}
+
+/// Answers to each of these questions that nothing has matched since round 1.
+pub(crate) fn confirm_empty(harness: &mut Harness, asked: &[Round2]) {
+    for asked in asked {
+        answer(harness, asked, Since::Nothing);
+    }
 }
 
 fn to(sent: &[Round2]) -> Vec<u16> {
@@ -46,7 +51,7 @@ fn to(sent: &[Round2]) -> Vec<u16> {
 fn none_needs_q_answers_in_round_2() {
     let (mut harness, request) = Harness::reading();
     for replica in 0..3 {
-        assert!(round_2(&mut harness).is_empty(), "round 2 needs q empties");
+        assert!(round_2(&mut harness).is_empty(), "too few replies");
         harness.reply(replica, request, empty(u64::from(replica)));
     }
     let sent = round_2(&mut harness);
@@ -59,14 +64,12 @@ fn none_needs_q_answers_in_round_2() {
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// The "empty" of s2 arrives after round 2 was sent. It does not count for this sending, because there may be no instant at which
-/// all three replicas were empty.
+/// The "empty" of s2 arrives after round 2 was sent. It does not count for this round 2, because there may be no instant at which
+/// all three replicas had no match.
 #[test]
 fn none_b3_late_empty_does_not_count_for_the_current_round_2() {
     let (mut harness, request) = Harness::reading();
-    for replica in [0, 1, 3] {
-        harness.reply(replica, request, empty(1));
-    }
+    harness.replies([0, 1, 3], request, &empty(1));
     let first = round_2(&mut harness);
     answer(&mut harness, &first[0], Since::Nothing);
     answer(&mut harness, &first[1], Since::Nothing);
@@ -82,11 +85,7 @@ fn none_b3_late_empty_does_not_count_for_the_current_round_2() {
     harness.assert_pending();
 
     let second = round_2(&mut harness);
-    assert_eq!(
-        to(&second),
-        [0, 1, 2, 3],
-        "a silent s3 does not stop the proof"
-    );
+    assert_eq!(to(&second), [0, 1, 2, 3], "s3 is silent");
     assert_ne!(second[0].nonce, first[0].nonce);
     for asked in &second[..3] {
         harness.assert_pending();
@@ -131,23 +130,20 @@ fn none_b3_lost_absence_check_repeats_round_1() {
     harness.pass_ms(5);
     let second = round_2(&mut harness);
     assert_eq!(to(&second), [0, 1, 2]);
-    second
-        .iter()
-        .for_each(|asked| answer(&mut harness, asked, Since::Nothing));
+    confirm_empty(&mut harness, &second);
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// s3 names an old entry. This does not matter, because the other three replicas are empty.
+/// s3 names an old entry. This does not matter, because the other three replicas have no match.
 #[test]
-fn none_b3_although_one_replica_reports_an_entry() {
+fn none_b3_is_returned_although_one_replica_reports_an_entry() {
     let (mut harness, request) = Harness::reading();
-    let junk = harness.entry(1);
-    harness.reply(3, request, named(vec![in_full(&junk)]));
+    let stale = harness.entry(1);
+    harness.reply(3, request, found_entry(&stale));
     harness.replies(0..3, request, &empty(1));
     let sent = round_2(&mut harness);
     assert_eq!(to(&sent), [0, 1, 2]);
-    sent.iter()
-        .for_each(|asked| answer(&mut harness, asked, Since::Nothing));
+    confirm_empty(&mut harness, &sent);
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
@@ -155,31 +151,24 @@ fn none_b3_although_one_replica_reports_an_entry() {
 /// Meanwhile s3 answers the first search late. This answer does not count in the new search.
 #[test]
 fn none_after_a_declined_tuple_needs_new_answers() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let entry = harness.entry(1);
-    let (enter, again) = harness.declining(&entry);
-    harness.reply(3, enter, empty(1));
+    let (search, again) = harness.declining(&entry);
+    harness.reply(3, search, empty(1));
     harness.replies(0..3, again, &empty(1));
     let asked = round_2(&mut harness);
-    asked
-        .iter()
-        .for_each(|asked| answer(&mut harness, asked, Since::Nothing));
+    confirm_empty(&mut harness, &asked);
     harness.assert_pending();
-    assert_eq!(harness.read_request().0, enter, "it searches anew");
+    assert_eq!(harness.read_request().0, search, "it searches again");
     for replica in [0, 1, 3] {
         harness.pass_ms(1);
-        assert!(
-            round_2(&mut harness).is_empty(),
-            "round 2 needs q new empties"
-        );
-        harness.reply(replica, enter, empty(2));
+        assert!(round_2(&mut harness).is_empty(), "too few new replies");
+        harness.reply(replica, search, empty(2));
     }
     harness.pass_ms(5);
     let asked = round_2(&mut harness);
     assert_eq!(to(&asked), [0, 1, 3]);
-    asked
-        .iter()
-        .for_each(|asked| answer(&mut harness, asked, Since::Nothing));
+    confirm_empty(&mut harness, &asked);
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
@@ -191,12 +180,7 @@ fn none_survives_a_reconnect() {
     harness.reply(1, request, empty(1));
     harness.input(Input::Disconnected(ReplicaId(2)));
     harness.input(Input::Connected(ReplicaId(2)));
-    let again = harness.sent();
-    assert_eq!(
-        again.len(),
-        1,
-        "the unanswered read is sent on the new connection"
-    );
+    assert_eq!(harness.sent().len(), 1, "the unanswered read is repeated");
     harness.reply(2, request, empty(9));
     assert_eq!(to(&round_2(&mut harness)), [0, 1, 2]);
 }

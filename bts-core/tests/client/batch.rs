@@ -4,19 +4,17 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bts_core::client::{Handle, Input, Op, Outcome};
-use bts_core::content::NewTuple;
+use bts_core::client::{Handle, Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientBody, Reply, ReplyBody};
 use bts_core::verified::Verifier;
 
-use crate::harness::{Entry, Harness, any, space, tuple};
-use crate::reports::{empty, in_full, named, removed};
+use crate::harness::{Entry, Harness, any, tuple};
+use crate::reports::{empty, found, found_entry, in_full, removed};
+use crate::steps::{out, read};
 
 fn write(harness: &mut Harness, number: u64) {
-    let (space, new) = (space(), NewTuple::from(tuple(number)));
-    let out = Op::Out { space, new };
-    harness.gather(Input::Invoke(Handle(1000 + number), out));
+    harness.input_in_batch(Input::Invoke(Handle(1000 + number), out(tuple(number))));
 }
 
 /// Begins a take that has chosen one of these entries, but has not signed its take request yet.
@@ -24,21 +22,16 @@ fn choosing(harness: &mut Harness, entries: &[Entry]) -> (Handle, RequestId) {
     let take = harness.take(false, None);
     let (request, _) = harness.read_request();
     for from in (0..3).map(ReplicaId) {
-        let body = named(entries.iter().map(in_full).collect());
-        harness.gather(Input::Reply(from, Reply { request, body }));
+        let body = found(entries.iter().map(in_full).collect());
+        harness.input_in_batch(Input::Reply(from, Reply { request, body }));
     }
     assert!(harness.client.has_unsigned());
     (take, request)
 }
 
-fn takes(harness: &mut Harness) -> usize {
-    let is_take = |body: &ClientBody| matches!(body, ClientBody::Take(_)).then_some(());
-    harness.sent_of(is_take).len()
-}
-
 #[test]
 fn batch_r25_simultaneous_messages_share_a_signature() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     (0..5).for_each(|number| write(&mut harness, number));
     assert!(harness.sent().is_empty(), "it is not signed yet");
     harness.sign();
@@ -56,42 +49,38 @@ fn batch_r25_simultaneous_messages_share_a_signature() {
     }
     assert_eq!(harness.done().len(), 5);
     harness.sign();
-    assert!(harness.sent().is_empty(), "all is signed");
+    assert!(harness.sent().is_empty(), "nothing is left to sign");
 }
 
 #[test]
 fn batch_omits_operations_cancelled_before_signing() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     write(&mut harness, 1);
-    harness.gather(Input::Cancel(Handle(1001)));
+    harness.input_in_batch(Input::Cancel(Handle(1001)));
     assert_eq!(harness.outcome(), Outcome::Unknown);
     harness.sign();
     assert!(harness.sent().is_empty());
 
     let entry = harness.entry(1);
     let (take, _) = choosing(&mut harness, &[entry]);
-    harness.gather(Input::Cancel(take));
+    harness.input_in_batch(Input::Cancel(take));
     assert_eq!(harness.outcome(), Outcome::Cancelled);
     harness.sign();
-    assert_eq!(takes(&mut harness), 0);
+    assert_eq!(harness.takes().len(), 0);
     harness.rdp();
-    assert_eq!(
-        harness.settled_below(),
-        TakeNumber(1),
-        "its number is used up"
-    );
+    assert_eq!(harness.settled_below(), TakeNumber(1), "number 0 is used");
 }
 
 /// The chosen entry is gone before the take request is signed. So the client takes the other one.
 #[test]
 fn batch_omits_takes_of_entries_removed_before_signing() {
     for gone in 0..2 {
-        let mut harness = Harness::new(4, 1);
+        let mut harness = Harness::of_four();
         let entries = [harness.entry(1), harness.entry(2)];
         let (_, request) = choosing(&mut harness, &entries);
         for from in [0, 3].map(ReplicaId) {
             let body = removed(&entries[gone]);
-            harness.gather(Input::Reply(from, Reply { request, body }));
+            harness.input_in_batch(Input::Reply(from, Reply { request, body }));
         }
         harness.sign();
         let (_, take, _) = harness.take_request();
@@ -101,16 +90,16 @@ fn batch_omits_takes_of_entries_removed_before_signing() {
 
 /// Lets all replicas acknowledge the written tuples after this time.
 fn acknowledge(harness: &mut Harness, after_ms: u64) {
-    let sent = harness.sent_of(|body| matches!(body, ClientBody::Out { .. }).then_some(()));
+    let sent = harness.sent_where(|body| matches!(body, ClientBody::Out { .. }));
     harness.pass_ms(after_ms);
-    for (to, request, ()) in sent {
+    for (to, request) in sent {
         let body = ReplyBody::Ack;
-        harness.gather(Input::Reply(ReplicaId(to), Reply { request, body }));
+        harness.input_in_batch(Input::Reply(ReplicaId(to), Reply { request, body }));
     }
 }
 
 /// Writes two tuples, which all replicas acknowledge after this time.
-fn two_written(harness: &mut Harness, first: u64, after_ms: u64) {
+fn write_two(harness: &mut Harness, first: u64, after_ms: u64) {
     (first..first + 2).for_each(|number| write(harness, number));
     harness.sign();
     acknowledge(harness, after_ms);
@@ -119,45 +108,36 @@ fn two_written(harness: &mut Harness, first: u64, after_ms: u64) {
 
 #[test]
 fn batch_is_delayed_only_while_replicas_are_busy() {
-    let mut harness = Harness::new(4, 1);
-    (0..20).for_each(|round| two_written(&mut harness, 2 * round, 100));
+    let mut harness = Harness::of_four();
+    (0..20).for_each(|round| write_two(&mut harness, 2 * round, 100));
     write(&mut harness, 100);
-    assert_eq!(harness.client.batch_until(), None, "far is not busy");
+    assert_eq!(harness.client.batch_until(), None, "far, but not busy");
     harness.sign();
 
-    let mut harness = Harness::new(4, 1);
-    two_written(&mut harness, 0, 1);
-    (1..20).for_each(|round| two_written(&mut harness, 2 * round, 21));
+    let mut harness = Harness::of_four();
+    write_two(&mut harness, 0, 1);
+    (1..20).for_each(|round| write_two(&mut harness, 2 * round, 21));
     write(&mut harness, 100);
-    let until = harness
-        .client
-        .batch_until()
-        .expect("the other may come soon");
+    let until = harness.client.batch_until().expect("a delayed batch");
     let waits_ms = until.since(harness.time()).as_micros() / 1000;
-    assert!((5..=10).contains(&waits_ms), "a part of 20: {waits_ms}");
+    assert!((5..=10).contains(&waits_ms), "{waits_ms} of 20 ms");
     write(&mut harness, 101);
-    assert_eq!(harness.client.batch_until(), None, "both are there");
+    assert_eq!(harness.client.batch_until(), None, "the batch is complete");
 }
 
 /// Begins two reads, which are sent after `held_ms`. All replicas answer one millisecond later.
-fn two_read(harness: &mut Harness, first: u64, held_ms: u64) {
+fn read_two(harness: &mut Harness, first: u64, held_ms: u64) {
     let entry = harness.entry(1);
     for number in first..first + 2 {
-        let (space, template, wait) = (space(), any(), false);
-        let op = Op::Read {
-            space,
-            template,
-            wait,
-        };
-        harness.gather(Input::Invoke(Handle(5000 + number), op));
+        harness.input_in_batch(Input::Invoke(Handle(5000 + number), read(any(), false)));
     }
     harness.pass_ms(held_ms);
     harness.sign();
-    let sent = harness.sent_of(|body| matches!(body, ClientBody::Read(_)).then_some(()));
+    let sent = harness.sent_where(|body| matches!(body, ClientBody::Read(_)));
     harness.pass_ms(1);
-    for (to, request, ()) in sent {
-        let body = named(vec![in_full(&entry)]);
-        harness.gather(Input::Reply(ReplicaId(to), Reply { request, body }));
+    for (to, request) in sent {
+        let body = found_entry(&entry);
+        harness.input_in_batch(Input::Reply(ReplicaId(to), Reply { request, body }));
     }
     assert_eq!(harness.done().len(), 2);
 }
@@ -165,10 +145,10 @@ fn two_read(harness: &mut Harness, first: u64, held_ms: u64) {
 /// Replicas answer reads at once, and writes when they are stored. The longer time of writes does not mean that they are busy.
 #[test]
 fn batch_is_not_delayed_because_writes_take_longer() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     for round in 0..20 {
-        two_written(&mut harness, 2 * round, 20);
-        two_read(&mut harness, 2 * round, 0);
+        write_two(&mut harness, 2 * round, 20);
+        read_two(&mut harness, 2 * round, 0);
     }
     write(&mut harness, 100);
     assert_eq!(harness.client.batch_until(), None);
@@ -177,9 +157,9 @@ fn batch_is_not_delayed_because_writes_take_longer() {
 /// The time that requests waited in the client does not mean that replicas are busy.
 #[test]
 fn batch_delay_ignores_time_spent_in_the_client() {
-    let mut harness = Harness::new(4, 1);
-    two_read(&mut harness, 0, 0);
-    (1..20).for_each(|round| two_read(&mut harness, 2 * round, 20));
+    let mut harness = Harness::of_four();
+    read_two(&mut harness, 0, 0);
+    (1..20).for_each(|round| read_two(&mut harness, 2 * round, 20));
     write(&mut harness, 100);
     assert_eq!(harness.client.batch_until(), None);
 }
@@ -187,14 +167,14 @@ fn batch_delay_ignores_time_spent_in_the_client() {
 /// Blocked operations may never send anything again. So the client does not delay a batch for them.
 #[test]
 fn batch_is_not_delayed_for_blocked_operations() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     for _ in 0..5 {
         harness.take(true, None);
         let (request, _) = harness.read_request();
         harness.replies(0..3, request, &empty(1));
     }
-    two_written(&mut harness, 0, 1);
-    (1..20).for_each(|round| two_written(&mut harness, 2 * round, 21));
+    write_two(&mut harness, 0, 1);
+    (1..20).for_each(|round| write_two(&mut harness, 2 * round, 21));
     // From now on, one operation is in progress at a time.
     for number in 100..104 {
         write(&mut harness, number);

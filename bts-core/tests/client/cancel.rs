@@ -1,23 +1,14 @@
 //! Tests of cancelling. An operation without effect ends, and one that may have had an effect is finished in the background.
 
-use bts_core::client::{Handle, Input, Outcome, Replace};
+use bts_core::client::{Input, Outcome};
 use bts_core::codec;
-use bts_core::content::{EntryPayload, NewTuple};
+use bts_core::content::EntryPayload;
 use bts_core::ids::RequestId;
 use bts_core::message::{ClientBody, ReplyBody};
 
-use crate::harness::{Entry, Harness, tuple};
-use crate::reports::{empty, in_full, named, removed};
-
-fn sent_take(harness: &mut Harness, swap: bool) -> (Handle, Entry, RequestId) {
-    let with: Option<Replace> = swap.then(|| Box::new(|_: &_| Some(NewTuple::from(tuple(2)))) as _);
-    let handle = harness.take(true, with);
-    let (request, _) = harness.read_request();
-    let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
-    let (request, _, _) = harness.take_request();
-    (handle, entry, request)
-}
+use crate::harness::{Harness, tuple};
+use crate::reports::{empty, found_entry, removed};
+use crate::steps::swap_for;
 
 fn outs(harness: &mut Harness) -> Vec<(RequestId, EntryPayload)> {
     let sent = harness.sent_of(|body| match body {
@@ -33,15 +24,13 @@ fn outs(harness: &mut Harness) -> Vec<(RequestId, EntryPayload)> {
 
 #[test]
 fn cancel_read_and_unsent_take_have_no_effect() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let read = harness.rdp();
     harness.input(Input::Cancel(read));
     assert_eq!(harness.outcome(), Outcome::Cancelled);
     let take = harness.take(true, None);
-    let (request, _) = {
-        let _ = harness.sent_of(|_| None::<()>);
-        (RequestId(2), ())
-    };
+    harness.sent();
+    let request = RequestId(2);
     harness.input(Input::Cancel(take));
     assert_eq!(harness.outcome(), Outcome::Cancelled);
     let cancels = harness.sent_of(|body| match body {
@@ -51,18 +40,15 @@ fn cancel_read_and_unsent_take_have_no_effect() {
     assert_eq!(cancels.len(), 4);
     assert!(cancels.iter().all(|(_, _, waiter)| *waiter == request));
     assert!(harness.client.is_idle() && harness.client.deadline().is_none());
-    harness.reply(0, request, named(vec![in_full(&harness.entry(1))]));
+    harness.reply(0, request, found_entry(&harness.entry(1)));
     harness.input(Input::Cancel(take));
     harness.assert_pending();
 }
 
 #[test]
 fn cancel_out_may_have_had_an_effect() {
-    let mut harness = Harness::new(4, 1);
-    let handle = harness.invoke(bts_core::client::Op::Out {
-        space: crate::harness::space(),
-        new: NewTuple::from(tuple(1)),
-    });
+    let mut harness = Harness::of_four();
+    let handle = harness.out(tuple(1));
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
 }
@@ -70,11 +56,11 @@ fn cancel_out_may_have_had_an_effect() {
 /// If a cancelled `in` wins, its tuple is written again, so that it is not lost.
 #[test]
 fn cancel_in_that_wins_puts_the_tuple_back() {
-    let mut harness = Harness::new(4, 1);
-    let (handle, entry, request) = sent_take(&mut harness, false);
+    let mut harness = Harness::of_four();
+    let (handle, entry, request) = harness.take_until_sent(true, None);
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
-    assert!(!harness.client.is_idle(), "the Take is finished");
+    assert!(!harness.client.is_idle(), "the take request is still open");
     assert!(outs(&mut harness).is_empty(), "nothing is won yet");
     harness.replies(0..4, request, &ReplyBody::Voted);
     let back = outs(&mut harness);
@@ -82,9 +68,7 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
     assert_eq!(back[0].1.tuple, entry.tuple);
     assert_ne!(back[0].1.id, entry.id);
     assert!(!harness.client.is_idle());
-    for replica in 0..3 {
-        harness.reply(replica, back[0].0, ReplyBody::Ack);
-    }
+    harness.replies(0..3, back[0].0, &ReplyBody::Ack);
     assert!(harness.client.is_idle());
     harness.assert_pending();
 }
@@ -92,24 +76,20 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
 /// If another client wins, the cancelled `in` ends, and does not take another entry.
 #[test]
 fn cancel_in_that_loses_takes_nothing_else() {
-    let mut harness = Harness::new(4, 1);
-    let (handle, entry, request) = sent_take(&mut harness, false);
+    let mut harness = Harness::of_four();
+    let (handle, entry, request) = harness.take_until_sent(true, None);
     harness.input(Input::Cancel(handle));
     harness.replies(0..2, request, &removed(&entry));
     assert!(harness.client.is_idle());
     assert!(outs(&mut harness).is_empty());
-    assert_eq!(
-        harness.outcome(),
-        Outcome::Unknown,
-        "told once, when cancelled"
-    );
+    assert_eq!(harness.outcome(), Outcome::Unknown, "only one outcome");
 }
 
 /// If a cancelled swap wins, it has taken effect. Nothing is written again.
 #[test]
 fn cancel_swap_that_wins_takes_effect() {
-    let mut harness = Harness::new(4, 1);
-    let (handle, _, request) = sent_take(&mut harness, true);
+    let mut harness = Harness::of_four();
+    let (handle, _, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
     harness.replies(0..4, request, &ReplyBody::Voted);
@@ -120,10 +100,10 @@ fn cancel_swap_that_wins_takes_effect() {
 /// The client repeats the take request of a cancelled operation until it knows the outcome, however long this takes.
 #[test]
 fn cancel_sent_take_is_repeated_until_it_ends() {
-    let mut harness = Harness::new(4, 1);
-    let (handle, _, _) = sent_take(&mut harness, false);
+    let mut harness = Harness::of_four();
+    let (handle, _, _) = harness.take_until_sent(true, None);
     harness.input(Input::Cancel(handle));
-    let _ = harness.sent();
+    harness.sent();
     harness.pass_ms(60_000);
     assert!(!harness.client.is_idle());
     assert!(!harness.sent().is_empty());
@@ -131,7 +111,7 @@ fn cancel_sent_take_is_repeated_until_it_ends() {
 
 #[test]
 fn cancel_during_round_2_leaves_no_timer() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let handle = harness.rdp();
     let (request, _) = harness.read_request();
     harness.replies(0..3, request, &empty(1));

@@ -3,9 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use bts_core::client::{
-    Client, Handle, Input, Op, Options, Outcome, Outputs, Replace, TakeCallback, WatchEvent,
-};
+use bts_core::client::{Client, Handle, Input, Op, Options, Outcome, Outputs, WatchEvent};
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Content, Decision, NewTuple, TakePayload};
@@ -22,8 +20,6 @@ use bts_core::tuple::Tuple;
 use bts_test_signing::forge::{ClientForge, take_hash_of};
 use bts_test_signing::{Keys, statement};
 
-use crate::reports::{disk_full, in_full, named};
-
 /// A request that the client sent to one replica.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
@@ -38,7 +34,7 @@ pub(crate) struct Harness {
     pub(crate) me: PublicKey,
     pub(crate) events: Vec<(ReplicaId, String)>,
     pub(crate) watched: Vec<WatchEvent>,
-    stranger: ClientForge,
+    other_client: ClientForge,
     now: u64,
     sent: Vec<(ReplicaId, ClientRequest)>,
     settled_below: TakeNumber,
@@ -61,12 +57,9 @@ impl Harness {
         Self::thrifty(n, f, usize::MAX)
     }
 
-    /// Creates a client of four replicas that has begun an `rdp`. Returns the number of its request too.
-    pub(crate) fn reading() -> (Self, RequestId) {
-        let mut harness = Self::new(4, 1);
-        harness.rdp();
-        let (request, _) = harness.read_request();
-        (harness, request)
+    /// Creates a client that is connected to four replicas.
+    pub(crate) fn of_four() -> Self {
+        Self::new(4, 1)
     }
 
     /// Creates a client that sends reads to a quorum first if `thrifty_from` requests are open.
@@ -81,7 +74,7 @@ impl Harness {
             me: keys.client(1).public(),
             events: Vec::new(),
             watched: Vec::new(),
-            stranger: keys.session(2, Session(3)),
+            other_client: keys.session(2, Session(3)),
             keys,
             now: 1_000_000,
             sent: Vec::new(),
@@ -99,25 +92,25 @@ impl Harness {
         let mut out = Outputs::default();
         self.client
             .handle(Time::from_micros(self.now), input, &mut out);
-        self.take_in(out);
+        self.collect_outputs(out);
     }
 
     /// Gives the client one of several inputs that arrive together. Messages that need a signature wait for the others.
-    pub(crate) fn gather(&mut self, input: Input) {
+    pub(crate) fn input_in_batch(&mut self, input: Input) {
         let mut out = Outputs::default();
         self.client
             .accept(Time::from_micros(self.now), input, &mut out);
-        self.take_in(out);
+        self.collect_outputs(out);
     }
 
     /// Makes the client sign all waiting messages.
     pub(crate) fn sign(&mut self) {
         let mut out = Outputs::default();
         self.client.sign(Time::from_micros(self.now), &mut out);
-        self.take_in(out);
+        self.collect_outputs(out);
     }
 
-    fn take_in(&mut self, out: Outputs) {
+    fn collect_outputs(&mut self, out: Outputs) {
         if let Some((_, last)) = out.send.last() {
             self.settled_below = last.settled_below;
         }
@@ -130,7 +123,7 @@ impl Harness {
         if let Some((deadline, what)) = self.client.deadline() {
             assert!(
                 deadline > Time::from_micros(self.now),
-                "woken forever: {what}"
+                "the deadline has passed: {what}"
             );
         }
     }
@@ -140,55 +133,6 @@ impl Harness {
         let handle = Handle(self.invoked);
         self.input(Input::Invoke(handle, op));
         handle
-    }
-
-    /// Runs an `out` that replicas answer late, so that the client expects late answers afterwards.
-    pub(crate) fn answered_late(&mut self) {
-        let new = NewTuple::from(tuple(0));
-        self.invoke(Op::Out {
-            space: space(),
-            new,
-        });
-        let request = self.sent()[0].request;
-        self.pass_ms(300);
-        self.replies(0..4, request, &ReplyBody::Ack);
-        assert!(matches!(self.outcome(), Outcome::Written(..)));
-        self.sent();
-    }
-
-    pub(crate) fn rdp(&mut self) -> Handle {
-        self.invoke(Op::Read {
-            space: space(),
-            template: any(),
-            wait: false,
-        })
-    }
-
-    pub(crate) fn take(&mut self, wait: bool, with: Option<Replace>) -> Handle {
-        self.invoke(Op::Take {
-            space: space(),
-            template: any(),
-            wait,
-            with: with.map_or_else(TakeCallback::any, TakeCallback::Swap),
-        })
-    }
-
-    /// Begins a swap that finds this entry, declines it, and reads it again. Returns the requests of both reads.
-    pub(crate) fn declining(&mut self, entry: &Entry) -> (RequestId, RequestId) {
-        self.take(false, Some(Box::new(|_| None)));
-        let (enter, _) = self.read_request();
-        self.replies(0..3, enter, &named(vec![in_full(entry)]));
-        let (again, _) = self.read_request();
-        (enter, again)
-    }
-
-    /// Begins a swap of this entry, which all replicas refuse for lack of room.
-    pub(crate) fn swap_on_full_disks(&mut self, entry: &Entry) {
-        self.take(false, Some(Box::new(|_| Some(tuple(2).into()))));
-        let (enter, _) = self.read_request();
-        self.replies(0..3, enter, &named(vec![in_full(entry)]));
-        let (request, _, _) = self.take_request();
-        self.replies(0..4, request, &disk_full());
     }
 
     pub(crate) fn reply(&mut self, from: u16, request: RequestId, body: ReplyBody) {
@@ -249,6 +193,20 @@ impl Harness {
             .collect()
     }
 
+    /// Returns the requests since the last call that `pick` selects, each with its replica.
+    pub(crate) fn sent_where(
+        &mut self,
+        pick: impl Fn(&ClientBody) -> bool,
+    ) -> Vec<(u16, RequestId)> {
+        let sent = self.sent().into_iter().filter(|sent| pick(&sent.body));
+        sent.map(|sent| (sent.to, sent.request)).collect()
+    }
+
+    /// Returns the take requests that were just sent, each with its replica.
+    pub(crate) fn takes(&mut self) -> Vec<(u16, RequestId)> {
+        self.sent_where(|body| matches!(body, ClientBody::Take(_)))
+    }
+
     /// Returns the read that was just sent to all replicas.
     pub(crate) fn read_request(&mut self) -> (RequestId, ReadRequest) {
         let mut reads = self.sent_of(|body| match body {
@@ -260,13 +218,13 @@ impl Harness {
         (request, read)
     }
 
-    /// Returns the take request that was just sent to all replicas, and the request that each of them got.
+    /// Returns the take request that was just sent to all replicas, and the message that each of them got.
     pub(crate) fn take_request(&mut self) -> (RequestId, TakePayload, Vec<TakeMessage>) {
         let takes = self.sent_of(|body| match body {
             ClientBody::Take(take) => Some(take.clone()),
             _ => None,
         });
-        assert_eq!(takes.len(), self.keys.replicas.len(), "a Take goes to all");
+        assert_eq!(takes.len(), self.keys.replicas.len(), "a take goes to all");
         let (request, payload) = (takes[0].1, payload_of(&takes[0].2.take));
         let takes = takes.into_iter().map(|(_, _, take)| take);
         (request, payload, takes.collect())
@@ -274,10 +232,7 @@ impl Harness {
 
     /// Returns the write-backs that were just sent, each with its replica.
     pub(crate) fn write_backs(&mut self) -> Vec<(u16, RequestId)> {
-        let sent = self.sent_of(|body| matches!(body, ClientBody::WriteBack { .. }).then_some(()));
-        sent.into_iter()
-            .map(|(to, request, ())| (to, request))
-            .collect()
+        self.sent_where(|body| matches!(body, ClientBody::WriteBack { .. }))
     }
 
     /// Returns the outcomes since the last call.
@@ -293,8 +248,26 @@ impl Harness {
         done.remove(0)
     }
 
+    /// Asserts that the only outcome since the last call is a read of this entry.
+    #[track_caller]
+    pub(crate) fn assert_found(&mut self, entry: &Entry) {
+        match self.outcome() {
+            Outcome::Found(it) => assert_eq!((&it.id, &it.tuple), (&entry.id, &entry.tuple)),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Asserts that the only outcome since the last call is a take of this entry.
+    #[track_caller]
+    pub(crate) fn assert_taken(&mut self, entry: &Entry) {
+        match self.outcome() {
+            Outcome::Taken(taken) => assert_eq!(taken.id, entry.id),
+            other => panic!("{other:?}"),
+        }
+    }
+
     pub(crate) fn assert_pending(&mut self) {
-        assert_eq!(self.done(), [], "nothing is decided yet");
+        assert_eq!(self.done(), [], "no operation has ended");
     }
 
     /// Returns an entry of another client.
@@ -303,11 +276,11 @@ impl Harness {
     }
 
     pub(crate) fn entry_of(&self, seq: u64, tuple: Tuple) -> Entry {
-        let id = self.stranger.id(&space(), seq);
-        let signed = self.stranger.entry(id.clone(), tuple.clone());
+        let id = self.other_client.id(&space(), seq);
+        let signed = self.other_client.entry(id.clone(), tuple.clone());
         Entry {
             id,
-            hash: self.stranger.content_hash(&signed),
+            hash: self.other_client.content_hash(&signed),
             content: Content::Signed(signed),
             tuple,
         }
@@ -339,7 +312,7 @@ impl Harness {
     ) -> Entry {
         let tuple = replacement.tuple.clone();
         let take = self
-            .stranger
+            .other_client
             .take(1, old.id.clone(), old.hash, Some(replacement));
         let hash = take_hash_of(&self.keys.configuration, &take);
         let said = statement(&old.id, 0, hash);
@@ -353,12 +326,17 @@ impl Harness {
     }
 }
 
+/// Returns the replicas to which these requests were sent.
+pub(crate) fn receivers(sent: &[(u16, RequestId)]) -> Vec<u16> {
+    sent.iter().map(|(to, _)| *to).collect()
+}
+
 pub(crate) fn payload_of(take: &SignedBytes) -> TakePayload {
-    codec::decode_payload(&take.payload).expect("a Take")
+    codec::decode_payload(&take.payload).expect("a take request")
 }
 
 pub(crate) fn space() -> SpaceName {
-    SpaceName::new("jobs").expect("a good name")
+    SpaceName::new("jobs").expect("a valid name")
 }
 
 /// Returns a template that matches all tuples of these tests. They have one field.

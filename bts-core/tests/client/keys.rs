@@ -47,7 +47,7 @@ fn put(harness: &mut Harness, name: &str) -> Handle {
 
 #[test]
 fn get_r83_returns_the_highest_version_of_a_quorum() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let none = ReplyBody::Current(None);
     let [old, new] = [1, 2].map(|version| current(&harness, "k", version, 0..3));
     assert_eq!(get(&mut harness, [&none; 3]).hash, key::UNWRITTEN);
@@ -59,7 +59,7 @@ fn get_r83_returns_the_highest_version_of_a_quorum() {
 
 #[test]
 fn get_r83_ignores_forged_versions() {
-    let harness = Harness::new(4, 1);
+    let harness = Harness::of_four();
     let real = current(&harness, "k", 1, 0..3);
     let mut renumbered = real.clone();
     if let ReplyBody::Current(Some((version, _))) = &mut renumbered {
@@ -67,7 +67,7 @@ fn get_r83_ignores_forged_versions() {
     }
     let too_few_votes = current(&harness, "k", 2, 0..2);
     for lie in [too_few_votes, current(&harness, "l", 2, 0..3), renumbered] {
-        let mut harness = Harness::new(4, 1);
+        let mut harness = Harness::of_four();
         let found = get(&mut harness, [&lie, &real, &ReplyBody::Current(None)]);
         assert_eq!(found.id.version(), 1);
         assert!(matches!(harness.events[..], [(accused, _)] if accused.0 == 0));
@@ -76,7 +76,7 @@ fn get_r83_ignores_forged_versions() {
 
 #[test]
 fn compare_and_swap_r81_only_one_write_of_a_version_wins() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     put(&mut harness, "l");
     assert!(matches!(harness.outcome(), Outcome::Malformed(_)));
     put(&mut harness, "k");
@@ -93,7 +93,7 @@ fn compare_and_swap_r81_only_one_write_of_a_version_wins() {
 
 #[test]
 fn compare_and_swap_r81_settles_its_take_after_a_cancel() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let handle = put(&mut harness, "k");
     let (request, take, _) = harness.take_request();
     harness.input(Input::Cancel(handle));

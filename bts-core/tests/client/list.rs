@@ -9,8 +9,8 @@ use bts_core::hash::{Digest, Domain, Hasher};
 use bts_core::ids::{ContentHash, RequestId, VersionId};
 use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
 
-use crate::harness::{Harness, any, space, tuple};
-use crate::reports::{by_hash, contested, given, in_full, removed};
+use crate::harness::{Harness, any, receivers, space, tuple};
+use crate::reports::{by_hash, content_of, contested, in_full, removed};
 
 fn list(harness: &mut Harness) -> Vec<(u16, RequestId)> {
     harness.invoke(Op::List {
@@ -18,10 +18,7 @@ fn list(harness: &mut Harness) -> Vec<(u16, RequestId)> {
         space: space(),
         template: any(),
     });
-    pages(harness)
-        .into_iter()
-        .map(|(to, request, _)| (to, request))
-        .collect()
+    harness.sent_where(|body| matches!(body, ClientBody::List { .. }))
 }
 
 fn pages(harness: &mut Harness) -> Vec<(u16, RequestId, Option<Digest>)> {
@@ -36,6 +33,27 @@ fn page(candidates: Vec<Candidate>, next: Option<u8>) -> ReplyBody {
         candidates,
         next: next.map(|byte| Digest([byte; 32])),
     }
+}
+
+/// Answers each of these requests with a last page that contains these candidates.
+fn last_pages(harness: &mut Harness, asked: &[(u16, RequestId)], candidates: Vec<Candidate>) {
+    harness.answer_each(asked, &page(candidates, None));
+}
+
+/// Lets the client stop waiting for stragglers. Then all replicas but the faulty replica 3 acknowledge its write-backs.
+fn acknowledge_write_backs(harness: &mut Harness) {
+    harness.pass_ms(25);
+    harness.assert_pending();
+    let mut asked = harness.write_backs();
+    asked.retain(|(replica, _)| *replica != 3);
+    harness.answer_each(&asked, &ReplyBody::Ack);
+}
+
+/// Creates a client of four replicas that has begun a listing. Returns its request to each replica too.
+fn listing() -> (Harness, Vec<(u16, RequestId)>) {
+    let mut harness = Harness::of_four();
+    let asked = list(&mut harness);
+    (harness, asked)
 }
 
 fn listed(outcome: Outcome) -> Vec<VersionId> {
@@ -63,16 +81,13 @@ fn page_of(entries: &[(Digest, Candidate)], next: Option<Digest>) -> ReplyBody {
 
 /// the first pages end at three different points. The part ends at the middle one.
 #[test]
-fn list_part_ends_where_a_correct_replica_has_got() {
-    let mut harness = Harness::new(4, 1);
+fn list_part_ends_at_a_point_that_a_correct_replica_has_reached() {
+    let mut harness = Harness::of_four();
     let all = in_order::<3>(&mut harness);
     for (replica, request) in &list(&mut harness)[..3] {
         let last = usize::from(*replica);
-        harness.reply(
-            *replica,
-            *request,
-            page_of(&all[..=last], Some(all[last].0)),
-        );
+        let page = page_of(&all[..=last], Some(all[last].0));
+        harness.reply(*replica, *request, page);
     }
     let [(0, request, after)] = pages(&mut harness)[..] else {
         panic!("only the first replica is behind");
@@ -89,7 +104,7 @@ fn list_part_ends_where_a_correct_replica_has_got() {
 /// a faulty replica repeats an entry of an earlier part.
 #[test]
 fn list_entry_of_an_earlier_part_is_ignored() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let all = in_order::<2>(&mut harness);
     harness.invoke(Op::List {
         space: space(),
@@ -107,8 +122,7 @@ fn list_entry_of_an_earlier_part_is_ignored() {
 
 #[test]
 fn list_empty_space() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     for (replica, request) in &asked[..3] {
         harness.assert_pending();
         harness.reply(*replica, *request, page(Vec::new(), None));
@@ -121,20 +135,14 @@ fn list_empty_space() {
 /// Replicas name an entry by its hash only. The client requests the content, and does not leave the entry out.
 #[test]
 fn list_requests_missing_content() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let entry = harness.entry(1);
-    for (replica, request) in &asked[..3] {
-        harness.reply(*replica, *request, page(vec![by_hash(&entry)], None));
-    }
+    last_pages(&mut harness, &asked[..3], vec![by_hash(&entry)]);
     harness.pass_ms(25);
     harness.assert_pending();
-    let fetch = harness.sent_of(|body| match body {
-        ClientBody::Fetch { .. } => Some(()),
-        _ => None,
-    });
-    let (to, request, ()) = *fetch.first().expect("it is asked for");
-    harness.reply(to, request, given(&entry));
+    let fetch = harness.sent_where(|body| matches!(body, ClientBody::Fetch { .. }));
+    let (to, request) = *fetch.first().expect("it is asked for");
+    harness.reply(to, request, content_of(&entry));
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
@@ -143,7 +151,7 @@ fn list_requests_missing_content() {
 #[test]
 fn list_contested_entry_is_decided_before_the_listing_ends() {
     for is_taken in [false, true] {
-        let mut harness = Harness::new(4, 1);
+        let mut harness = Harness::of_four();
         let entry = harness.entry(1);
         for (replica, request) in list(&mut harness) {
             harness.reply(replica, request, page(vec![contested(&entry)], None));
@@ -167,11 +175,8 @@ fn list_contested_entry_is_decided_before_the_listing_ends() {
 /// Each page must end after the page before it. Otherwise the pages could repeat.
 #[test]
 fn list_page_that_leads_backwards_is_refused() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
-    for (replica, request) in &asked[..2] {
-        harness.reply(*replica, *request, page(Vec::new(), None));
-    }
+    let (mut harness, asked) = listing();
+    last_pages(&mut harness, &asked[..2], Vec::new());
     harness.reply(3, asked[3].1, page(Vec::new(), Some(5)));
     let (_, request, _) = pages(&mut harness).remove(0);
     harness.reply(3, request, page(Vec::new(), Some(5)));
@@ -179,17 +184,14 @@ fn list_page_that_leads_backwards_is_refused() {
     assert!(pages(&mut harness).is_empty());
     harness.reply(2, asked[2].1, page(Vec::new(), None));
     harness.pass_ms(25);
-    assert!(
-        listed(harness.outcome()).is_empty(),
-        "the others do without it"
-    );
+    assert!(listed(harness.outcome()).is_empty(), "the others suffice");
 }
 
 /// a faulty replica always has another page, with an invented entry. The listing still ends, because `q` replicas have
 /// finished.
 #[test]
 fn list_ends_although_one_replica_always_has_another_page() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let mut asked = list(&mut harness);
     for (replica, request) in asked.drain(..3) {
         harness.reply(replica, request, page(Vec::new(), None));
@@ -209,11 +211,10 @@ fn list_ends_although_one_replica_always_has_another_page() {
 /// a faulty replica sends its pages faster than the others.
 #[test]
 fn list_next_pages_are_requested_when_q_replicas_have_answered() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     for (replica, next) in [(3, 4), (0, 5)] {
-        let named = page(Vec::new(), Some(next));
-        harness.reply(replica, asked[usize::from(replica)].1, named);
+        let reply = page(Vec::new(), Some(next));
+        harness.reply(replica, asked[usize::from(replica)].1, reply);
         assert!(pages(&mut harness).is_empty());
     }
     harness.reply(1, asked[1].1, page(Vec::new(), None));
@@ -226,14 +227,11 @@ fn list_next_pages_are_requested_when_q_replicas_have_answered() {
 /// them back, because they would be stored beyond the limits of the malicious client.
 #[test]
 fn list_entries_of_one_replica_are_not_written_back_if_all_have_finished() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let invented = (1..=200).map(|number| in_full(&harness.entry(number)));
     let invented = invented.collect();
     harness.reply(3, asked[3].1, page(invented, None));
-    for (replica, request) in &asked[..3] {
-        harness.reply(*replica, *request, page(Vec::new(), None));
-    }
+    last_pages(&mut harness, &asked[..3], Vec::new());
     assert!(listed(harness.outcome()).is_empty());
     assert!(harness.write_backs().is_empty());
 }
@@ -241,14 +239,11 @@ fn list_entries_of_one_replica_are_not_written_back_if_all_have_finished() {
 /// a swap replaces the entry during the listing, and only one replica has applied it.
 #[test]
 fn list_replacement_of_one_replica_is_not_missed() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let old = harness.entry(1);
     let new = harness.replacement(&old, tuple(2).into());
     harness.reply(3, asked[3].1, page(vec![in_full(&new)], None));
-    for (replica, request) in &asked[..3] {
-        harness.reply(*replica, *request, page(Vec::new(), None));
-    }
+    last_pages(&mut harness, &asked[..3], Vec::new());
     harness.assert_pending();
     let sent = harness.write_backs();
     assert_eq!(sent.len(), 3, "the swap is sent to the others");
@@ -256,17 +251,11 @@ fn list_replacement_of_one_replica_is_not_missed() {
 
 #[test]
 fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_gone() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
-    let (gone, there) = (harness.entry(1), harness.entry(2));
-    harness.reply(
-        3,
-        asked[3].1,
-        page(vec![in_full(&gone), in_full(&there)], None),
-    );
-    for (replica, request) in &asked[..2] {
-        harness.reply(*replica, *request, page(Vec::new(), None));
-    }
+    let (mut harness, asked) = listing();
+    let (gone, present) = (harness.entry(1), harness.entry(2));
+    let both = vec![in_full(&gone), in_full(&present)];
+    harness.reply(3, asked[3].1, page(both, None));
+    last_pages(&mut harness, &asked[..2], Vec::new());
     harness.pass_ms(25);
     harness.assert_pending();
     let sent = harness.write_backs();
@@ -274,25 +263,20 @@ fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_gone() {
     harness.replies(0..2, sent[0].1, &removed(&gone));
     harness.assert_pending();
     harness.replies(0..2, sent[3].1, &ReplyBody::Ack);
-    assert_eq!(listed(harness.outcome()), [there.id]);
+    assert_eq!(listed(harness.outcome()), [present.id]);
 }
 
 /// two replicas named an entry before it was taken. Another one replies "removed" to the write-back, which is not
 /// enough, and the fourth is silent. So the client writes the entry back to the two as well.
 #[test]
 fn list_c1_entry_with_old_reports_is_written_back() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let gone = harness.entry(1);
-    for replica in [1, 2] {
-        let named = page(vec![in_full(&gone)], None);
-        harness.reply(replica, asked[usize::from(replica)].1, named);
-    }
+    last_pages(&mut harness, &asked[1..3], vec![in_full(&gone)]);
     harness.reply(3, asked[3].1, page(Vec::new(), None));
     harness.pass_ms(25);
     let sent = harness.write_backs();
-    let to: Vec<_> = sent.iter().map(|(to, _)| *to).collect();
-    assert_eq!(to, [0, 3], "those that did not name it");
+    assert_eq!(receivers(&sent), [0, 3], "those that did not name it");
     harness.reply(3, sent[1].1, removed(&gone));
     harness.pass_ms(100);
     harness.assert_pending();
@@ -306,8 +290,7 @@ fn list_c1_entry_with_old_reports_is_written_back() {
 /// this content.
 #[test]
 fn list_d5_invented_hash_hides_no_entry() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let entry = harness.entry(1);
     let mut invented = by_hash(&entry);
     invented.hash = ContentHash(Digest([0xff; 32]));
@@ -315,13 +298,7 @@ fn list_d5_invented_hash_hides_no_entry() {
     harness.reply(0, asked[0].1, page(vec![in_full(&entry)], None));
     harness.reply(2, asked[2].1, page(Vec::new(), None));
     harness.reply(3, asked[3].1, page(vec![invented], None));
-    harness.pass_ms(25);
-    harness.assert_pending();
-    for (replica, request) in harness.write_backs() {
-        if replica != 3 {
-            harness.reply(replica, request, ReplyBody::Ack);
-        }
-    }
+    acknowledge_write_backs(&mut harness);
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
@@ -329,20 +306,13 @@ fn list_d5_invented_hash_hides_no_entry() {
 /// not leave the entry out, because it may have been present throughout.
 #[test]
 fn list_invalid_signature_hides_no_entry() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let entry = harness.entry(1);
     let forged = harness.forged(&entry);
     harness.reply(3, asked[3].1, page(vec![in_full(&forged)], None));
     harness.reply(0, asked[0].1, page(vec![in_full(&entry)], None));
     harness.reply(2, asked[2].1, page(Vec::new(), None));
-    harness.pass_ms(25);
-    harness.assert_pending();
-    for (replica, request) in harness.write_backs() {
-        if replica != 3 {
-            harness.reply(replica, request, ReplyBody::Ack);
-        }
-    }
+    acknowledge_write_backs(&mut harness);
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
@@ -356,8 +326,8 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
     let forged = harness.forged(&entry);
     harness.reply(5, asked[5].1, page(vec![in_full(&forged)], None));
     for replica in [0, 1, 6] {
-        let named = page(vec![in_full(&entry)], None);
-        harness.reply(replica, asked[usize::from(replica)].1, named);
+        let reply = page(vec![in_full(&entry)], None);
+        harness.reply(replica, asked[usize::from(replica)].1, reply);
     }
     harness.reply(2, asked[2].1, page(Vec::new(), None));
     for _ in 0..10 {
@@ -372,17 +342,14 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
     assert!(listed(harness.outcome()).is_empty());
 }
 
-/// replica 3 is faulty and leaves an entry out, and replica 2 is slow. The client's own swap of the entry has no room, so
-/// it may never end. The listing must not wait for it.
+/// replica 3 is faulty and leaves an entry out, and replica 2 is slow. The client's own swap of the entry exceeds its
+/// quota, so it may never end. The listing must not wait for it.
 #[test]
-fn list_does_not_wait_for_a_swap_on_full_disks() {
-    let mut harness = Harness::new(4, 1);
-    let entry = harness.entry(1);
-    harness.swap_on_full_disks(&entry);
+fn list_does_not_wait_for_a_swap_beyond_the_quota() {
+    let mut harness = Harness::of_four();
+    let entry = harness.swap_beyond_quota();
     let asked = list(&mut harness);
-    for (replica, request) in &asked[..2] {
-        harness.reply(*replica, *request, page(vec![in_full(&entry)], None));
-    }
+    last_pages(&mut harness, &asked[..2], vec![in_full(&entry)]);
     harness.reply(3, asked[3].1, page(Vec::new(), None));
     harness.pass_ms(25);
     let (_, request) = harness.write_backs()[0];
@@ -390,17 +357,15 @@ fn list_does_not_wait_for_a_swap_on_full_disks() {
     assert_eq!(listed(harness.outcome()), [entry.id]);
 }
 
-/// A faulty replica lists a replacement that the client may not see. The others do not tell its status, so the client must not
+/// A faulty replica lists a replacement that the client may not see. The others do not report its status, so the client must not
 /// wait for it.
 #[test]
 fn list_g1_secret_replacement_is_not_waited_for() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+    let (mut harness, asked) = listing();
     let old = harness.entry(1);
     let secret = Attributes {
         read: Some(Vec::new()),
-        take: None,
-        expiry: None,
+        ..Attributes::default()
     };
     let replacement = NewTuple {
         tuple: tuple(2),
@@ -408,16 +373,13 @@ fn list_g1_secret_replacement_is_not_waited_for() {
     };
     let replacement = harness.replacement(&old, replacement);
     harness.reply(3, asked[3].1, page(vec![in_full(&replacement)], None));
-    for (replica, request) in &asked[..3] {
-        harness.reply(*replica, *request, page(Vec::new(), None));
-    }
+    last_pages(&mut harness, &asked[..3], Vec::new());
     assert!(listed(harness.outcome()).is_empty());
 }
 
 #[test]
-fn list_fails_when_a_weak_quorum_refuses_it() {
-    let mut harness = Harness::new(4, 1);
-    let asked = list(&mut harness);
+fn list_fails_when_f_plus_1_replicas_refuse_it() {
+    let (mut harness, asked) = listing();
     let refused = Refused::Forbidden("no right to read".into());
     for (replica, request) in &asked[..2] {
         harness.assert_pending();

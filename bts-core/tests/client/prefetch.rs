@@ -1,35 +1,31 @@
 //! Tests of candidate prefetch (R-4.3c). A client that takes in a loop asks for its next candidates during each take. So the next
 //! take can begin with its take request. Candidates are used only for takes, and only for as long as a reservation lasts.
 
-use bts_core::client::{Op, Outcome, TakeCallback};
+use bts_core::client::TakeCallback;
 use bts_core::ids::RequestId;
-use bts_core::message::{ClientBody, ReadMode, ReadRequest, Refused, ReplyBody};
-use bts_core::template::Template;
+use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody};
 
-use crate::harness::{Entry, Harness, space, tuple};
-use crate::reports::{contested, empty, in_full, named, removed};
+use crate::harness::{Entry, Harness, tuple};
+use crate::reports::{contested, empty, forbidden, found, found_entry, in_full, removed};
+use crate::steps::{swap_for, take};
 
 #[test]
 fn take_r43c_prefetched_entry_is_taken_in_one_round_trip() {
     let (mut harness, next) = looping();
     harness.take(false, None);
     let (request, take, _) = harness.take_request();
-    assert_eq!(take.id, next.id, "no question comes before the Take");
+    assert_eq!(take.id, next.id, "no read precedes the take request");
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == next.id));
+    harness.assert_taken(&next);
 }
 
 #[test]
 fn take_r43c_first_take_does_not_prefetch() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(false, None);
-    let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..4, request, &named(vec![in_full(&entry)]));
-    assert!(
-        reads(&mut harness).is_empty(),
-        "who takes one entry only wants one"
-    );
+    harness.answer_read(0..4, &entry);
+    assert!(reads(&mut harness).is_empty(), "no prefetch");
 }
 
 #[test]
@@ -43,9 +39,9 @@ fn take_r43c_expired_candidates_are_not_tried() {
 
 #[test]
 fn take_r43c_candidates_last_longer_if_takes_are_slow() {
-    let mut harness = Harness::new(4, 1);
-    harness.answered_late();
-    let next = loops(&mut harness);
+    let mut harness = Harness::of_four();
+    harness.raise_rtt_estimate();
+    let next = take_twice(&mut harness);
     harness.pass_ms(900);
     harness.take(false, None);
     let (_, take, _) = harness.take_request();
@@ -55,30 +51,17 @@ fn take_r43c_candidates_last_longer_if_takes_are_slow() {
 /// A client keeps candidates for each template. Here it has many workers, each with its own queue.
 #[test]
 fn take_r43c_candidates_are_kept_per_template() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let take_of = |harness: &mut Harness, queue: u64| {
-        harness.invoke(Op::Take {
-            space: space(),
-            template: Template::from(tuple(queue)),
-            wait: false,
-            with: TakeCallback::any(),
-        });
+        harness.invoke(take(tuple(queue).into(), false, TakeCallback::any()));
     };
     for queue in 0..200 {
         take_of(&mut harness, queue);
         let (request, _) = harness.read_request();
         let entries = [0, 1].map(|nth| harness.entry_of(2 * queue + nth, tuple(queue)));
-        for replica in 0..4 {
-            harness.reply(
-                replica,
-                request,
-                named(entries.iter().map(in_full).collect()),
-            );
-        }
+        harness.replies(0..4, request, &found(entries.iter().map(in_full).collect()));
         let (request, _, _) = harness.take_request();
-        harness.replies(0..4, request, &ReplyBody::Voted);
-        harness.outcome();
-        harness.sent();
+        win(&mut harness, request);
     }
     for queue in 0..200 {
         take_of(&mut harness, queue);
@@ -94,9 +77,7 @@ fn take_r43c_removed_candidate_does_not_prove_absence() {
     let (request, _, _) = harness.take_request();
     harness.replies(0..4, request, &removed(&next));
     harness.assert_pending();
-    let (request, read) = reads(&mut harness)
-        .pop()
-        .expect("None rests on replies of its own");
+    let (request, read) = reads(&mut harness).pop().expect("a new read");
     assert_eq!(read.mode, ReadMode::Inp);
     harness.replies(0..3, request, &empty(1));
     harness.assert_pending();
@@ -104,27 +85,23 @@ fn take_r43c_removed_candidate_does_not_prove_absence() {
 
 #[test]
 fn take_r43c_taken_entry_is_not_prefetched() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let entry = first_take(&mut harness);
-    let (request, ahead) = second_take(&mut harness);
-    harness.replies(0..4, ahead, &named(vec![in_full(&entry)]));
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.outcome();
-    harness.sent();
+    let (request, prefetch) = second_take(&mut harness);
+    harness.replies(0..4, prefetch, &found_entry(&entry));
+    win(&mut harness, request);
     harness.take(false, None);
     harness.read_request();
 }
 
 #[test]
 fn take_r43c_contested_entry_is_not_prefetched() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     first_take(&mut harness);
     let third = harness.entry(3);
-    let (request, ahead) = second_take(&mut harness);
-    harness.replies(0..4, ahead, &named(vec![contested(&third)]));
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.outcome();
-    harness.sent();
+    let (request, prefetch) = second_take(&mut harness);
+    harness.replies(0..4, prefetch, &found(vec![contested(&third)]));
+    win(&mut harness, request);
     harness.take(false, None);
     harness.read_request();
 }
@@ -134,18 +111,14 @@ fn take_r43c_contested_entry_is_not_prefetched() {
 #[test]
 fn take_r43c_number_of_prefetched_entries_doubles() {
     let (mut harness, _) = looping();
-    assert_eq!(
-        take_prefetched(&mut harness, 4..=5),
-        Some(2),
-        "one was good"
-    );
-    assert_eq!(
-        take_prefetched(&mut harness, 5..=8),
-        Some(4),
-        "one lies ready"
-    );
-    assert_eq!(take_prefetched(&mut harness, 0..=0), None, "three do");
-    assert_eq!(take_prefetched(&mut harness, 9..=20), Some(16));
+    for (reported, asked_for) in [
+        (4..=5, Some(2)),
+        (5..=8, Some(4)),
+        (0..=0, None),
+        (9..=20, Some(16)),
+    ] {
+        assert_eq!(take_prefetched(&mut harness, reported), asked_for);
+    }
 }
 
 /// If the replicas have no further match, the client does not prefetch. This is so in a hand-off, or if it swaps one tuple again
@@ -153,15 +126,10 @@ fn take_r43c_number_of_prefetched_entries_doubles() {
 #[test]
 fn take_r43c_no_prefetch_without_further_matches() {
     let (mut harness, _) = looping();
-    assert_eq!(
-        take_prefetched(&mut harness, 3..=3),
-        Some(2),
-        "nothing but what is taken"
-    );
+    // The replicas report only the entry that is being taken.
+    assert_eq!(take_prefetched(&mut harness, 3..=3), Some(2));
     harness.take(false, None);
-    let (request, _) = harness.read_request();
-    let entry = harness.entry(7);
-    harness.replies(0..4, request, &named(vec![in_full(&entry)]));
+    harness.answer_read(0..4, &harness.entry(7));
     let (request, _, _) = harness.take_request();
     assert!(reads(&mut harness).is_empty());
     harness.replies(0..4, request, &ReplyBody::Voted);
@@ -186,22 +154,19 @@ fn take_r43c_lost_candidate_drops_the_others() {
 /// Two operations of one client do not compete for an entry. The second one waits until the first one has ended.
 #[test]
 fn take_r43_operations_of_one_client_do_not_compete() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let (one, two) = (harness.entry(1), harness.entry(2));
     harness.take(false, None);
-    let (request, _) = harness.read_request();
-    harness.replies(0..4, request, &named(vec![in_full(&one)]));
+    harness.answer_read(0..4, &one);
     let (sent_take, _, _) = harness.take_request();
     harness.take(false, None);
-    let (request, _) = harness.read_request();
-    harness.replies(0..4, request, &named(vec![in_full(&one)]));
+    let request = harness.answer_read(0..4, &one);
     harness.pass_ms(40);
-    let takes = harness.sent_of(|body| matches!(body, ClientBody::Take(_)).then_some(()));
-    assert_eq!(takes, []);
+    assert_eq!(harness.takes(), []);
     harness.replies(0..4, sent_take, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == one.id));
+    harness.assert_taken(&one);
     // A replica that does not know this yet names the entry again. The client does not try it again.
-    let named_both = || named(vec![in_full(&one), in_full(&two)]);
+    let named_both = || found(vec![in_full(&one), in_full(&two)]);
     harness.sent();
     harness.replies(0..3, request, &named_both());
     let (_, take, _) = harness.take_request();
@@ -212,20 +177,15 @@ fn take_r43_operations_of_one_client_do_not_compete() {
 /// refused.
 #[test]
 fn take_r43_operation_continues_when_another_take_is_refused() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let one = harness.entry(1);
-    harness.take(false, Some(Box::new(|_| Some(tuple(2).into()))));
-    let (request, _) = harness.read_request();
-    harness.replies(0..4, request, &named(vec![in_full(&one)]));
+    harness.take(false, swap_for(tuple(2)));
+    harness.answer_read(0..4, &one);
     let (sent_take, _, _) = harness.take_request();
     harness.take(false, None);
-    let (request, _) = harness.read_request();
-    harness.replies(0..4, request, &named(vec![in_full(&one)]));
+    harness.answer_read(0..4, &one);
     assert!(harness.sent().is_empty(), "it waits");
-    for replica in 0..2 {
-        let no = Refused::Forbidden("no right to write".to_owned());
-        harness.reply(replica, sent_take, ReplyBody::Refused(no));
-    }
+    harness.replies(0..2, sent_take, &forbidden());
     let (_, take, _) = harness.take_request();
     assert_eq!((take.id, take.replacement), (one.id, None));
 }
@@ -235,40 +195,38 @@ fn take_r43_operation_continues_when_another_take_is_refused() {
 fn take_prefetched(harness: &mut Harness, seqs: std::ops::RangeInclusive<u64>) -> Option<u8> {
     harness.take(false, None);
     let to_first = harness.sent().into_iter().filter(|sent| sent.to == 0);
-    let (mut take, mut ahead) = (None, None);
+    let (mut take, mut prefetch) = (None, None);
     for sent in to_first {
         match sent.body {
             ClientBody::Take(_) => take = Some(sent.request),
-            ClientBody::Read(read) => ahead = Some((sent.request, read.candidates)),
-            other => panic!("a Take and perhaps a question, not {other:?}"),
+            ClientBody::Read(read) => prefetch = Some((sent.request, read.candidates)),
+            other => panic!("a take request and perhaps a read, not {other:?}"),
         }
     }
-    let request = take.expect("a Take comes at once");
-    if let Some((ahead, _)) = ahead {
+    let request = take.expect("a take request at once");
+    if let Some((prefetch, _)) = prefetch {
         let entries: Vec<_> = seqs.map(|seq| harness.entry(seq)).collect();
         let candidates = entries.iter().map(in_full).collect();
-        harness.replies(0..4, ahead, &named(candidates));
+        harness.replies(0..4, prefetch, &found(candidates));
     }
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.outcome();
-    harness.sent();
-    ahead.map(|(_, count)| count)
+    win(harness, request);
+    prefetch.map(|(_, count)| count)
 }
 
 /// Creates a client that has taken two entries in a row. Returns the candidate for its next take.
 fn looping() -> (Harness, Entry) {
-    let mut harness = Harness::new(4, 1);
-    let next = loops(&mut harness);
+    let mut harness = Harness::of_four();
+    let next = take_twice(&mut harness);
     (harness, next)
 }
 
 /// Lets the client take two entries in a row. Returns the candidate for its next take.
-fn loops(harness: &mut Harness) -> Entry {
+fn take_twice(harness: &mut Harness) -> Entry {
     let (second, third) = (first_take(harness), harness.entry(3));
-    let (request, ahead) = second_take(harness);
-    harness.replies(0..4, ahead, &named(vec![in_full(&third)]));
+    let (request, prefetch) = second_take(harness);
+    harness.replies(0..4, prefetch, &found_entry(&third));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == second.id));
+    harness.assert_taken(&second);
     harness.sent();
     third
 }
@@ -278,16 +236,14 @@ fn first_take(harness: &mut Harness) -> Entry {
     harness.take(false, None);
     let (request, _) = harness.read_request();
     let (one, two) = (harness.entry(1), harness.entry(2));
-    let both = || named(vec![in_full(&one), in_full(&two)]);
+    let both = || found(vec![in_full(&one), in_full(&two)]);
     harness.replies(0..4, request, &both());
     let (request, take, _) = harness.take_request();
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.outcome();
-    harness.sent();
+    win(harness, request);
     if take.id == one.id { two } else { one }
 }
 
-/// Begins to take the second entry. Returns the requests of its take request, and of the read that asks for further candidates.
+/// Begins to take the second entry. Returns the request numbers of the take request and of the prefetch.
 fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
     harness.take(false, None);
     let sent = harness.sent();
@@ -295,11 +251,18 @@ fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
     let to_first: Vec<_> = sent.iter().filter(|sent| sent.to == 0).collect();
     let is_take = |body: &ClientBody| matches!(body, ClientBody::Take(_));
     match to_first.as_slice() {
-        [take, ahead] if is_take(&take.body) && is_read(&ahead.body) => {
-            (take.request, ahead.request)
+        [take, prefetch] if is_take(&take.body) && is_read(&prefetch.body) => {
+            (take.request, prefetch.request)
         }
-        other => panic!("a Take and a question behind it, not {other:?}"),
+        other => panic!("a take request and then a read, not {other:?}"),
     }
+}
+
+/// Lets all replicas vote for a take request, and discards the outcome and the requests that follow.
+fn win(harness: &mut Harness, request: RequestId) {
+    harness.replies(0..4, request, &ReplyBody::Voted);
+    harness.outcome();
+    harness.sent();
 }
 
 fn reads(harness: &mut Harness) -> Vec<(RequestId, ReadRequest)> {

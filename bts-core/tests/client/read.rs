@@ -1,17 +1,13 @@
 //! Tests of `rdp` that returns an entry (R-4.2, R-4.2a).
 
-use bts_core::client::Outcome;
 use bts_core::content::Content;
 use bts_core::ids::{ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId};
 use bts_core::limits::CONTENTS_PER_STATUS_MAX;
 use bts_core::message::{ClientBody, Disclosed};
+use bts_core::tuple::Tuple;
 
-use crate::harness::{Entry, Harness};
-use crate::reports::{by_hash, contested, empty, given, in_full, named};
-
-fn found(outcome: &Outcome, entry: &Entry) -> bool {
-    matches!(outcome, Outcome::Found(found) if found.id == entry.id && found.tuple == entry.tuple)
-}
+use crate::harness::{Entry, Harness, tuple};
+use crate::reports::{by_hash, content_of, contested, empty, found, found_entry, in_full};
 
 fn fetches(harness: &mut Harness) -> Vec<(u16, RequestId, (VersionId, ContentHash))> {
     harness.sent_of(|body| match body {
@@ -22,7 +18,7 @@ fn fetches(harness: &mut Harness) -> Vec<(u16, RequestId, (VersionId, ContentHas
 
 /// Returns another tuple with the signature of this entry.
 fn altered(harness: &Harness, entry: &Entry) -> Content {
-    let other = harness.entry_of(1, crate::harness::tuple(99));
+    let other = harness.entry_of(1, tuple(99));
     match (other.content, &entry.content) {
         (Content::Signed(mut other), Content::Signed(signed)) => {
             other.signature = signed.signature.clone();
@@ -34,23 +30,23 @@ fn altered(harness: &Harness, entry: &Entry) -> Content {
 
 #[test]
 fn read_q_reports_suffice() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.rdp();
     let (request, read) = harness.read_request();
     let entry = harness.entry(1);
     assert_eq!(read.candidates, 4);
-    harness.reply(3, request, named(vec![in_full(&entry)]));
-    harness.reply(3, request, named(vec![in_full(&entry)]));
-    harness.reply(0, request, named(vec![by_hash(&entry)]));
+    harness.reply(3, request, found_entry(&entry));
+    harness.reply(3, request, found_entry(&entry));
+    harness.reply(0, request, found(vec![by_hash(&entry)]));
     harness.assert_pending();
-    harness.reply(1, request, named(vec![by_hash(&entry)]));
-    assert!(found(&harness.outcome(), &entry));
+    harness.reply(1, request, found(vec![by_hash(&entry)]));
+    harness.assert_found(&entry);
     assert!(harness.sent().is_empty(), "no further step");
 }
 
 #[test]
 fn read_rotates_the_start_and_the_full_replica() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let mut reads = Vec::new();
     for _ in 0..4 {
         harness.rdp();
@@ -73,31 +69,29 @@ fn read_d5_content_with_another_hash_is_refused() {
     let entry = harness.entry(1);
     let mut lie = in_full(&entry);
     lie.full = Some(Disclosed(altered(&harness, &entry)));
-    harness.reply(3, request, named(vec![lie]));
-    harness.reply(0, request, named(vec![by_hash(&entry)]));
-    harness.reply(1, request, named(vec![by_hash(&entry)]));
+    harness.reply(3, request, found(vec![lie]));
+    harness.reply(0, request, found(vec![by_hash(&entry)]));
+    harness.reply(1, request, found(vec![by_hash(&entry)]));
     harness.assert_pending();
     assert_eq!(harness.events.len(), 1);
     assert_eq!(harness.events[0].0, ReplicaId(3));
     let asked = fetches(&mut harness);
-    assert_eq!(asked.len(), 1, "one of those that report it");
+    assert_eq!(asked.len(), 1, "first one replica that reports it");
     let one = asked[0].0;
     harness.pass_ms(25);
     let asked = fetches(&mut harness);
     assert_eq!(asked.len(), 2, "then the others");
     let wanted = (entry.id.clone(), entry.hash);
-    assert!(
-        asked
-            .iter()
-            .all(|(to, _, key)| *to != one && *key == wanted)
-    );
+    for (to, _, key) in &asked {
+        assert!(*to != one && *key == wanted);
+    }
     let mut lie = entry.clone();
     lie.content = altered(&harness, &entry);
     for (to, request, _) in asked {
         let held = if to == 3 { &lie } else { &entry };
-        harness.reply(to, request, given(held));
+        harness.reply(to, request, content_of(held));
     }
-    assert!(found(&harness.outcome(), &entry));
+    harness.assert_found(&entry);
 }
 
 /// Only `s0` reports an entry, by its hash, and then does not send the content. When `s1` reports the entry too, the client asks
@@ -106,13 +100,13 @@ fn read_d5_content_with_another_hash_is_refused() {
 fn read_content_is_requested_from_later_reporters() {
     let (mut harness, request) = Harness::reading();
     let entry = harness.entry(1);
-    harness.reply(0, request, named(vec![by_hash(&entry)]));
+    harness.reply(0, request, found(vec![by_hash(&entry)]));
     harness.reply(1, request, empty(1));
     harness.reply(2, request, empty(1));
     harness.pass_ms(100);
     let asked = fetches(&mut harness);
     assert!(!asked.is_empty() && asked.iter().all(|(to, _, _)| *to == 0));
-    harness.reply(1, request, named(vec![by_hash(&entry)]));
+    harness.reply(1, request, found(vec![by_hash(&entry)]));
     harness.pass_ms(200);
     let asked = fetches(&mut harness);
     let later = asked.into_iter().find(|(to, _, _)| *to == 1);
@@ -128,9 +122,9 @@ fn read_content_of_another_entry_is_refused() {
     lie.hash = other.hash;
     lie.full = Some(Disclosed(other.content.clone()));
     lie.status.contents = vec![other.hash, entry.hash];
-    harness.reply(3, request, named(vec![lie]));
-    harness.reply(0, request, named(vec![by_hash(&entry)]));
-    harness.reply(1, request, named(vec![by_hash(&entry)]));
+    harness.reply(3, request, found(vec![lie]));
+    harness.reply(0, request, found(vec![by_hash(&entry)]));
+    harness.reply(1, request, found(vec![by_hash(&entry)]));
     harness.assert_pending();
     assert_eq!(harness.events[0].0, ReplicaId(3));
 }
@@ -139,9 +133,9 @@ fn read_content_of_another_entry_is_refused() {
 #[test]
 fn read_content_that_does_not_match_is_not_returned() {
     let (mut harness, request) = Harness::reading();
-    let two_fields = bts_core::tuple::Tuple(vec![1u64.into(), 2u64.into()]);
+    let two_fields = Tuple(vec![1u64.into(), 2u64.into()]);
     let entry = harness.entry_of(1, two_fields);
-    harness.replies(0..4, request, &named(vec![in_full(&entry)]));
+    harness.replies(0..4, request, &found_entry(&entry));
     harness.assert_pending();
 }
 
@@ -150,14 +144,11 @@ fn read_content_that_does_not_match_is_not_returned() {
 fn read_c2_contested_report_does_not_count() {
     let (mut harness, request) = Harness::reading();
     let entry = harness.entry(1);
-    harness.reply(0, request, named(vec![contested(&entry)]));
-    harness.replies(1..3, request, &named(vec![in_full(&entry)]));
+    harness.reply(0, request, found(vec![contested(&entry)]));
+    harness.replies(1..3, request, &found_entry(&entry));
     harness.assert_pending();
-    harness.reply(3, request, named(vec![in_full(&entry)]));
-    assert!(
-        found(&harness.outcome(), &entry),
-        "three have given no vote"
-    );
+    harness.reply(3, request, found_entry(&entry));
+    harness.assert_found(&entry);
 }
 
 /// Three replicas hold contents of this id, but no content has a quorum.
@@ -165,16 +156,16 @@ fn read_c2_contested_report_does_not_count() {
 fn read_a2_contents_of_one_id_are_counted_separately() {
     let (mut harness, request) = Harness::reading();
     let one = harness.entry(1);
-    let other = harness.entry_of(1, crate::harness::tuple(50));
+    let other = harness.entry_of(1, tuple(50));
     assert_eq!(one.id, other.id);
-    harness.reply(0, request, named(vec![in_full(&one)]));
-    harness.reply(1, request, named(vec![in_full(&one)]));
-    harness.reply(2, request, named(vec![in_full(&other)]));
+    harness.reply(0, request, found_entry(&one));
+    harness.reply(1, request, found_entry(&one));
+    harness.reply(2, request, found_entry(&other));
     harness.assert_pending();
     let mut both = in_full(&other);
     both.status.contents = vec![one.hash];
-    harness.reply(3, request, named(vec![both]));
-    assert!(found(&harness.outcome(), &one));
+    harness.reply(3, request, found(vec![both]));
+    harness.assert_found(&one);
 }
 
 #[test]
@@ -183,7 +174,7 @@ fn read_reply_with_entries_of_other_spaces_is_invalid() {
     let space = SpaceName::new("other").expect("a good name");
     let mut foreign = by_hash(&harness.entry(1));
     foreign.id = VersionId::written(space, harness.me, Session(1), Seq(1));
-    harness.reply(3, request, named(vec![foreign]));
+    harness.reply(3, request, found(vec![foreign]));
     assert_eq!(harness.events.len(), 1);
 }
 
@@ -192,10 +183,10 @@ fn read_reply_with_entries_of_other_spaces_is_invalid() {
 fn read_invalid_reply_does_not_count() {
     let (mut harness, request) = Harness::reading();
     let entry = harness.entry(1);
-    let mut boast = in_full(&harness.entry(2));
-    boast.status.contents = vec![entry.hash; CONTENTS_PER_STATUS_MAX + 1];
-    harness.reply(3, request, named(vec![boast]));
-    harness.reply(0, request, named(vec![in_full(&entry)]));
+    let mut invalid = in_full(&harness.entry(2));
+    invalid.status.contents = vec![entry.hash; CONTENTS_PER_STATUS_MAX + 1];
+    harness.reply(3, request, found(vec![invalid]));
+    harness.reply(0, request, found_entry(&entry));
     harness.reply(1, request, empty(1));
     harness.pass_ms(50);
     assert!(harness.sent().is_empty());

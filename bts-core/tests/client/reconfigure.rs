@@ -1,15 +1,14 @@
 //! Tests of operations that continue in the next configuration.
 
-use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
+use bts_core::client::{Client, Handle, Input, Outcome, Outputs};
 use bts_core::configuration::{Allow, Policy};
-use bts_core::content::NewTuple;
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::message::{Refused, ReplyBody};
 use bts_core::time::Time;
 use bts_test_signing::{CLUSTER, Keys};
 
-use crate::harness::{Harness, space, tuple};
-use crate::reports::{in_full, named};
+use crate::harness::{Harness, tuple};
+use crate::steps::out;
 
 /// Moves the client to a configuration of four other replicas, and connects it to them.
 fn reconfigure(harness: &mut Harness, policy: Policy) {
@@ -19,16 +18,11 @@ fn reconfigure(harness: &mut Harness, policy: Policy) {
     (0..4).for_each(|replica| harness.input(Input::Connected(ReplicaId(replica))));
 }
 
-fn out() -> Op {
-    let (space, new) = (space(), NewTuple::from(tuple(1)));
-    Op::Out { space, new }
-}
-
 /// The old replicas may have dropped the entry in their merge, so their acknowledgements prove nothing.
 #[test]
 fn reconfigure_out_needs_a_quorum_of_the_new_replicas() {
-    let mut harness = Harness::new(4, 1);
-    harness.invoke(out());
+    let mut harness = Harness::of_four();
+    harness.out(tuple(1));
     let old = harness.sent().remove(0);
     harness.replies(0..2, old.request, &ReplyBody::Ack);
     reconfigure(&mut harness, Policy::default());
@@ -43,11 +37,10 @@ fn reconfigure_out_needs_a_quorum_of_the_new_replicas() {
 
 #[test]
 fn reconfigure_take_is_repeated_until_its_outcome_is_known() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(false, None);
-    let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
+    harness.answer_read(0..3, &entry);
     let (request, take, _) = harness.take_request();
     harness.replies(0..3, request, &ReplyBody::Voted);
     reconfigure(&mut harness, Policy::default());
@@ -63,19 +56,19 @@ fn reconfigure_take_is_repeated_until_its_outcome_is_known() {
 /// The replicas forget the outcomes of an excluded client's take requests. So it must not continue, even if it is admitted again.
 #[test]
 fn reconfigure_exclusion_ends_all_operations_for_good() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(true, None);
     reconfigure(&mut harness, nobody());
     assert_eq!(harness.outcome(), Outcome::Refused(Refused::Excluded));
     reconfigure(&mut harness, Policy::default());
-    harness.invoke(out());
+    harness.out(tuple(1));
     assert_eq!(harness.outcome(), Outcome::Refused(Refused::Excluded));
     assert!(harness.sent().is_empty());
 }
 
 /// A new client with an old cluster file passes through configurations that do not admit it. A faulty replica accepts it there.
 #[test]
-fn reconfigure_false_welcome_does_not_exclude_a_new_client() {
+fn reconfigure_admission_by_a_faulty_replica_does_not_exclude_a_new_client() {
     let keys = |number, policy| Keys::of(0..4, 1, CLUSTER, number, policy, None);
     let mut client = Client::new(keys(1, nobody()).client_options(50, Session(1)));
     let mut outputs = Outputs::default();
@@ -83,7 +76,7 @@ fn reconfigure_false_welcome_does_not_exclude_a_new_client() {
         Input::Connected(ReplicaId(3)),
         Input::Reconfigured(keys(2, nobody()).configuration),
         Input::Reconfigured(keys(3, Policy::default()).configuration),
-        Input::Invoke(Handle(1), out()),
+        Input::Invoke(Handle(1), out(tuple(1))),
     ] {
         client.handle(Time::ZERO, input, &mut outputs);
     }

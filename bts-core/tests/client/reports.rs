@@ -41,11 +41,16 @@ pub(crate) fn reserved(entry: &Entry) -> Candidate {
 }
 
 /// Returns the reply that names these entries.
-pub(crate) fn named(candidates: Vec<Candidate>) -> ReplyBody {
+pub(crate) fn found(candidates: Vec<Candidate>) -> ReplyBody {
     ReplyBody::Found {
         candidates,
         check: None,
     }
+}
+
+/// Returns the reply that contains only this entry.
+pub(crate) fn found_entry(entry: &Entry) -> ReplyBody {
+    found(vec![in_full(entry)])
 }
 
 /// Returns the reply that nothing matches, with its absence check.
@@ -62,9 +67,14 @@ pub(crate) fn removed(entry: &Entry) -> ReplyBody {
     ReplyBody::Removed { id }
 }
 
-/// Returns the refusal of a replica that has no room.
-pub(crate) fn disk_full() -> ReplyBody {
+/// Returns the refusal of a request that exceeds the quota of the client.
+pub(crate) fn quota_full() -> ReplyBody {
     ReplyBody::Refused(Refused::Limit("the quota is full".to_owned()))
+}
+
+/// Returns the refusal of a request for which the client has no right.
+pub(crate) fn forbidden() -> ReplyBody {
+    ReplyBody::Refused(Refused::Forbidden("no right".to_owned()))
 }
 
 /// Returns the reply that the replica does not hold this content.
@@ -76,7 +86,7 @@ pub(crate) fn not_held(entry: &Entry) -> ReplyBody {
 }
 
 /// Returns the reply with the content.
-pub(crate) fn given(entry: &Entry) -> ReplyBody {
+pub(crate) fn content_of(entry: &Entry) -> ReplyBody {
     ReplyBody::FetchReply {
         id: entry.id.clone(),
         content: Disclosed(entry.content.clone()),

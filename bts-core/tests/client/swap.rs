@@ -1,21 +1,21 @@
 //! Tests of swaps. A swap ends when its take request has won, or when it has declined the tuple and read it again.
 
-use bts_core::client::{Op, Outcome, TakeCallback};
+use bts_core::client::{Outcome, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::ids::RequestId;
 use bts_core::limits::FIELDS_MAX;
-use bts_core::message::{ClientBody, ReadMode, ReplyBody, Since};
+use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 use bts_core::tuple::Tuple;
 
-use crate::absent::{answer, round_2};
-use crate::harness::{Entry, Harness, any, space, tuple};
-use crate::reports::{by_hash, empty, given, in_full, named};
+use crate::absent::{confirm_empty, round_2};
+use crate::harness::{Harness, any, tuple};
+use crate::reports::{by_hash, content_of, empty, found, found_entry};
+use crate::steps::{swap_for, take};
 
 /// A worker that swaps one tuple again and again begins with its take request. The replacement of its last swap is the next entry.
 #[test]
 fn swap_r43c_takes_its_own_replacement_next() {
-    let mut harness = Harness::new(4, 1);
-    let (request, entry) = swapping(&mut harness);
+    let mut harness = Harness::of_four();
+    let (_, entry, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.replies(0..4, request, &ReplyBody::Voted);
     assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
     harness.take(true, None);
@@ -29,48 +29,27 @@ fn swap_r43c_takes_its_own_replacement_next() {
 /// If not all replicas voted for the swap, others want the entry too. They get their turn.
 #[test]
 fn swap_r43c_leaves_its_replacement_to_competing_clients() {
-    let mut harness = Harness::new(4, 1);
-    let (request, _) = swapping(&mut harness);
+    let mut harness = Harness::of_four();
+    let (_, _, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.replies(0..2, request, &ReplyBody::Won);
     assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
     harness.take(true, None);
     harness.read_request();
 }
 
-/// Begins a swap that puts `tuple(2)` and has sent its take request.
-fn swapping(harness: &mut Harness) -> (RequestId, Entry) {
-    harness.take(true, Some(Box::new(|_| Some(NewTuple::from(tuple(2))))));
-    let (request, _) = harness.read_request();
-    let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
-    let (request, take, _) = harness.take_request();
-    assert_eq!(take.id, entry.id);
-    (request, entry)
-}
-
 /// If only others may take the replacement, the client looks for another entry next.
 #[test]
 fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let for_others = Attributes {
-        read: None,
         take: Some(Vec::new()),
-        expiry: None,
+        ..Attributes::default()
     };
     let replacement = NewTuple {
         tuple: tuple(2),
         attributes: Some(for_others),
     };
-    harness.invoke(Op::Take {
-        space: space(),
-        template: any(),
-        wait: false,
-        with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
-    });
-    let (request, _) = harness.read_request();
-    let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
-    let (request, _, _) = harness.take_request();
+    let (_, _, request) = harness.take_until_sent(false, swap_for(replacement));
     harness.replies(0..4, request, &ReplyBody::Voted);
     assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
     harness.take(false, None);
@@ -80,15 +59,15 @@ fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
 /// The function of a swap needs the tuple, so the client asks for it if no replica has sent it.
 #[test]
 fn swap_requests_missing_content() {
-    let mut harness = Harness::new(4, 1);
-    harness.take(true, Some(Box::new(|_| Some(NewTuple::from(tuple(2))))));
+    let mut harness = Harness::of_four();
+    harness.take(true, swap_for(tuple(2)));
     let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![by_hash(&entry)]));
+    harness.replies(0..3, request, &found(vec![by_hash(&entry)]));
     let sent = harness.sent();
     assert_eq!(sent.len(), 1, "one of those that report it is asked");
     assert!(matches!(sent[0].body, ClientBody::Fetch { .. }));
-    harness.reply(sent[0].to, sent[0].request, given(&entry));
+    harness.reply(sent[0].to, sent[0].request, content_of(&entry));
     let (request, _, _) = harness.take_request();
     harness.replies(0..4, request, &ReplyBody::Voted);
     assert!(matches!(harness.outcome(), Outcome::Swapped(taken) if taken.id == entry.id));
@@ -98,68 +77,55 @@ fn swap_requests_missing_content() {
 /// entry that is not durable.
 #[test]
 fn swap_declined_tuple_is_read_again() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(false, Some(Box::new(|_| None)));
-    let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
+    harness.answer_read(0..3, &entry);
     harness.assert_pending();
     let (request, read) = harness.read_request();
     assert_eq!(read.mode, ReadMode::Rdp);
     assert!(read.template.matches(&entry.tuple));
     for replica in 0..3 {
         harness.assert_pending();
-        harness.reply(replica, request, named(vec![in_full(&entry)]));
+        harness.reply(replica, request, found_entry(&entry));
     }
     assert!(matches!(harness.outcome(), Outcome::Declined(found) if found.id == entry.id));
 }
 
 #[test]
 fn take_declined_takes_nothing() {
-    let mut harness = Harness::new(4, 1);
-    harness.invoke(Op::Take {
-        space: space(),
-        template: any(),
-        wait: true,
-        with: TakeCallback::Check(Box::new(|_| false)),
-    });
+    let mut harness = Harness::of_four();
+    harness.invoke(take(any(), true, TakeCallback::Check(Box::new(|_| false))));
     let entry = harness.entry(1);
     for _ in 0..2 {
-        let (request, _) = harness.read_request();
-        harness.replies(0..3, request, &named(vec![in_full(&entry)]));
+        harness.answer_read(0..3, &entry);
     }
     assert!(matches!(harness.outcome(), Outcome::Declined(found) if found.id == entry.id));
-    let takes = harness.sent_of(|body| matches!(body, ClientBody::Take(_)).then_some(()));
+    let takes = harness.takes();
     assert!(takes.is_empty(), "nothing is taken");
 }
 
 #[test]
 fn swap_begins_again_if_the_declined_tuple_is_gone() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let entry = harness.entry(1);
-    let (enter, request) = harness.declining(&entry);
+    let (search, request) = harness.declining(&entry);
     harness.replies(0..3, request, &empty(1));
-    for asked in round_2(&mut harness) {
-        answer(&mut harness, &asked, Since::Nothing);
-    }
+    let asked = round_2(&mut harness);
+    confirm_empty(&mut harness, &asked);
     harness.assert_pending();
     let (again, read) = harness.read_request();
-    assert_eq!((again, read.mode), (enter, ReadMode::Inp));
+    assert_eq!((again, read.mode), (search, ReadMode::Inp));
 }
 
 /// A tuple that no replica would accept is refused before anything is signed.
 #[test]
 fn swap_malformed_tuple_is_refused() {
-    let mut harness = Harness::new(4, 1);
-    let long = || Tuple(vec![1u64.into(); FIELDS_MAX + 1]);
-    harness.take(false, Some(Box::new(move |_| Some(long().into()))));
-    let (request, _) = harness.read_request();
+    let mut harness = Harness::of_four();
+    let long = Tuple(vec![1u64.into(); FIELDS_MAX + 1]);
+    harness.take(false, swap_for(long));
     let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
+    harness.answer_read(0..3, &entry);
     assert!(matches!(harness.outcome(), Outcome::Malformed(_)));
-    assert!(
-        harness
-            .sent_of(|body| matches!(body, ClientBody::Take(_)).then_some(()))
-            .is_empty()
-    );
+    assert!(harness.takes().is_empty());
 }

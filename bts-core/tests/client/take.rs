@@ -1,31 +1,22 @@
-//! `inp` and `in`: one entry after the other, until the client has taken one (R-4.3b).
+//! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken one.
 
 use bts_core::client::Outcome;
 use bts_core::content::{Content, TakePayload};
 use bts_core::ids::{RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ReadMode, Refused, ReplyBody};
+use bts_core::message::{ClientBody, Refused, ReplyBody};
 
 use crate::harness::{Entry, Harness, payload_of, tuple};
-use crate::reports::{by_hash, disk_full, empty, in_full, named, not_held, removed, reserved};
-
-/// Begins an `inp` that sends its take request for the only candidate, which `q` replicas report.
-fn sent_take(harness: &mut Harness) -> (Entry, RequestId) {
-    harness.take(false, None);
-    let (request, read) = harness.read_request();
-    assert_eq!(read.mode, ReadMode::Inp);
-    let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
-    let (request, take, _) = harness.take_request();
-    assert_eq!(take.id, entry.id);
-    (entry, request)
-}
+use crate::reports::{
+    by_hash, empty, forbidden, found, found_entry, in_full, not_held, quota_full, removed, reserved,
+};
+use crate::steps::swap_for;
 
 /// Begins an `inp` that sends its take request for one of two candidates. Returns the other one as well.
 fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
     harness.take(false, None);
     let (request, _) = harness.read_request();
     let (one, other) = (harness.entry(1), harness.entry(2));
-    let both = named(vec![in_full(&one), in_full(&other)]);
+    let both = found(vec![in_full(&one), in_full(&other)]);
     harness.replies(0..3, request, &both);
     let (request, take, _) = harness.take_request();
     match take.id == one.id {
@@ -46,13 +37,12 @@ fn takes(harness: &mut Harness) -> Vec<(u16, TakePayload, Option<Content>)> {
 }
 
 #[test]
-fn take_is_won_with_f_votes_and_not_with_one_less() {
-    let mut harness = Harness::new(4, 1);
-    let (entry, request) = sent_take(&mut harness);
+fn take_is_won_with_a_fast_quorum_and_not_with_one_vote_less() {
+    let (mut harness, entry, request) = Harness::taking();
     harness.replies([0, 1, 2, 2], request, &ReplyBody::Voted);
     harness.assert_pending();
     harness.reply(3, request, ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
+    harness.assert_taken(&entry);
     assert!(harness.sent().is_empty());
     assert!(harness.client.is_idle());
 }
@@ -60,19 +50,18 @@ fn take_is_won_with_f_votes_and_not_with_one_less() {
 /// One replica may lie.
 #[test]
 fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
-    let mut harness = Harness::new(4, 1);
-    let (entry, request) = sent_take(&mut harness);
+    let (mut harness, entry, request) = Harness::taking();
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.replies([3, 3], request, &ReplyBody::Won);
     harness.assert_pending();
     harness.reply(0, request, ReplyBody::Won);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
+    harness.assert_taken(&entry);
 }
 
 /// One replica may lie, and replies about other entries do not count.
 #[test]
 fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let (request, lost, next) = sent_take_of_one_of_two(&mut harness);
     harness.replies([3, 3], request, &removed(&lost));
     harness.reply(0, request, removed(&next));
@@ -80,10 +69,10 @@ fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
     harness.reply(1, request, removed(&lost));
     harness.assert_pending();
     let sent = harness.sent();
-    let is_dropped =
+    let is_hint =
         |body: &ClientBody| matches!(body, ClientBody::RemovalHint { id } if *id == lost.id);
-    let told = sent.iter().filter(|sent| is_dropped(&sent.body));
-    assert_eq!(told.count(), 3, "the replicas that named the entry");
+    let hints = sent.iter().filter(|sent| is_hint(&sent.body));
+    assert_eq!(hints.count(), 3, "the replicas that named the entry");
     let takes = sent.iter().filter_map(|sent| match &sent.body {
         ClientBody::Take(take) => Some(payload_of(&take.take)),
         _ => None,
@@ -98,38 +87,28 @@ fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
 /// content.
 #[test]
 fn take_a9_content_is_sent_to_replicas_that_lost_it() {
-    let mut harness = Harness::new(4, 1);
-    let (entry, request) = sent_take(&mut harness);
+    let (mut harness, entry, request) = Harness::taking();
     for replica in 0..3 {
         harness.reply(replica, request, not_held(&entry));
         let sent = takes(&mut harness);
         assert_eq!(sent.len(), 1);
-        assert_eq!(
-            (sent[0].0, &sent[0].2),
-            (replica, &Some(entry.content.clone()))
-        );
+        assert_eq!(sent[0].0, replica);
+        assert_eq!(sent[0].2, Some(entry.content.clone()));
     }
     harness.reply(0, request, not_held(&entry));
-    assert!(
-        takes(&mut harness).is_empty(),
-        "the replica has been sent it"
-    );
+    assert!(takes(&mut harness).is_empty(), "it is sent only once");
     let other = harness.entry(2);
     harness.reply(1, request, not_held(&other));
-    assert!(
-        takes(&mut harness).is_empty(),
-        "it is not the entry to be taken"
-    );
+    assert!(takes(&mut harness).is_empty(), "another entry");
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
+    harness.assert_taken(&entry);
 }
 
 /// The take request may win without the client knowing, so the client never gives up. It repeats the take request to all
 /// replicas, also to those that have voted: they may know the outcome by now.
 #[test]
 fn take_is_repeated_while_replicas_do_not_answer() {
-    let mut harness = Harness::new(4, 1);
-    let (entry, request) = sent_take(&mut harness);
+    let (mut harness, entry, request) = Harness::taking();
     harness.reply(0, request, ReplyBody::Voted);
     harness.pass_ms(199);
     assert!(takes(&mut harness).is_empty());
@@ -144,12 +123,11 @@ fn take_is_repeated_while_replicas_do_not_answer() {
     assert!(again.iter().all(|(_, take, _)| is_same(take)));
 }
 
-/// When `q` replicas have voted, the last vote is late or missing. The client tells the replicas soon that it waits, and
-/// then less and less often.
+/// When `q` replicas have voted, the last vote is late or missing. The client soon repeats its take request, and then less and
+/// less often.
 #[test]
 fn take_is_repeated_soon_after_q_votes() {
-    let mut harness = Harness::new(4, 1);
-    let (_, request) = sent_take(&mut harness);
+    let (mut harness, _, request) = Harness::taking();
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.pass_ms(9);
     assert!(takes(&mut harness).is_empty());
@@ -166,14 +144,11 @@ fn take_is_repeated_soon_after_q_votes() {
 /// E6: a client that may read but not take must not wait forever.
 #[test]
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
-    let mut harness = Harness::new(4, 1);
-    let (_, request) = sent_take(&mut harness);
-    let no = ReplyBody::Refused(Refused::Forbidden("not yours".to_owned()));
-    harness.reply(3, request, no.clone());
-    harness.reply(3, request, no.clone());
+    let (mut harness, _, request) = Harness::taking();
+    harness.replies([3, 3], request, &forbidden());
     harness.reply(2, request, ReplyBody::Refused(Refused::Starting));
     harness.assert_pending();
-    harness.reply(1, request, no);
+    harness.reply(1, request, forbidden());
     assert!(matches!(
         harness.outcome(),
         Outcome::Refused(Refused::Forbidden(_))
@@ -183,22 +158,21 @@ fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
 /// If replicas refuse the take request of one entry, the client takes another one.
 #[test]
 fn take_e6_forbidden_entry_is_skipped() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let (request, _, next) = sent_take_of_one_of_two(&mut harness);
-    let no = Refused::Forbidden("not yours".to_owned());
-    harness.replies(0..2, request, &ReplyBody::Refused(no));
+    harness.replies(0..2, request, &forbidden());
     assert_eq!(harness.take_request().1.id, next.id);
 }
 
 /// E6: if fewer than `q` replicas report an entry, the client writes it back before it takes it.
 #[test]
 fn take_e6_entry_of_fewer_than_q_is_written_back_first() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(false, None);
     let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.reply(3, request, named(vec![in_full(&entry)]));
-    harness.reply(2, request, named(vec![by_hash(&entry)]));
+    harness.reply(3, request, found_entry(&entry));
+    harness.reply(2, request, found(vec![by_hash(&entry)]));
     harness.reply(0, request, empty(1));
     harness.pass_ms(25);
     let sent = harness.sent();
@@ -213,12 +187,12 @@ fn take_e6_entry_of_fewer_than_q_is_written_back_first() {
 
 #[test]
 fn take_b6_reserved_entries_are_tried_last() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     for number in 0..6 {
         harness.take(false, None);
         let (request, _) = harness.read_request();
-        let [free, held] = [0, 1].map(|i| harness.entry(10 * number + i));
-        let both = named(vec![reserved(&held), in_full(&free)]);
+        let [free, reserved_entry] = [0, 1].map(|i| harness.entry(10 * number + i));
+        let both = found(vec![reserved(&reserved_entry), in_full(&free)]);
         harness.replies(0..3, request, &both);
         assert_eq!(harness.take_request().1.id, free.id);
     }
@@ -227,11 +201,11 @@ fn take_b6_reserved_entries_are_tried_last() {
 /// The only candidate is reserved for another client. The client waits for a while, and then takes it.
 #[test]
 fn take_b6_only_candidate_is_taken_after_its_reservation() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(false, None);
     let (request, _) = harness.read_request();
-    let held = reserved(&harness.entry(1));
-    harness.replies(0..4, request, &named(vec![held]));
+    let reserved_entry = reserved(&harness.entry(1));
+    harness.replies(0..4, request, &found(vec![reserved_entry]));
     harness.pass_ms(100);
     assert_eq!(takes(&mut harness).len(), 0);
     harness.pass_ms(200);
@@ -241,8 +215,7 @@ fn take_b6_only_candidate_is_taken_after_its_reservation() {
 /// Every request tells below which number all take requests of the session are settled.
 #[test]
 fn take_e4_requests_contain_the_settled_watermark() {
-    let mut harness = Harness::new(4, 1);
-    let (_, request) = sent_take(&mut harness);
+    let (mut harness, _, request) = Harness::taking();
     assert_eq!(harness.settled_below(), TakeNumber(0));
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.rdp();
@@ -254,8 +227,7 @@ fn take_e4_requests_contain_the_settled_watermark() {
 #[test]
 fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
     for (away_ms, is_lost) in [(1_000, true), (40_000, false)] {
-        let mut harness = Harness::new(4, 1);
-        let (entry, request) = sent_take(&mut harness);
+        let (mut harness, entry, request) = Harness::taking();
         harness.pass_ms(away_ms);
         harness.replies(0..2, request, &removed(&entry));
         match is_lost {
@@ -265,35 +237,33 @@ fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
     }
 }
 
-/// A take frees space, so it must not wait for the client's own swap of the same entry, which has no room.
+/// A take frees space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
 #[test]
-fn take_does_not_wait_for_a_swap_on_full_disks() {
-    let mut harness = Harness::new(4, 1);
-    let entry = harness.entry(1);
-    harness.swap_on_full_disks(&entry);
+fn take_does_not_wait_for_a_swap_beyond_the_quota() {
+    let mut harness = Harness::of_four();
+    let entry = harness.swap_beyond_quota();
     harness.take(false, None);
-    let (enter, _) = harness.read_request();
-    harness.replies(0..3, enter, &named(vec![in_full(&entry)]));
+    harness.answer_read(0..3, &entry);
     let (request, take, _) = harness.take_request();
     assert_eq!(take.replacement, None);
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
+    harness.assert_taken(&entry);
 }
 
-/// A swap waits for room for longer than replicas keep a silent session. The client was connected, so its session has not ended.
+/// A swap waits for free quota for longer than replicas keep a silent session. The client was connected, so its session has not
+/// ended.
 #[test]
-fn take_a5_long_wait_for_disk_space_does_not_end_the_session() {
-    let mut harness = Harness::new(4, 1);
+fn take_a5_long_wait_for_free_quota_does_not_end_the_session() {
+    let mut harness = Harness::of_four();
     let entry = harness.entry(1);
-    harness.take(true, Some(Box::new(|_| Some(tuple(2).into()))));
-    let (enter, _) = harness.read_request();
-    harness.replies(0..4, enter, &named(vec![in_full(&entry)]));
+    harness.take(true, swap_for(tuple(2)));
+    harness.answer_read(0..4, &entry);
     let (swap, _, _) = harness.take_request();
-    harness.replies(0..4, swap, &disk_full());
+    harness.replies(0..4, swap, &quota_full());
     for _ in 0..400 {
         harness.pass_ms(100);
         for sent in harness.sent() {
-            harness.reply(sent.to, sent.request, disk_full());
+            harness.reply(sent.to, sent.request, quota_full());
         }
     }
     harness.replies(0..4, swap, &removed(&entry));
@@ -303,12 +273,12 @@ fn take_a5_long_wait_for_disk_space_does_not_end_the_session() {
 /// Replica 3 is faulty. It sends the entry with an invalid signature before the others send it. Replica 2 still gets the entry.
 #[test]
 fn take_sends_a_valid_content_although_one_was_forged() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let entry = harness.entry(1);
     harness.take(false, None);
-    let (enter, _) = harness.read_request();
-    harness.reply(3, enter, named(vec![in_full(&harness.forged(&entry))]));
-    harness.replies(0..2, enter, &named(vec![in_full(&entry)]));
+    let (search, _) = harness.read_request();
+    harness.reply(3, search, found_entry(&harness.forged(&entry)));
+    harness.replies(0..2, search, &found_entry(&entry));
     let (_, _, takes) = harness.take_request();
     assert!(takes.iter().any(|take| take.content.is_some()));
 }

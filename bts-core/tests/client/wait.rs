@@ -1,22 +1,19 @@
 //! Tests of blocked operations: `rd` and `in`.
 
-use bts_core::client::{Input, Op, Outcome};
+use bts_core::client::{Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId};
 use bts_core::message::{Candidate, ClientBody, ReadMode, Refused, ReplyBody};
 
-use crate::harness::{Harness, any, is_read, space};
-use crate::reports::{by_hash, contested, in_full, named, removed};
+use crate::harness::{Harness, any, is_read};
+use crate::reports::{by_hash, contested, found, in_full, removed};
+use crate::steps::read;
 
 /// Begins a blocked `rd` that finds nothing.
 fn blocked_rd(harness: &mut Harness) -> RequestId {
-    harness.invoke(Op::Read {
-        space: space(),
-        template: any(),
-        wait: true,
-    });
+    harness.invoke(read(any(), true));
     let (request, read) = harness.read_request();
     assert_eq!(read.mode, ReadMode::Rd);
-    harness.replies(0..4, request, &named(Vec::new()));
+    harness.replies(0..4, request, &found(Vec::new()));
     request
 }
 
@@ -25,17 +22,13 @@ fn push(harness: &mut Harness, from: u16, request: RequestId, candidate: Candida
 }
 
 fn cancels(harness: &mut Harness, waiter: RequestId) -> usize {
-    harness
-        .sent_of(|body| match body {
-            ClientBody::Cancel { waiter: named } if *named == waiter => Some(()),
-            _ => None,
-        })
-        .len()
+    let cancel = ClientBody::Cancel { waiter };
+    harness.sent_where(|body| *body == cancel).len()
 }
 
 #[test]
 fn wait_r44_does_not_poll() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     blocked_rd(&mut harness);
     assert!(harness.client.deadline().is_none());
     harness.pass_ms(60_000);
@@ -44,25 +37,21 @@ fn wait_r44_does_not_poll() {
 
 #[test]
 fn wait_r44_ends_after_pushes_of_q_replicas() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let request = blocked_rd(&mut harness);
     let entry = harness.entry(1);
     push(&mut harness, 0, request, in_full(&entry));
     push(&mut harness, 1, request, by_hash(&entry));
     harness.assert_pending();
     push(&mut harness, 2, request, by_hash(&entry));
-    assert!(matches!(harness.outcome(), Outcome::Found(found) if found.id == entry.id));
-    assert_eq!(
-        cancels(&mut harness, request),
-        4,
-        "replicas may forget the waiter"
-    );
+    harness.assert_found(&entry);
+    assert_eq!(cancels(&mut harness, request), 4, "the read is cancelled");
 }
 
 /// A push does not count if its replica has given a vote for a take request of the entry.
 #[test]
 fn wait_contested_push_does_not_count() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let request = blocked_rd(&mut harness);
     let entry = harness.entry(1);
     push(&mut harness, 0, request, contested(&entry));
@@ -76,7 +65,7 @@ fn wait_contested_push_does_not_count() {
 /// If only few replicas push an entry in time, the client writes it back to the others.
 #[test]
 fn wait_entry_pushed_by_few_is_written_back() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let request = blocked_rd(&mut harness);
     let entry = harness.entry(1);
     push(&mut harness, 2, request, in_full(&entry));
@@ -91,8 +80,8 @@ fn wait_entry_pushed_by_few_is_written_back() {
 /// If replicas answer late, the writer also reaches them late. So the client waits longer for their pushes.
 #[test]
 fn wait_write_back_is_delayed_if_replicas_are_slow() {
-    let mut harness = Harness::new(4, 1);
-    harness.answered_late();
+    let mut harness = Harness::of_four();
+    harness.raise_rtt_estimate();
     let request = blocked_rd(&mut harness);
     let entry = harness.entry(1);
     push(&mut harness, 2, request, in_full(&entry));
@@ -106,7 +95,7 @@ fn wait_write_back_is_delayed_if_replicas_are_slow() {
 /// it was answered before.
 #[test]
 fn wait_b4_request_is_repeated_on_a_new_connection() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     let request = blocked_rd(&mut harness);
     harness.input(Input::Disconnected(ReplicaId(1)));
     harness.input(Input::Connected(ReplicaId(1)));
@@ -118,17 +107,11 @@ fn wait_b4_request_is_repeated_on_a_new_connection() {
 
 #[test]
 fn wait_request_refused_by_a_limit_is_repeated() {
-    let mut harness = Harness::new(4, 1);
-    harness.invoke(Op::Read {
-        space: space(),
-        template: any(),
-        wait: true,
-    });
+    let mut harness = Harness::of_four();
+    harness.invoke(read(any(), true));
     let (request, _) = harness.read_request();
-    for replica in 0..4 {
-        let full = Refused::Limit("waiters".to_owned());
-        harness.reply(replica, request, ReplyBody::Refused(full));
-    }
+    let limit = Refused::Limit("waiters".to_owned());
+    harness.replies(0..4, request, &ReplyBody::Refused(limit));
     harness.assert_pending();
     harness.pass_ms(600);
     assert_eq!(harness.sent().len(), 4);
@@ -136,11 +119,11 @@ fn wait_request_refused_by_a_limit_is_repeated() {
 
 #[test]
 fn wait_r44_pushes_to_an_in_start_its_take() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(true, None);
     let (request, read) = harness.read_request();
     assert_eq!(read.mode, ReadMode::In);
-    harness.replies(0..4, request, &named(Vec::new()));
+    harness.replies(0..4, request, &found(Vec::new()));
     let entry = harness.entry(1);
     push(&mut harness, 0, request, in_full(&entry));
     push(&mut harness, 3, request, by_hash(&entry));
@@ -150,22 +133,21 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     assert!(sent[2].content.is_some(), "s2 does not report it");
     assert!(sent[0].content.is_none());
     harness.replies(0..4, take, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Taken(found) if found.id == entry.id));
+    harness.assert_taken(&entry);
     assert_eq!(cancels(&mut harness, request), 4);
 }
 
 /// If all entries that the replicas named are gone, the client asks again. The replicas may hold more matches than they named.
 #[test]
 fn wait_request_is_repeated_if_all_candidates_are_gone() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     harness.take(true, None);
-    let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..3, request, &named(vec![in_full(&entry)]));
+    let request = harness.answer_read(0..3, &entry);
     let (take, _, _) = harness.take_request();
     harness.replies(1..3, take, &removed(&entry));
     harness.pass_ms(5);
-    let again = harness.sent_of(|body| is_read(body, ReadMode::In).then_some(()));
-    assert!(again.len() >= 3, "the sooner the better");
-    assert!(again.iter().all(|(_, again, ())| *again == request));
+    let again = harness.sent_where(|body| is_read(body, ReadMode::In));
+    assert!(again.len() >= 3, "the read is repeated at once");
+    assert!(again.iter().all(|(_, again)| *again == request));
 }

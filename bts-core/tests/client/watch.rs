@@ -18,7 +18,7 @@ struct Fixture {
 impl Fixture {
     /// Starts a watch with the answers of this many replicas.
     fn started(answers: u16) -> Self {
-        let mut harness = Harness::new(4, 1);
+        let mut harness = Harness::of_four();
         let handle = harness.invoke(Op::Watch {
             space: space(),
             template: any(),
@@ -147,16 +147,11 @@ fn watch_r86_is_not_slowed_down_by_reports_that_stay_unconfirmed() {
         fixture.report(from, &[]);
     }
     for page in 0..260 {
-        fixture.report(
-            0,
-            &Vec::from_iter((page * 256..(page + 1) * 256).map(written)),
-        );
+        let changes = Vec::from_iter((page * 256..(page + 1) * 256).map(written));
+        fixture.report(0, &changes);
     }
-    assert!(
-        fixture
-            .asked()
-            .contains(&(0, fixture.request, fixture.cursors[0]))
-    );
+    let next = (0, fixture.request, fixture.cursors[0]);
+    assert!(fixture.asked().contains(&next));
 }
 
 #[test]

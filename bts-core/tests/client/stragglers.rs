@@ -1,18 +1,17 @@
-//! Replicas that answer late: how long a read waits for them, and when it does not wait.
+//! Tests of how long a read waits for stragglers, and when it does not wait for them.
 
 use bts_core::client::Outcome;
 use bts_core::message::ReplyBody;
 
 use crate::harness::Harness;
-use crate::reports::{empty, in_full, named};
+use crate::reports::empty;
 
 /// Begins an `rdp`. `s0`, `s1` and `s2` answer, and only `s0` and `s1` name the entry. So the read waits for `s3`, or writes the
 /// entry back.
 fn begin(harness: &mut Harness) {
     harness.rdp();
-    let (request, _) = harness.read_request();
     let entry = harness.entry(1);
-    harness.replies(0..2, request, &named(vec![in_full(&entry)]));
+    let request = harness.answer_read(0..2, &entry);
     harness.reply(2, request, empty(1));
 }
 
@@ -26,10 +25,10 @@ fn has_written_back(harness: &mut Harness) -> bool {
     !asked.is_empty()
 }
 
-/// If a replica was late 3 times, the client does not wait for it for a second.
+/// If a replica was late 3 times, the client stops waiting for it for one second.
 #[test]
 fn read_b7_slow_replica_is_not_waited_for() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     for _ in 0..3 {
         begin(&mut harness);
         assert!(
@@ -48,7 +47,7 @@ fn read_b7_slow_replica_is_not_waited_for() {
 
 #[test]
 fn read_b7_simultaneous_misses_count_as_one_late_reply() {
-    let mut harness = Harness::new(4, 1);
+    let mut harness = Harness::of_four();
     (0..4).for_each(|_| begin(&mut harness));
     harness.pass_ms(25);
     assert_eq!(harness.write_backs().len(), 4 * 2);
