@@ -34,7 +34,7 @@ fn acceptor_a10_prepare_vote_once_per_ballot_and_never_below_the_promise() {
     let mut acceptor = Acceptor::default();
     assert!(
         acceptor.may_prepare(Ballot::ZERO, take).is_err(),
-        "it belongs to the clients"
+        "ballot 0 has no proposer"
     );
     acceptor.enter(Ballot(2));
     let promised = Err(Refusal::Promised(Ballot(2)));

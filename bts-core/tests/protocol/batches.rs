@@ -4,13 +4,13 @@ use bts_core::codec;
 use bts_core::consensus::ballot::proposer;
 use bts_core::crypto::batch::{PathStep, build, root};
 use bts_core::hash::{Digest, Domain, Hasher};
-use bts_core::ids::{Ballot, PublicKey, ReplicaId};
+use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_core::quorum::ClusterSize;
 use proptest::prelude::*;
-use proptest::test_runner::TestRunner;
+use proptest::sample::Index;
 
-use crate::support::{id_in, seeded};
+use crate::support::{WRITER, check_property, edited, id_in};
 
 fn pair(left: Digest, right: Digest) -> Digest {
     Hasher::new(Domain::Node)
@@ -37,18 +37,8 @@ fn literal_root(mut level: Vec<Digest>) -> Digest {
 fn batch_altered_merkle_paths_are_invalid() {
     let digests =
         prop::collection::vec(prop::array::uniform32(any::<u8>()).prop_map(Digest), 1..70);
-    let strategy = (
-        digests,
-        any::<prop::sample::Index>(),
-        any::<prop::sample::Index>(),
-        0..256_usize,
-    );
-    let test = |(leaves, at, step, bit): (
-        Vec<Digest>,
-        prop::sample::Index,
-        prop::sample::Index,
-        usize,
-    )| {
+    let strategy = (digests, any::<Index>(), any::<Index>(), 0..256_usize);
+    let test = |(leaves, at, step, bit): (Vec<Digest>, Index, Index, usize)| {
         let (top, paths) = build(&leaves);
         prop_assert_eq!(top, literal_root(leaves.clone()));
         for (leaf, path) in leaves.iter().zip(&paths) {
@@ -59,14 +49,12 @@ fn batch_altered_merkle_paths_are_invalid() {
         let mut other_leaf = leaf;
         other_leaf.0[bit / 8] ^= 1 << (bit % 8);
         prop_assert_ne!(root(other_leaf, &path), Some(top));
-        let longer = [
-            &path[..],
-            &[PathStep {
+        let longer = edited(&path, |path| {
+            path.push(PathStep {
                 left: false,
                 sibling: leaf,
-            }],
-        ]
-        .concat();
+            })
+        });
         prop_assert_ne!(root(leaf, &longer), Some(top));
         if !path.is_empty() {
             let step = step.index(path.len());
@@ -79,9 +67,7 @@ fn batch_altered_merkle_paths_are_invalid() {
         }
         Ok(())
     };
-    TestRunner::new(seeded(128, 1))
-        .run(&strategy, test)
-        .unwrap();
+    check_property(128, 1, &strategy, test);
 }
 
 /// An inner node of a batch cannot pass for a message, nor a message for an inner node.
@@ -102,7 +88,7 @@ fn ballot_proposer_is_as_defined() {
     for (n, f) in [(1, 0), (4, 1), (6, 1), (7, 2), (40, 13)] {
         let size = ClusterSize::new(n, f).unwrap();
         for seq in 0..20 {
-            let id = id_in("jobs", PublicKey([7; 32]), seq);
+            let id = id_in("jobs", WRITER, seq);
             let hash = Hasher::new(Domain::Proposer).part(&codec::encode(&id));
             let hash = hash.finish();
             for ballot in [1, 2, 3, 4, u32::MAX] {

@@ -4,47 +4,38 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, QuorumCertificate, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
 use bts_core::crypto::sign::Kind;
-use bts_core::ids::{PublicKey, ReplicaId, VersionId};
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{id_in, signed, some_hash, take_payload};
+use crate::support::{
+    WRITER, bit_flips, entry_id, id_in, signed, some_hash, take_payload, verified_take,
+};
 use crate::votes::{altered, statements};
-
-const WRITER: PublicKey = PublicKey([7; 32]);
-
-fn entry() -> VersionId {
-    id_in("jobs", WRITER, 1)
-}
 
 #[test]
 fn certificate_needs_q_distinct_replicas() {
     let cluster = Keys::of_four();
-    for (kind, said) in statements() {
+    for (kind, stmt) in statements() {
         let refusal = |voters: &[u16]| {
-            let certificate = cluster.certificate(kind, &said, voters.iter().copied());
+            let certificate = cluster.certificate(kind, &stmt, voters.iter().copied());
             cluster.verifier.certificate(certificate).map(drop)
         };
         assert_eq!(refusal(&[0, 1, 2]), Ok(()));
         assert_eq!(refusal(&[3, 1, 0]), Ok(()), "in any order");
         assert_eq!(refusal(&[]), Err(InvalidMessage::TooFewVotes(0)));
         assert_eq!(refusal(&[0, 1]), Err(InvalidMessage::TooFewVotes(2)));
-        assert_eq!(
-            refusal(&[0, 1, 1]),
-            Err(InvalidMessage::VoterTwice(ReplicaId(1)))
-        );
-        assert_eq!(
-            refusal(&[0, 1, 2, 3, 0]),
-            Err(InvalidMessage::VoterTwice(ReplicaId(0)))
-        );
+        let twice = |replica| Err(InvalidMessage::VoterTwice(ReplicaId(replica)));
+        assert_eq!(refusal(&[0, 1, 1]), twice(1));
+        assert_eq!(refusal(&[0, 1, 2, 3, 0]), twice(0));
     }
 }
 
 #[test]
 fn certificate_with_one_invalid_vote_is_refused() {
     let cluster = Keys::of_four();
-    for (kind, said) in statements() {
-        let good = cluster.certificate(kind, &said, 0..4);
+    for (kind, stmt) in statements() {
+        let good = cluster.certificate(kind, &stmt, 0..4);
         for index in 0..4_u16 {
             let at = usize::from(index);
             let bad = Err(InvalidMessage::BadSignature(cluster.key(index)));
@@ -63,7 +54,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
                 Err(InvalidMessage::NoSuchReplica(ReplicaId(99)))
             );
         }
-        for other in altered(&said) {
+        for other in altered(&stmt) {
             let payload = codec::encode(&other);
             let replayed = QuorumCertificate {
                 payload,
@@ -72,7 +63,7 @@ fn certificate_with_one_invalid_vote_is_refused() {
             assert_eq!(
                 cluster.verifier.certificate(replayed),
                 Err(InvalidMessage::BadSignature(cluster.key(0))),
-                "votes for {said} as votes for {other}"
+                "votes for {stmt} as votes for {other}"
             );
         }
     }
@@ -85,11 +76,13 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
     let six = Keys::new(0..6, 1);
     let decides = |cluster: &Keys, kind, voters| {
         let ballot = u32::from(kind == VoteKind::Prepare);
-        let said = statement(&entry(), ballot, some_hash(1));
-        let certificate = cluster.certificate(kind, &said, 0..voters);
+        let stmt = statement(&entry_id(), ballot, some_hash(1));
+        let certificate = cluster.certificate(kind, &stmt, 0..voters);
         let valid = cluster.verifier.certificate(certificate.clone()).unwrap();
         let decision = cluster.verifier.decision_certificate(certificate.clone());
-        let prepared = cluster.verifier.prepared_certificate(certificate, &entry());
+        let prepared = cluster
+            .verifier
+            .prepared_certificate(certificate, &entry_id());
         assert_eq!(prepared.is_ok(), kind != VoteKind::Commit);
         match valid.meaning() {
             CertificateKind::Decision => assert!(decision.is_ok()),
@@ -102,10 +95,8 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
     assert!(!decides(&six, VoteKind::First, 4), "F - 1");
     assert!(decides(&six, VoteKind::First, 5));
     for cluster in [&four, &six] {
-        let (n, q) = (
-            cluster.replicas.len() as u16,
-            cluster.configuration.size().quorum(),
-        );
+        let n = cluster.replicas.len() as u16;
+        let q = cluster.configuration.size().quorum();
         for voters in q as u16..=n {
             assert!(!decides(cluster, VoteKind::Prepare, voters));
             assert!(decides(cluster, VoteKind::Commit, voters));
@@ -116,55 +107,53 @@ fn certificate_kind_and_size_determine_whether_it_decides() {
 #[test]
 fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() {
     let cluster = Keys::of_four();
-    let said = statement(&entry(), 2, some_hash(1));
+    let stmt = statement(&entry_id(), 2, some_hash(1));
     let prepared = |kind, id: &VersionId| {
-        let certificate = cluster.certificate(kind, &said, 0..3);
+        let certificate = cluster.certificate(kind, &stmt, 0..3);
         cluster
             .verifier
             .prepared_certificate(certificate, id)
             .map(drop)
     };
-    assert_eq!(prepared(VoteKind::Prepare, &entry()), Ok(()));
+    assert_eq!(prepared(VoteKind::Prepare, &entry_id()), Ok(()));
     assert_eq!(
-        prepared(VoteKind::Commit, &entry()),
+        prepared(VoteKind::Commit, &entry_id()),
         Err(InvalidMessage::NotPrepared)
     );
     let wrong = Err(InvalidMessage::WrongInstance);
-    assert_eq!(
-        prepared(VoteKind::Prepare, &id_in("jobs", WRITER, 2)),
-        wrong
-    );
     // (E1) A writer may use one counter in two spaces.
-    assert_eq!(
-        prepared(VoteKind::Prepare, &id_in("other", WRITER, 1)),
-        wrong
-    );
-    assert_eq!(prepared(VoteKind::Prepare, &entry().next()), wrong);
+    for other in [
+        id_in("jobs", WRITER, 2),
+        id_in("other", WRITER, 1),
+        entry_id().next(),
+    ] {
+        assert_eq!(prepared(VoteKind::Prepare, &other), wrong);
+    }
 }
 
 #[test]
 fn decision_with_another_take_is_refused() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
-    let take = take_payload(&client, &entry());
+    let take = take_payload(&client, &entry_id());
     let bytes = signed(&client, Kind::Take, &take);
     let hash = cluster.verifier.take(bytes.clone()).unwrap().hash();
     let decide = |id: &VersionId, hash, take| {
-        let said = statement(id, 1, hash);
-        let certificate = cluster.certificate(VoteKind::Commit, &said, 1..4);
+        let stmt = statement(id, 1, hash);
+        let certificate = cluster.certificate(VoteKind::Commit, &stmt, 1..4);
         cluster.verifier.decision(Decision { certificate, take })
     };
-    let decided = decide(&entry(), hash, bytes.clone());
+    let decided = decide(&entry_id(), hash, bytes.clone());
     assert_eq!(decided.map(|decided| decided.hash()), Ok(hash));
 
     let mismatch = Err(InvalidMessage::TakeMismatch);
     let other = id_in("other", WRITER, 1);
     assert_eq!(decide(&other, hash, bytes.clone()), mismatch);
-    assert_eq!(decide(&entry(), some_hash(1), bytes.clone()), mismatch);
+    assert_eq!(decide(&entry_id(), some_hash(1), bytes.clone()), mismatch);
     let mut forged = bytes;
     forged.signature.of_root[0] ^= 1;
     let bad = Err(InvalidMessage::BadSignature(client.public()));
-    assert_eq!(decide(&entry(), hash, forged), bad);
+    assert_eq!(decide(&entry_id(), hash, forged), bad);
 }
 
 /// R-2.3 (A3) Two take requests that differ only in the replacement are different values.
@@ -172,19 +161,13 @@ fn decision_with_another_take_is_refused() {
 fn decision_a3_takes_with_different_replacements_are_different_values() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
-    let mut take = take_payload(&client, &entry());
-    let one = cluster
-        .verifier
-        .take(signed(&client, Kind::Take, &take))
-        .unwrap();
+    let mut take = take_payload(&client, &entry_id());
+    let one = verified_take(&cluster, &client, &take);
     take.replacement = None;
-    let two = cluster
-        .verifier
-        .take(signed(&client, Kind::Take, &take))
-        .unwrap();
+    let two = verified_take(&cluster, &client, &take);
     assert_ne!(one.hash(), two.hash());
-    let said = statement(&entry(), 0, one.hash());
-    let certificate = cluster.certificate(VoteKind::First, &said, 0..4);
+    let stmt = statement(&entry_id(), 0, one.hash());
+    let certificate = cluster.certificate(VoteKind::First, &stmt, 0..4);
     let take = two.signed().clone();
     assert_eq!(
         cluster.verifier.decision(Decision { certificate, take }),
@@ -197,11 +180,10 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
 fn decision_from_a_prepared_certificate_is_refused() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
-    let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));
-    let take = cluster.verifier.take(take).unwrap();
-    let said = statement(&entry(), 0, take.hash());
+    let take = verified_take(&cluster, &client, &take_payload(&client, &entry_id()));
+    let stmt = statement(&entry_id(), 0, take.hash());
     for (voters, fits) in [(3, Err(InvalidMessage::NotADecision)), (4, Ok(()))] {
-        let certificate = cluster.certificate(VoteKind::First, &said, 0..voters);
+        let certificate = cluster.certificate(VoteKind::First, &stmt, 0..voters);
         let valid = cluster.verifier.certificate(certificate).unwrap();
         assert_eq!(DecidedTake::new(valid, take.clone()).map(drop), fits);
     }
@@ -211,19 +193,17 @@ fn decision_from_a_prepared_certificate_is_refused() {
 fn decision_every_flipped_bit_is_refused() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
-    let take = signed(&client, Kind::Take, &take_payload(&client, &entry()));
+    let take = signed(&client, Kind::Take, &take_payload(&client, &entry_id()));
     let hash = cluster.verifier.take(take.clone()).unwrap().hash();
-    let said = statement(&entry(), 1, hash);
+    let stmt = statement(&entry_id(), 1, hash);
     let decision = Decision {
-        certificate: cluster.certificate(VoteKind::Commit, &said, 0..3),
+        certificate: cluster.certificate(VoteKind::Commit, &stmt, 0..3),
         take,
     };
     let bytes = codec::encode(&decision);
     assert!(cluster.verifier.decision(decision).is_ok());
     let mut decoded = 0;
-    for bit in 0..8 * bytes.len() {
-        let mut flipped = bytes.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
+    for (bit, flipped) in bit_flips(&bytes) {
         if let Ok(decision) = codec::decode_client::<Decision>(&flipped) {
             decoded += 1;
             assert!(cluster.verifier.decision(decision).is_err(), "bit {bit}");

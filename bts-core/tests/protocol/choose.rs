@@ -8,16 +8,19 @@ use bts_core::consensus::promise::PromiseFault;
 use bts_core::content::TakePromise;
 use bts_test_signing::Keys;
 use proptest::prelude::*;
-use proptest::test_runner::TestRunner;
 
 use crate::reference::permitted;
 use crate::signed_statements::{Pick, ReportedVotes, Statements};
-use crate::support::{seeded, some_hash};
+use crate::support::{check_property, some_hash};
 
 /// Returns the values that `bts-core` permits after these promises for `ballot`, by replicas 0, 1 and so on.
-fn built(signed: &Statements, ballot: u32, promises: &[ReportedVotes]) -> BTreeSet<Pick> {
+fn permitted_by_core(
+    signed: &Statements,
+    ballot: u32,
+    promises: &[ReportedVotes],
+) -> BTreeSet<Pick> {
     let choice = signed.choose(ballot, promises);
-    assert!(!choice.permits(some_hash(1)), "a Take that nobody named");
+    assert!(!choice.permits(some_hash(1)), "nobody named this hash");
     let permits: BTreeSet<_> = signed
         .picks()
         .filter(|pick| choice.permits(signed.hash(*pick)))
@@ -35,7 +38,10 @@ fn built(signed: &Statements, ballot: u32, promises: &[ReportedVotes]) -> BTreeS
 /// Returns whether these promises are possible with at most `f` faulty replicas: all prepared certificates of one ballot are for
 /// one take request.
 fn is_possible(promises: &[ReportedVotes]) -> bool {
-    let mut certificates: Vec<_> = promises.iter().filter_map(|told| told.prepared).collect();
+    let mut certificates: Vec<_> = promises
+        .iter()
+        .filter_map(|reported| reported.prepared)
+        .collect();
     certificates.sort();
     certificates.dedup();
     let ballots: BTreeSet<_> = certificates.iter().map(|(ballot, _)| ballot).collect();
@@ -73,8 +79,12 @@ fn choose_r52_exhaustively_for_three_promises() {
             for three in &all {
                 let promises = [one.clone(), two.clone(), three.clone()];
                 if is_possible(&promises) {
-                    let written = permitted(&signed, &promises);
-                    assert_eq!(built(&signed, 2, &promises), written, "{promises:?}");
+                    let expected = permitted(&signed, &promises);
+                    assert_eq!(
+                        permitted_by_core(&signed, 2, &promises),
+                        expected,
+                        "{promises:?}"
+                    );
                     compared += 1;
                 }
             }
@@ -95,35 +105,38 @@ fn choose_r52_on_random_promises() {
     let prepared = prop::option::weighted(0.3, (0..3_u32, 0..3_u8));
     let first = prop::option::weighted(0.7, 0..3_u8);
     let takes = prop::sample::select(vec![vec![0], vec![1], vec![0, 2], vec![2, 1], vec![1, 0]]);
-    let told = (first, prepared, takes).prop_map(|(first, prepared, takes)| ReportedVotes {
+    let reported = (first, prepared, takes).prop_map(|(first, prepared, takes)| ReportedVotes {
         first,
         prepared,
         takes,
     });
-    let strategy = (0..all.len(), prop::collection::vec(told, 8));
+    let strategy = (0..all.len(), prop::collection::vec(reported, 8));
     let test = |(index, drawn): (usize, Vec<ReportedVotes>)| {
         let signed = &all[index];
         let quorum = signed.cluster.configuration.size().all_but_f();
         let promises: Vec<_> = drawn.into_iter().take(quorum).collect();
         prop_assume!(is_possible(&promises));
-        let written = permitted(signed, &promises);
-        prop_assert_eq!(built(signed, 3, &promises), written, "{:?}", promises);
+        let expected = permitted(signed, &promises);
+        prop_assert_eq!(
+            permitted_by_core(signed, 3, &promises),
+            expected,
+            "{:?}",
+            promises
+        );
         Ok(())
     };
-    TestRunner::new(seeded(600, 52))
-        .run(&strategy, test)
-        .unwrap();
+    check_property(600, 52, &strategy, test);
 }
 
 #[test]
 fn choose_needs_exactly_p_promises_of_one_ballot() {
     let signed = Statements::new(Keys::of_four(), &[true]);
     let size = signed.cluster.configuration.size();
-    let told = ReportedVotes {
+    let reported = ReportedVotes {
         takes: vec![0],
         ..ReportedVotes::default()
     };
-    let promise = |replica, ballot| signed.promise(replica, ballot, &told).unwrap();
+    let promise = |replica, ballot| signed.promise(replica, ballot, &reported).unwrap();
     let three = [promise(0, 1), promise(1, 1), promise(2, 1)];
     assert!(choose(size, &three).is_ok());
     let none: [TakePromise; 0] = [];
@@ -142,17 +155,29 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
-    let told = |first, prepared| ReportedVotes {
+    let reported = |first, prepared| ReportedVotes {
         first,
         prepared,
         takes: vec![0, 1],
     };
-    let prepared = [told(None, Some((0, 1))), told(None, None), told(None, None)];
-    assert_eq!(built(&signed, 1, &prepared), [1].into());
-    let voted = [told(Some(1), None), told(Some(1), None), told(None, None)];
-    assert_eq!(built(&signed, 1, &voted), [1].into());
-    let free = [told(Some(1), None), told(None, None), told(None, None)];
-    assert_eq!(built(&signed, 1, &free), [0].into());
+    let prepared = [
+        reported(None, Some((0, 1))),
+        reported(None, None),
+        reported(None, None),
+    ];
+    assert_eq!(permitted_by_core(&signed, 1, &prepared), [1].into());
+    let voted = [
+        reported(Some(1), None),
+        reported(Some(1), None),
+        reported(None, None),
+    ];
+    assert_eq!(permitted_by_core(&signed, 1, &voted), [1].into());
+    let free = [
+        reported(Some(1), None),
+        reported(None, None),
+        reported(None, None),
+    ];
+    assert_eq!(permitted_by_core(&signed, 1, &free), [0].into());
 }
 
 /// (B2) A promise is invalid if the policy allows none of its take requests. So no recovery starts without a take request that it
@@ -160,38 +185,38 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
 #[test]
 fn promise_b2_needs_an_allowed_take() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
-    let told = |first, takes| ReportedVotes {
+    let reported = |first, takes| ReportedVotes {
         first,
         prepared: None,
         takes,
     };
     let none = Err(PromiseFault::NoAllowedValue);
-    let check = |told: ReportedVotes| signed.promise(0, 1, &told).map(drop);
-    assert_eq!(check(told(None, vec![])), none);
-    assert_eq!(check(told(None, vec![1])), none);
-    assert_eq!(check(told(Some(1), vec![])), none);
-    assert_eq!(check(told(Some(1), vec![0])), Ok(()));
-    assert_eq!(check(told(Some(0), vec![])), Ok(()));
+    let check = |reported: ReportedVotes| signed.promise(0, 1, &reported).map(drop);
+    assert_eq!(check(reported(None, vec![])), none);
+    assert_eq!(check(reported(None, vec![1])), none);
+    assert_eq!(check(reported(Some(1), vec![])), none);
+    assert_eq!(check(reported(Some(1), vec![0])), Ok(()));
+    assert_eq!(check(reported(Some(0), vec![])), Ok(()));
 }
 
-/// (D3) If no take request can have been decided, any allowed one may be chosen.
+/// (D3) If no take request can have been decided, any allowed take request may be chosen.
 #[test]
 fn choose_d3_free_choice_is_among_allowed_takes() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false]);
     let size = signed.cluster.configuration.size();
-    let told = [vec![0, 2], vec![1, 2], vec![2, 0]].map(|takes| ReportedVotes {
+    let reported = [vec![0, 2], vec![1, 2], vec![2, 0]].map(|takes| ReportedVotes {
         takes,
         ..ReportedVotes::default()
     });
     let promises: Vec<_> = (0..)
-        .zip(&told)
-        .map(|(replica, told)| signed.promise(replica, 1, told).unwrap())
+        .zip(&reported)
+        .map(|(replica, reported)| signed.promise(replica, 1, reported).unwrap())
         .collect();
     let Choice::Free(takes) = choose(size, &promises).unwrap() else {
-        panic!("nothing forces a Take");
+        panic!("the choice is not free");
     };
-    let ops: BTreeSet<_> = takes.iter().map(|take| take.hash()).collect();
-    assert_eq!(ops, [0, 1].map(|take| signed.hash(take)).into());
+    let hashes: BTreeSet<_> = takes.iter().map(|take| take.hash()).collect();
+    assert_eq!(hashes, [0, 1].map(|take| signed.hash(take)).into());
 }
 
 /// (D3) A proposal contains the take requests of all first votes, also forbidden ones, because the promises are checked with
@@ -200,12 +225,12 @@ fn choose_d3_free_choice_is_among_allowed_takes() {
 fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false, false]);
     let promise = |replica, first, takes| {
-        let told = ReportedVotes {
+        let reported = ReportedVotes {
             first,
             prepared: None,
             takes,
         };
-        signed.promise(replica, 1, &told).unwrap()
+        signed.promise(replica, 1, &reported).unwrap()
     };
     let promises = [
         promise(0, Some(2), vec![0]),

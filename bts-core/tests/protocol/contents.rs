@@ -10,20 +10,16 @@ use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
 use bts_core::tuple::{Tuple, TupleError};
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{entry_payload, id_in, keys_of, signed, take_payload};
+use crate::support::{bit_flips, edited, entry_payload, id_in, keys_of, signed, take_payload};
 
 fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<InvalidMessage> {
-    cluster
-        .verifier
-        .entry(signed(writer, Kind::Entry, entry))
-        .err()
+    let signed = signed(writer, Kind::Entry, entry);
+    cluster.verifier.entry(signed).err()
 }
 
 fn take_refusal(cluster: &Keys, client: &Signer, take: &TakePayload) -> Option<InvalidMessage> {
-    cluster
-        .verifier
-        .take(signed(client, Kind::Take, take))
-        .err()
+    let signed = signed(client, Kind::Take, take);
+    cluster.verifier.take(signed).err()
 }
 
 #[test]
@@ -55,19 +51,12 @@ fn signed_kinds_are_not_interchangeable() {
         Kind::Promise,
     ];
     for kind in others.into_iter().chain([Kind::Take]) {
-        assert_eq!(
-            cluster
-                .verifier
-                .entry(client.sign(kind, entry.clone()))
-                .err(),
-            bad
-        );
+        let signed = client.sign(kind, entry.clone());
+        assert_eq!(cluster.verifier.entry(signed).err(), bad);
     }
     for kind in others.into_iter().chain([Kind::Entry]) {
-        assert_eq!(
-            cluster.verifier.take(client.sign(kind, take.clone())).err(),
-            bad
-        );
+        let signed = client.sign(kind, take.clone());
+        assert_eq!(cluster.verifier.take(signed).err(), bad);
     }
 }
 
@@ -100,53 +89,30 @@ fn entry_ill_formed_is_refused() {
             Some(InvalidMessage::Malformed(why))
         );
     };
+    let with_tuple = |tuple| edited(&good, |entry| entry.tuple = tuple);
     let later = good.id.at(3);
     check(
-        EntryPayload {
-            id: later,
-            ..good.clone()
-        },
+        edited(&good, |entry| entry.id = later),
         Malformed::NotTheFirstVersion(3),
     );
     let bytes = vec![0; TUPLE_BYTES_MAX - 5];
     let tuple = Tuple(vec![bytes.clone().into()]);
-    assert_eq!(
-        refusal(
-            &cluster,
-            &writer,
-            &EntryPayload {
-                tuple,
-                ..good.clone()
-            }
-        ),
-        None
-    );
+    assert_eq!(refusal(&cluster, &writer, &with_tuple(tuple)), None);
     let tuple = Tuple(vec![bytes.into(), 1u64.into()]);
     let why = TupleError::TooLong {
         bytes: TUPLE_BYTES_MAX + 2,
     };
-    check(
-        EntryPayload {
-            tuple,
-            ..good.clone()
-        },
-        Malformed::BadTuple(why.to_string()),
-    );
-    for lists in [
-        |keys| Attributes {
-            read: Some(keys),
-            take: None,
-            expiry: None,
-        },
-        |keys| Attributes {
-            read: None,
-            take: Some(keys),
-            expiry: None,
-        },
-    ] {
-        let with = |count| EntryPayload {
-            attributes: Some(lists(vec![writer.public(); count])),
-            ..good.clone()
+    check(with_tuple(tuple), Malformed::BadTuple(why.to_string()));
+    for is_read_list in [true, false] {
+        let with = |count| {
+            let mut lists = Attributes::default();
+            let list = if is_read_list {
+                &mut lists.read
+            } else {
+                &mut lists.take
+            };
+            *list = Some(vec![writer.public(); count]);
+            edited(&good, |entry| entry.attributes = Some(lists))
         };
         assert_eq!(refusal(&cluster, &writer, &with(ACCESS_KEYS_MAX)), None);
         check(with(ACCESS_KEYS_MAX + 1), Malformed::AccessTooLong);
@@ -164,21 +130,15 @@ fn entry_and_take_lists_are_bounded_while_decoding() {
     };
     assert_eq!(refusal(&cluster, &writer, &fields(FIELDS_MAX)), None);
     let undecodable = |refused| matches!(refused, Some(InvalidMessage::Undecodable(_)));
-    assert!(undecodable(refusal(
-        &cluster,
-        &writer,
-        &fields(FIELDS_MAX + 1)
-    )));
+    let refused = refusal(&cluster, &writer, &fields(FIELDS_MAX + 1));
+    assert!(undecodable(refused));
     let swap = |count| TakePayload {
         replacement: Some(NewTuple::from(Tuple(vec![true.into(); count]))),
         ..take_payload(&writer, &id_in("a", writer.public(), 1))
     };
     assert_eq!(take_refusal(&cluster, &writer, &swap(FIELDS_MAX)), None);
-    assert!(undecodable(take_refusal(
-        &cluster,
-        &writer,
-        &swap(FIELDS_MAX + 1)
-    )));
+    let refused = take_refusal(&cluster, &writer, &swap(FIELDS_MAX + 1));
+    assert!(undecodable(refused));
 }
 
 #[test]
@@ -267,7 +227,7 @@ fn content_for_another_id_is_refused() {
     let hash = cluster.verifier.take(take.clone()).unwrap().hash();
     let certificate = cluster.certificate(VoteKind::Commit, &statement(&entry.id, 1, hash), 0..3);
     let taken = Content::Replacement(Box::new(Decision { certificate, take }));
-    assert_eq!(check(&taken, &next), wrong, "it puts nothing");
+    assert_eq!(check(&taken, &next), wrong, "a take has no replacement");
 }
 
 #[test]
@@ -288,18 +248,16 @@ fn entry_and_take_every_flipped_bit_is_refused() {
             signer,
             signature,
         });
-        let believed = |bytes: &[u8]| {
+        let accepted = |bytes: &[u8]| {
             let signed = codec::decode_client::<SignedBytes>(bytes).ok()?;
             match kind {
                 Kind::Entry => cluster.verifier.entry(signed).map(drop).ok(),
                 _ => cluster.verifier.take(signed).map(drop).ok(),
             }
         };
-        assert!(believed(&bytes).is_some());
-        for bit in 0..8 * bytes.len() {
-            let mut flipped = bytes.clone();
-            flipped[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(believed(&flipped), None, "{kind:?}, bit {bit}");
+        assert!(accepted(&bytes).is_some());
+        for (bit, flipped) in bit_flips(&bytes) {
+            assert_eq!(accepted(&flipped), None, "{kind:?}, bit {bit}");
         }
     }
 }
@@ -315,17 +273,12 @@ fn payload_is_hashed_as_received() {
         id: VersionId::written(space, writer.public(), Session(3), Seq(1)),
         ..entry_payload(&writer, 1)
     };
+    let verify = |payload| cluster.verifier.entry(writer.sign(Kind::Entry, payload));
     let canonical = codec::encode(&entry);
     let mut wasteful = canonical.clone();
     wasteful.splice(0..1, [251, 1, 0]);
-    let one = cluster
-        .verifier
-        .entry(writer.sign(Kind::Entry, canonical))
-        .unwrap();
-    let two = cluster
-        .verifier
-        .entry(writer.sign(Kind::Entry, wasteful.clone()))
-        .unwrap();
+    let one = verify(canonical).unwrap();
+    let two = verify(wasteful.clone()).unwrap();
     assert_eq!(*one, *two, "equal in meaning");
     assert_ne!(one.leaf(), two.leaf(), "not in identity");
     assert_eq!(two.signed().payload, wasteful, "and never re-encoded");

@@ -2,20 +2,19 @@
 //! lines never change (docs/wire.md).
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::fmt::Write as _;
 
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
-use bts_core::message::{
-    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, PeerMessage, Reply, ReplyBody,
-};
+use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply};
 use bts_core::reconfiguration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::samples::Samples;
+use crate::samples::{Named, Samples};
 
 const GOLDEN: &str = include_str!("golden.txt");
 
@@ -41,7 +40,7 @@ fn compare<'a>(lines: impl IntoIterator<Item = (&'a str, Vec<u8>)>) {
     let mut differences = String::new();
     for (name, bytes) in lines {
         if golden(name).as_ref() != Some(&bytes) {
-            writeln!(differences, "{name} {}", hex(&bytes)).expect("a string takes all");
+            writeln!(differences, "{name} {}", hex(&bytes)).expect("a string can grow");
         }
     }
     assert!(
@@ -99,7 +98,7 @@ fn wire_change_golden_vectors() {
     round_trip::<QuorumCertificate>(&[("certificate.inherited", samples.inherited())]);
 }
 
-/// Checks the bytes that are signed, and the hashes that all must compute alike.
+/// Checks the bytes that are signed, and the hashes that all implementations must compute alike.
 #[test]
 fn wire_hashes_golden_vectors() {
     let samples = Samples::new();
@@ -139,31 +138,18 @@ fn wire_hashes_golden_vectors() {
 #[test]
 fn wire_golden_vectors_cover_every_tag() {
     let samples = Samples::new();
-    covered::<ClientBody>(
-        samples
-            .requests()
-            .into_iter()
-            .map(|(_, request)| request.body),
-    );
-    covered::<ReplyBody>(samples.replies().into_iter().map(|(_, reply)| reply.body));
-    covered::<PeerMessage>(
-        samples
-            .peer_messages()
-            .into_iter()
-            .map(|(_, message)| message),
-    );
-    covered::<HelloRole>(samples.hellos().into_iter().map(|(_, hello)| hello.role));
-    covered::<HelloReply>(samples.hello_replies().into_iter().map(|(_, reply)| reply));
-    covered::<reconfiguration::Request>(
-        samples
-            .change_requests()
-            .into_iter()
-            .map(|(_, asked)| asked),
-    );
-    covered::<reconfiguration::Reply>(samples.change_replies().into_iter().map(|(_, reply)| reply));
+    assert_all_tags(samples.requests(), |request| request.body);
+    assert_all_tags(samples.replies(), |reply| reply.body);
+    assert_all_tags(samples.peer_messages(), identity);
+    assert_all_tags(samples.hellos(), |hello| hello.role);
+    assert_all_tags(samples.hello_replies(), identity);
+    assert_all_tags(samples.change_requests(), identity);
+    assert_all_tags(samples.change_replies(), identity);
 }
 
-fn covered<T: Serialize + DeserializeOwned>(samples: impl Iterator<Item = T>) {
+/// Asserts that the samples contain every variant of the enum that `part` returns.
+fn assert_all_tags<S, T: Serialize + DeserializeOwned>(samples: Vec<Named<S>>, part: fn(S) -> T) {
+    let samples = samples.into_iter().map(|(_, sample)| part(sample));
     let tags: BTreeSet<u8> = samples.map(|sample| codec::encode(&sample)[0]).collect();
     let next = tags.len() as u8;
     assert_eq!(tags, (0..next).collect());

@@ -4,7 +4,7 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
-use bts_core::ids::{Lsn, Session, SpaceName, TakeNumber, VersionId};
+use bts_core::ids::{Lsn, PublicKey, Session, SpaceName, TakeNumber, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::SPACE_NAME_BYTES_MAX;
 use bts_core::message::{
@@ -70,7 +70,7 @@ impl Samples {
         let content = self.key_content();
         let current = ReplyBody::Current(Some((1, Disclosed(content.to_wire()))));
         let change = JournalEvent {
-            author: bts_core::ids::PublicKey([5; 32]),
+            author: PublicKey([5; 32]),
             id: content.id,
             tuple: content.tuple,
             is_taken: true,
@@ -121,7 +121,6 @@ fn write(
     cluster.verifier.take(signed(&client, Kind::Take, &take))
 }
 
-///
 #[test]
 fn key_r81_only_a_swap_with_its_name_writes_a_key() {
     let (cluster, id) = (Keys::of_four(), key::id(&jobs(), "k", 0));
@@ -181,7 +180,6 @@ fn key_r81_has_the_rights_of_its_space_by_default() {
     assert!(!policy.allows(&expiry, Some(&Attributes::PERMANENT)) && !policy.allows(&expiry, None));
 }
 
-///
 #[test]
 fn log_r82_values_are_permanent() {
     let (cluster, id) = (Keys::of_four(), key::log_id(&jobs(), "k", 0));
@@ -213,7 +211,7 @@ fn expiry_r85_take_has_exactly_one_form() {
         |take| take.replacement.as_mut().unwrap().attributes = Some(Attributes::PERMANENT),
         |take| take.id = id_in("jobs", take.client, 0),
     ];
-    let edited = edits.map(|edit| {
+    let altered = edits.map(|edit| {
         let mut take = (*expiry).clone();
         edit(&mut take);
         SignedBytes::unsigned(codec::encode(&take))
@@ -224,7 +222,7 @@ fn expiry_r85_take_has_exactly_one_form() {
     // Encodes the session, which follows the client's key, in three bytes instead of one.
     padded.payload.splice(33..34, [0xfb, 0, 0]);
     assert!(cluster.verifier.take(padded).is_err());
-    for take in edited.into_iter().chain([by_client, signed]) {
+    for take in altered.into_iter().chain([by_client, signed]) {
         let refusal = cluster.verifier.take(take).err();
         assert_eq!(refusal, Some(Malformed::BadExpiry.into()));
     }

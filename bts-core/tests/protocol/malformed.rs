@@ -8,6 +8,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ReplicaId, VersionId};
+use bts_core::invalid::InvalidMessage;
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, FIELDS_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply};
 use bts_core::template::Template;
@@ -15,12 +16,11 @@ use bts_core::tuple::{Field, Tuple};
 use bts_core::verified::Verifier;
 use proptest::prelude::*;
 use proptest::sample::Index;
-use proptest::test_runner::TestRunner;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::samples::Samples;
-use crate::support::seeded;
+use crate::support::check_property;
 
 /// The kinds of messages that are decoded from received bytes.
 #[derive(Clone, Copy, Debug)]
@@ -210,9 +210,7 @@ fn codec_random_bytes_never_panic() {
         Ok(())
     };
     let strategy = prop_oneof![random, small];
-    TestRunner::new(seeded(4000, 3))
-        .run(&strategy, test)
-        .unwrap();
+    check_property(4000, 3, &strategy, test);
 }
 
 #[derive(Clone, Debug)]
@@ -265,26 +263,27 @@ impl Change {
 fn verifier_refuses_altered_messages() {
     let samples = Samples::new();
     let verifier = &samples.cluster().verifier;
-    let mut genuine = Believed::about(samples.id());
+    let mut genuine = Accepted::about(samples.id());
     let parts = parts();
     for part in &parts {
-        genuine.see(verifier, part);
+        genuine.verify(verifier, part);
     }
-    assert_eq!(genuine.said.len(), 10, "the samples are believed");
+    assert_eq!(genuine.statements.len(), 10, "the samples are valid");
     let strategy = (0..parts.len(), prop::collection::vec(Change::any(), 1..4));
     let test = |(index, changes): (usize, Vec<Change>)| {
         let mut bytes = parts[index].clone();
         changes.iter().for_each(|change| change.apply(&mut bytes));
-        let mut altered = Believed::about(samples.id());
-        altered.see(verifier, &bytes);
-        for believed in &altered.said {
-            prop_assert!(genuine.said.contains(believed), "believed {believed}");
+        let mut altered = Accepted::about(samples.id());
+        altered.verify(verifier, &bytes);
+        for statement in &altered.statements {
+            prop_assert!(
+                genuine.statements.contains(statement),
+                "accepted {statement}"
+            );
         }
         Ok(())
     };
-    TestRunner::new(seeded(6000, 4))
-        .run(&strategy, test)
-        .unwrap();
+    check_property(6000, 4, &strategy, test);
 }
 
 /// Returns the signed parts of the samples, each encoded.
@@ -313,70 +312,50 @@ fn parts() -> Vec<Vec<u8>> {
 }
 
 /// The statements that a verifier has accepted, as text.
-struct Believed {
+struct Accepted {
     /// The entry that the samples are about.
     id: VersionId,
-    said: BTreeSet<String>,
+    statements: BTreeSet<String>,
 }
 
-impl Believed {
+impl Accepted {
     fn about(id: VersionId) -> Self {
-        let said = BTreeSet::new();
-        Self { id, said }
+        let statements = BTreeSet::new();
+        Self { id, statements }
     }
 
     /// Decodes the bytes as each kind of signed message, and adds those that the verifier accepts.
-    fn see(&mut self, verifier: &Verifier, bytes: &[u8]) {
+    fn verify(&mut self, verifier: &Verifier, bytes: &[u8]) {
         if let Ok(signed) = codec::decode_peer::<SignedBytes>(bytes) {
-            let entry = verifier
-                .entry(signed.clone())
-                .map(|entry| format!("{entry:?}"));
-            let take = verifier
-                .take(signed.clone())
-                .map(|take| format!("{take:?}"));
-            let promise = verifier
-                .signed_promise(signed)
-                .map(|promise| format!("{promise:?}"));
-            self.said
-                .extend([entry, take, promise].into_iter().flatten());
+            self.add(verifier.entry(signed.clone()));
+            self.add(verifier.take(signed.clone()));
+            self.add(verifier.signed_promise(signed));
         }
+        let mut votes = Vec::new();
         if let Ok(vote) = codec::decode_peer::<SignedVote>(bytes) {
-            let vote = verifier
-                .vote(vote)
-                .map(|vote| format!("{} {}", vote.replica(), vote.statement()));
-            self.said.extend(vote);
+            votes.extend(verifier.vote(vote));
         }
-        if let Ok(votes) = codec::decode_peer::<VoteBatch>(bytes)
-            && let Ok(votes) = verifier.votes(ReplicaId(0), votes)
-        {
-            let said = votes
-                .iter()
-                .map(|vote| format!("{} {}", vote.replica(), vote.statement()));
-            self.said.extend(said);
+        if let Ok(batch) = codec::decode_peer::<VoteBatch>(bytes) {
+            votes.extend(verifier.votes(ReplicaId(0), batch).into_iter().flatten());
+        }
+        for vote in votes {
+            let vote = format!("{} {}", vote.replica(), vote.statement());
+            self.statements.insert(vote);
         }
         if let Ok(certificate) = codec::decode_peer::<QuorumCertificate>(bytes) {
-            let valid = verifier
-                .certificate(certificate.clone())
-                .map(|valid| format!("{valid:?}"));
-            let prepared = verifier.prepared_certificate(certificate, &self.id);
-            let prepared = prepared.map(|valid| format!("{valid:?}"));
-            self.said.extend([prepared, valid].into_iter().flatten());
+            self.add(verifier.certificate(certificate.clone()));
+            self.add(verifier.prepared_certificate(certificate, &self.id));
         }
         if let Ok(decision) = codec::decode_peer::<Decision>(bytes) {
-            self.said.extend(
-                verifier
-                    .decision(decision)
-                    .map(|decided| format!("{decided:?}")),
-            );
+            self.add(verifier.decision(decision));
         }
         if let Ok(content) = codec::decode_peer::<Content>(bytes) {
-            let next = self.id.next();
-            self.said.extend(
-                verifier
-                    .content(content, &next)
-                    .map(|held| format!("{held:?}")),
-            );
+            self.add(verifier.content(content, &self.id.next()));
         }
+    }
+
+    fn add(&mut self, verified: Result<impl std::fmt::Debug, InvalidMessage>) {
+        self.statements.extend(verified.map(|it| format!("{it:?}")));
     }
 }
 
@@ -400,5 +379,5 @@ fn codec_any_tuple_round_trips() {
         prop_assert_eq!(codec::decode_client::<Template>(&bytes), Ok(template));
         Ok(())
     };
-    TestRunner::new(seeded(256, 5)).run(&tuple, test).unwrap();
+    check_property(256, 5, &tuple, test);
 }

@@ -5,53 +5,50 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload, ValidPromise};
 use bts_core::content::TakePayload;
 use bts_core::crypto::sign::Kind;
-use bts_core::ids::{Ballot, PublicKey, TakeHash, VersionId};
+use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{id_in, keys_of, signed, some_hash, take_payload};
-
-const WRITER: PublicKey = PublicKey([7; 32]);
+use crate::support::{
+    WRITER, edited, entry_id, id_in, keys_of, some_hash, take_payload, verified_take,
+};
 
 /// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
 struct Fixture {
     cluster: Keys,
     take: Verified<TakePayload>,
-    strangers: Vec<Verified<TakePayload>>,
+    foreign_takes: Vec<Verified<TakePayload>>,
 }
 
 impl Fixture {
     fn new() -> Self {
         let cluster = Keys::of_four();
         let client = cluster.client(40);
-        let take = |id: &VersionId| {
-            let bytes = signed(&client, Kind::Take, &take_payload(&client, id));
-            cluster.verifier.take(bytes).unwrap()
-        };
+        let take = |id: &VersionId| verified_take(&cluster, &client, &take_payload(&client, id));
         let others = [id_in("other", WRITER, 1), id_in("jobs", WRITER, 2)];
-        let strangers: Vec<_> = others.iter().map(&take).collect();
+        let foreign_takes: Vec<_> = others.iter().map(&take).collect();
         Self {
-            take: take(&entry()),
-            strangers,
+            take: take(&entry_id()),
+            foreign_takes,
             cluster,
         }
     }
 
     /// Returns a valid promise for ballot 3.
     fn promise(&self) -> PromisePayload {
-        let said = statement(&entry(), 2, some_hash(9));
+        let stmt = statement(&entry_id(), 2, some_hash(9));
         PromisePayload {
-            id: entry(),
+            id: entry_id(),
             ballot: Ballot(3),
             first: Some(self.take.hash()),
-            prepared: Some(self.prepared(VoteKind::Prepare, &said)),
+            prepared: Some(self.prepared(VoteKind::Prepare, &stmt)),
             takes: vec![self.take.hash()],
         }
     }
 
-    fn prepared(&self, kind: VoteKind, said: &Statement) -> QuorumCertificate {
-        self.cluster.certificate(kind, said, 0..3)
+    fn prepared(&self, kind: VoteKind, stmt: &Statement) -> QuorumCertificate {
+        self.cluster.certificate(kind, stmt, 0..3)
     }
 
     fn refusal(&self, promise: &PromisePayload) -> Option<InvalidMessage> {
@@ -63,14 +60,10 @@ impl Fixture {
         let verifier = &self.cluster.verifier;
         let bytes = self.cluster.promise(0, promise);
         let promise = verifier.signed_promise(bytes).unwrap();
-        let takes = self.strangers.iter().chain([&self.take]);
+        let takes = self.foreign_takes.iter().chain([&self.take]);
         let known = |hash: &TakeHash| takes.clone().find(|take| take.hash() == *hash).cloned();
         ValidPromise::new(verifier, promise, known, |_| true).err()
     }
-}
-
-fn entry() -> VersionId {
-    id_in("jobs", WRITER, 1)
 }
 
 #[test]
@@ -83,9 +76,9 @@ fn promise_of_another_signer_is_refused() {
     assert_eq!(signed.replica.0, 2);
 
     let client = fixture.cluster.client(40);
-    let stranger = Some(InvalidMessage::NotAReplica(client.public()));
+    let foreign = Some(InvalidMessage::NotAReplica(client.public()));
     let by_client = client.sign(Kind::Promise, payload.clone());
-    assert_eq!(verifier.signed_promise(by_client).err(), stranger);
+    assert_eq!(verifier.signed_promise(by_client).err(), foreign);
     let mut claimed = by_replica;
     claimed.signer = fixture.cluster.key(1);
     let bad = InvalidMessage::BadSignature(fixture.cluster.key(1));
@@ -103,18 +96,12 @@ fn promise_ill_formed_is_refused() {
     let fixture = Fixture::new();
     let good = fixture.promise();
     assert_eq!(fixture.refusal(&good), None);
-    let ballot = PromisePayload {
-        ballot: Ballot::ZERO,
-        ..good.clone()
-    };
+    let ballot = edited(&good, |promise| promise.ballot = Ballot::ZERO);
     assert_eq!(
         fixture.refusal(&ballot),
         Some(InvalidMessage::Malformed(Malformed::BadPromise))
     );
-    let takes = PromisePayload {
-        takes: vec![some_hash(1); 3],
-        ..good
-    };
+    let takes = edited(&good, |promise| promise.takes = vec![some_hash(1); 3]);
     assert!(matches!(
         fixture.refusal(&takes),
         Some(InvalidMessage::Undecodable(_))
@@ -124,8 +111,8 @@ fn promise_ill_formed_is_refused() {
 #[test]
 fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     let fixture = Fixture::new();
-    let with = |kind, said: &Statement| {
-        let prepared = Some(fixture.prepared(kind, said));
+    let with = |kind, stmt: &Statement| {
+        let prepared = Some(fixture.prepared(kind, stmt));
         fixture.fault(&PromisePayload {
             prepared,
             ..fixture.promise()
@@ -133,26 +120,18 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
     };
     let take = some_hash(9);
     assert_eq!(fixture.fault(&fixture.promise()), None);
-    assert_eq!(with(VoteKind::First, &statement(&entry(), 0, take)), None);
+    assert_eq!(
+        with(VoteKind::First, &statement(&entry_id(), 0, take)),
+        None
+    );
     let wrong = Some(PromiseFault::BadCertificate(InvalidMessage::WrongInstance));
-    let prepare = VoteKind::Prepare;
-    assert_eq!(
-        with(prepare, &statement(&entry(), 3, take)),
-        wrong,
-        "of its own ballot"
-    );
-    assert_eq!(
-        with(prepare, &statement(&entry(), 4, take)),
-        wrong,
-        "of a higher one"
-    );
+    // Of the ballot of the promise, of a higher ballot, and of another space.
     let other = id_in("other", WRITER, 1);
-    assert_eq!(
-        with(prepare, &statement(&other, 2, take)),
-        wrong,
-        "of another space"
-    );
-    let commits = with(VoteKind::Commit, &statement(&entry(), 2, take));
+    for (id, ballot) in [(entry_id(), 3), (entry_id(), 4), (other, 2)] {
+        let stmt = statement(&id, ballot, take);
+        assert_eq!(with(VoteKind::Prepare, &stmt), wrong, "{stmt}");
+    }
+    let commits = with(VoteKind::Commit, &statement(&entry_id(), 2, take));
     assert_eq!(
         commits,
         Some(PromiseFault::BadCertificate(InvalidMessage::NotPrepared))
@@ -171,27 +150,12 @@ fn promise_e9_prepared_certificate_is_of_a_lower_ballot_of_this_instance() {
 #[test]
 fn promise_e9_first_vote_needs_its_take() {
     let fixture = Fixture::new();
-    let first = Some(some_hash(1));
-    let unknown = PromisePayload {
-        first,
-        ..fixture.promise()
-    };
-    assert_eq!(
-        fixture.fault(&unknown),
-        Some(PromiseFault::FirstUnknown(some_hash(1)))
-    );
-    for stranger in &fixture.strangers {
-        let first = Some(stranger.hash());
-        let promise = PromisePayload {
-            first,
-            ..fixture.promise()
-        };
-        let fault = PromiseFault::FirstUnknown(stranger.hash());
-        assert_eq!(
-            fixture.fault(&promise),
-            Some(fault),
-            "a Take of another instance"
-        );
+    // An unknown take request, and take requests of other instances.
+    let foreign = fixture.foreign_takes.iter().map(|take| take.hash());
+    for hash in foreign.chain([some_hash(1)]) {
+        let promise = edited(&fixture.promise(), |promise| promise.first = Some(hash));
+        let fault = PromiseFault::FirstUnknown(hash);
+        assert_eq!(fixture.fault(&promise), Some(fault));
     }
 }
 
@@ -210,7 +174,7 @@ fn promise_e9_other_invalid_takes_are_ignored() {
     let none = Some(PromiseFault::NoAllowedValue);
     assert_eq!(fixture.fault(&naming(vec![])), none);
     assert_eq!(fixture.fault(&naming(vec![some_hash(1)])), none);
-    for stranger in &fixture.strangers {
-        assert_eq!(fixture.fault(&naming(vec![stranger.hash()])), none);
+    for foreign in &fixture.foreign_takes {
+        assert_eq!(fixture.fault(&naming(vec![foreign.hash()])), none);
     }
 }

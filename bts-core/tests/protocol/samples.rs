@@ -8,20 +8,20 @@ use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakePayload
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    AbsenceCheckId, Ballot, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
-    SpaceName, TakeHash, TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ClientRef, ContentHash, Incarnation, Lsn, ReplicaId, RequestId,
+    Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget, Hello,
-    HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
-    Since, StatusReport, TakeMessage,
+    Blocked, Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget,
+    Hello, HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply,
+    ReplyBody, Since, StatusReport, TakeMessage,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{entry_payload, signed, take_payload};
+use crate::support::{entry_payload, signed, take_payload, verified_take};
 
 pub(crate) struct Samples {
     cluster: Keys,
@@ -55,10 +55,7 @@ impl Samples {
             .entry(signed(&writer, Kind::Entry, &entry))
             .unwrap();
         let take = take_payload(&client, &entry.id);
-        let take = cluster
-            .verifier
-            .take(signed(&client, Kind::Take, &take))
-            .unwrap();
+        let take = verified_take(&cluster, &client, &take);
         Self {
             cluster,
             entry,
@@ -107,26 +104,26 @@ impl Samples {
         self.id().next()
     }
 
-    fn said(&self, ballot: u32, hash: TakeHash) -> Statement {
+    fn statement(&self, ballot: u32, hash: TakeHash) -> Statement {
         statement(&self.id(), ballot, hash)
     }
 
     fn vote(&self, kind: VoteKind, ballot: u32) -> SignedVote {
-        let said = self.said(ballot, self.take.hash());
-        self.cluster.vote(0, kind, &said)
+        let stmt = self.statement(ballot, self.take.hash());
+        self.cluster.vote(0, kind, &stmt)
     }
 
     /// Returns two votes under one signature.
     pub(crate) fn votes(&self) -> VoteBatch {
-        let said = |ballot| self.said(ballot, self.take.hash());
-        let votes = vec![(VoteKind::First, said(0)), (VoteKind::Prepare, said(2))];
+        let stmt = |ballot| self.statement(ballot, self.take.hash());
+        let votes = vec![(VoteKind::First, stmt(0)), (VoteKind::Prepare, stmt(2))];
         let (batch, _) = VoteBatch::sign(&self.cluster.replicas[0], ReplicaId(0), votes);
         batch
     }
 
     fn prepared(&self) -> QuorumCertificate {
-        let said = self.said(0, self.take.hash());
-        self.cluster.certificate(VoteKind::First, &said, 0..3)
+        let stmt = self.statement(0, self.take.hash());
+        self.cluster.certificate(VoteKind::First, &stmt, 0..3)
     }
 
     fn decision(&self) -> Decision {
@@ -134,9 +131,9 @@ impl Samples {
     }
 
     pub(crate) fn decision_of(&self, take: &Verified<TakePayload>) -> Decision {
-        let said = statement(&take.id, 0, take.hash());
+        let stmt = statement(&take.id, 0, take.hash());
         Decision {
-            certificate: self.cluster.certificate(VoteKind::First, &said, 0..4),
+            certificate: self.cluster.certificate(VoteKind::First, &stmt, 0..4),
             take: take.signed().clone(),
         }
     }
@@ -290,7 +287,7 @@ impl Samples {
 
     fn read(&self, mode: ReadMode) -> ReadRequest {
         ReadRequest {
-            space: SpaceName::new("jobs").expect("a good name"),
+            space: SpaceName::new("jobs").expect("a valid name"),
             template: self.template(),
             mode,
             start: u64::MAX,
@@ -353,7 +350,7 @@ impl Samples {
     }
 
     fn other_replies(&self) -> Vec<Named<ReplyBody>> {
-        let given = ReplyBody::FetchReply {
+        let fetched = ReplyBody::FetchReply {
             id: self.next_id(),
             content: Disclosed(Content::Replacement(Box::new(self.decision()))),
         };
@@ -366,7 +363,7 @@ impl Samples {
         let refused = ReplyBody::Refused;
         vec![
             ("reply.ack", ReplyBody::Ack),
-            ("reply.fetch-reply", given),
+            ("reply.fetch-reply", fetched),
             ("reply.not-held", not_held),
             ("reply.refused", refused(limit)),
             ("reply.refused-starting", refused(Refused::Starting)),
@@ -382,8 +379,8 @@ impl Samples {
             uptime_us: 1 << 40,
             entries: 3,
             spaces: vec![(self.id().space().clone(), 3)],
-            blocked: vec![bts_core::message::Blocked {
-                client: bts_core::ids::ClientRef {
+            blocked: vec![Blocked {
+                client: ClientRef {
                     key: self.cluster.key(3),
                     session: Session(5),
                 },

@@ -1,5 +1,5 @@
-//! Signed statements about one instance. Each is made once and kept, because exhaustive checks could not pay for a signature at
-//! every step.
+//! Signed statements about one instance. Each is made once and kept, because exhaustive checks would be too slow with a signature
+//! at every step.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,12 +8,11 @@ use bts_core::consensus::certificate::{ValidQuorumCertificate, VoteKind};
 use bts_core::consensus::choose::{Choice, choose};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload};
 use bts_core::content::{TakePayload, TakePromise};
-use bts_core::crypto::sign::Kind;
-use bts_core::ids::{Ballot, PublicKey, TakeHash, VersionId};
+use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{id_in, signed, take_payload};
+use crate::support::{entry_id, take_payload, verified_take};
 
 /// The number of a take request.
 pub(crate) type Pick = u8;
@@ -39,13 +38,12 @@ pub(crate) struct Statements {
 }
 
 impl Statements {
-    /// Signs for one entry, with a take request for each flag. The flag says whether the policy allows the take request.
+    /// Creates one take request of the entry for each flag. The flag says whether the policy allows the take request.
     pub(crate) fn new(cluster: Keys, allowed: &[bool]) -> Self {
-        let id = id_in("jobs", PublicKey([7; 32]), 1);
+        let id = entry_id();
         let take = |seed| {
             let client = cluster.client(seed);
-            let take = signed(&client, Kind::Take, &take_payload(&client, &id));
-            cluster.verifier.take(take).unwrap()
+            verified_take(&cluster, &client, &take_payload(&client, &id))
         };
         let takes = (100..).take(allowed.len()).map(take).collect();
         Self {
@@ -78,7 +76,7 @@ impl Statements {
     pub(crate) fn pick(&self, hash: TakeHash) -> Pick {
         let mut picks = self.picks();
         let pick = picks.find(|pick| self.hash(*pick) == hash);
-        pick.expect("a Take of this entry")
+        pick.expect("a known take request")
     }
 
     pub(crate) fn prepared(&self, ballot: u32, pick: Pick) -> ValidQuorumCertificate {
@@ -87,9 +85,9 @@ impl Statements {
                 0 => VoteKind::First,
                 _ => VoteKind::Prepare,
             };
-            let said = statement(&self.id, ballot, self.hash(pick));
+            let stmt = statement(&self.id, ballot, self.hash(pick));
             let q = self.cluster.configuration.size().quorum() as u16;
-            let certificate = self.cluster.certificate(kind, &said, 0..q);
+            let certificate = self.cluster.certificate(kind, &stmt, 0..q);
             let prepared = self
                 .cluster
                 .verifier
@@ -108,13 +106,13 @@ impl Statements {
         &self,
         replica: u16,
         ballot: u32,
-        told: &ReportedVotes,
+        reported: &ReportedVotes,
     ) -> Result<TakePromise, PromiseFault> {
-        let key = (replica, ballot, told.clone());
+        let key = (replica, ballot, reported.clone());
         if let Some(promise) = self.promises.borrow().get(&key) {
             return Ok(promise.clone());
         }
-        let promise = self.make_promise(replica, ballot, told)?;
+        let promise = self.make_promise(replica, ballot, reported)?;
         self.promises.borrow_mut().insert(key, promise.clone());
         Ok(promise)
     }
@@ -126,7 +124,7 @@ impl Statements {
         promises: &[ReportedVotes],
     ) -> Choice<Verified<TakePayload>> {
         let promises = (0..).zip(promises);
-        let promises = promises.map(|(replica, told)| self.promise(replica, ballot, told));
+        let promises = promises.map(|(replica, reported)| self.promise(replica, ballot, reported));
         let valid: Vec<_> = promises
             .map(|promise| promise.expect("a valid promise"))
             .collect();
@@ -137,17 +135,21 @@ impl Statements {
         &self,
         replica: u16,
         ballot: u32,
-        told: &ReportedVotes,
+        reported: &ReportedVotes,
     ) -> Result<TakePromise, PromiseFault> {
-        let prepared = told
+        let prepared = reported
             .prepared
             .map(|(ballot, pick)| self.prepared(ballot, pick));
         let payload = PromisePayload {
             id: self.id.clone(),
             ballot: Ballot(ballot),
-            first: told.first.map(|number| self.hash(number)),
+            first: reported.first.map(|number| self.hash(number)),
             prepared: prepared.map(|prepared| prepared.certificate().clone()),
-            takes: told.takes.iter().map(|number| self.hash(*number)).collect(),
+            takes: reported
+                .takes
+                .iter()
+                .map(|number| self.hash(*number))
+                .collect(),
         };
         let verifier = &self.cluster.verifier;
         let bytes = self.cluster.promise(replica, &payload);

@@ -1,4 +1,4 @@
-//! Payloads and settings that several tests share.
+//! Payloads and helpers that several tests share.
 
 use bts_core::codec;
 use bts_core::configuration::Policy;
@@ -9,8 +9,13 @@ use bts_core::ids::{
     ClusterId, ContentHash, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::tuple::Tuple;
+use bts_core::verified::Verified;
 use bts_test_signing::Keys;
-use proptest::test_runner::{Config, RngSeed};
+use proptest::strategy::Strategy;
+use proptest::test_runner::{Config, RngSeed, TestCaseResult, TestRunner};
+
+/// The client that wrote [`entry_id`].
+pub(crate) const WRITER: PublicKey = PublicKey([7; 32]);
 
 /// Creates the keys of `n` replicas for this configuration of this cluster.
 pub(crate) fn keys_of(n: u8, faults: usize, number: u64, cluster: [u8; 32]) -> Keys {
@@ -22,6 +27,11 @@ pub(crate) fn keys_of(n: u8, faults: usize, number: u64, cluster: [u8; 32]) -> K
         Policy::default(),
         None,
     )
+}
+
+/// Returns the id of the entry that votes and promises are about.
+pub(crate) fn entry_id() -> VersionId {
+    id_in("jobs", WRITER, 1)
 }
 
 pub(crate) fn id_in(space: &str, writer: PublicKey, seq: u64) -> VersionId {
@@ -52,17 +62,49 @@ pub(crate) fn signed(signer: &Signer, kind: Kind, payload: &impl serde::Serializ
     signer.sign(kind, codec::encode(payload))
 }
 
+/// Signs and verifies a take request.
+pub(crate) fn verified_take(
+    cluster: &Keys,
+    client: &Signer,
+    take: &TakePayload,
+) -> Verified<TakePayload> {
+    let take = signed(client, Kind::Take, take);
+    cluster.verifier.take(take).unwrap()
+}
+
+/// Returns copies of these bytes, each with another bit flipped, and the number of that bit.
+pub(crate) fn bit_flips(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
+    (0..8 * bytes.len()).map(|bit| {
+        let mut flipped = bytes.to_vec();
+        flipped[bit / 8] ^= 1 << (bit % 8);
+        (bit, flipped)
+    })
+}
+
+/// Returns a copy of a value, after `edit` has changed it.
+pub(crate) fn edited<T: Clone>(value: &T, edit: impl FnOnce(&mut T)) -> T {
+    let mut copy = value.clone();
+    edit(&mut copy);
+    copy
+}
+
 /// Returns the hash of no particular take request.
 pub(crate) fn some_hash(seed: u8) -> TakeHash {
     TakeHash(Digest([seed; 32]))
 }
 
-/// Returns a configuration for property tests that draws the same cases in every run.
-pub(crate) fn seeded(cases: u32, seed: u64) -> Config {
-    Config {
+/// Runs a property test that draws the same cases in every run.
+pub(crate) fn check_property<S: Strategy>(
+    cases: u32,
+    seed: u64,
+    strategy: &S,
+    test: impl Fn(S::Value) -> TestCaseResult,
+) {
+    let config = Config {
         cases,
         failure_persistence: None,
         rng_seed: RngSeed::Fixed(seed),
         ..Config::default()
-    }
+    };
+    TestRunner::new(config).run(strategy, test).unwrap();
 }

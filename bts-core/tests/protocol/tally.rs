@@ -3,14 +3,13 @@
 
 use bts_core::consensus::certificate::{CertificateKind, SignedVote, Statement, VoteKind};
 use bts_core::consensus::tally::Votes;
-use bts_core::ids::{Ballot, PublicKey, ReplicaId};
+use bts_core::ids::{Ballot, ReplicaId};
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{id_in, some_hash};
+use crate::support::{entry_id, some_hash};
 
-fn said(ballot: u32, hash: u8) -> Statement {
-    let id = id_in("jobs", PublicKey([7; 32]), 1);
-    statement(&id, ballot, some_hash(hash))
+fn statement_for(ballot: u32, hash: u8) -> Statement {
+    statement(&entry_id(), ballot, some_hash(hash))
 }
 
 fn count(
@@ -18,17 +17,17 @@ fn count(
     cluster: &Keys,
     replica: u16,
     kind: VoteKind,
-    said: &Statement,
+    stmt: &Statement,
 ) -> Option<[SignedVote; 2]> {
-    let vote = cluster.verifier.vote(cluster.vote(replica, kind, said));
-    votes.count(vote.expect("a good vote"))
+    let vote = cluster.verifier.vote(cluster.vote(replica, kind, stmt));
+    votes.count(vote.expect("a valid vote"))
 }
 
 /// Returns votes of these replicas, all of one kind for one statement.
-fn votes_of(cluster: &Keys, replicas: &[u16], kind: VoteKind, said: &Statement) -> Votes {
+fn votes_of(cluster: &Keys, replicas: &[u16], kind: VoteKind, stmt: &Statement) -> Votes {
     let mut votes = Votes::default();
     for replica in replicas {
-        assert_eq!(count(&mut votes, cluster, *replica, kind, said), None);
+        assert_eq!(count(&mut votes, cluster, *replica, kind, stmt), None);
     }
     votes
 }
@@ -36,14 +35,14 @@ fn votes_of(cluster: &Keys, replicas: &[u16], kind: VoteKind, said: &Statement) 
 #[test]
 fn tally_counts_each_replica_once() {
     let cluster = Keys::of_four();
-    let (a, b) = (said(0, 1), said(0, 2));
+    let (a, b) = (statement_for(0, 1), statement_for(0, 2));
     let mut votes = votes_of(&cluster, &[0, 0, 1], VoteKind::First, &a);
     assert_eq!(votes.leading(), (2, false));
     let evidence = count(&mut votes, &cluster, 1, VoteKind::First, &b);
-    let [one, other] = evidence.expect("two votes of one ballot convict");
+    let [one, other] = evidence.expect("two votes of one ballot are evidence");
     let says = |vote| cluster.verifier.vote(vote).unwrap().statement().clone();
     assert_eq!((says(one), says(other)), (a, b.clone()));
-    assert_eq!(votes.leading(), (2, false), "the earlier vote stands");
+    assert_eq!(votes.leading(), (2, false), "the earlier vote counts");
     assert_eq!(count(&mut votes, &cluster, 2, VoteKind::First, &b), None);
     assert_eq!(votes.leading(), (2, true));
     assert!(votes.has_voted(ReplicaId(2)) && !votes.has_voted(ReplicaId(3)));
@@ -60,11 +59,11 @@ fn tally_makes_valid_decisions() {
         (VoteKind::Commit, 4, size.quorum()),
     ] {
         let voters: Vec<_> = (0..enough as u16).collect();
-        let votes = votes_of(&cluster, &voters, kind, &said(ballot, 1));
+        let votes = votes_of(&cluster, &voters, kind, &statement_for(ballot, 1));
         let decision = votes.decision(size).expect("enough votes");
         let certificate = decision.certificate().clone();
         assert!(cluster.verifier.decision_certificate(certificate).is_ok());
-        let votes = votes_of(&cluster, &voters[1..], kind, &said(ballot, 1));
+        let votes = votes_of(&cluster, &voters[1..], kind, &statement_for(ballot, 1));
         assert_eq!(votes.decision(size), None, "{kind:?} of one replica less");
     }
 }
@@ -75,9 +74,9 @@ fn tally_makes_valid_decisions() {
 fn tally_makes_the_highest_prepared_certificate() {
     let cluster = Keys::of_four();
     let size = cluster.configuration.size();
-    let mut votes = votes_of(&cluster, &[0, 1, 3], VoteKind::First, &said(0, 1));
+    let mut votes = votes_of(&cluster, &[0, 1, 3], VoteKind::First, &statement_for(0, 1));
     let prepared = votes.prepared(size).expect("q first votes");
-    assert_eq!(prepared.statement(), &said(0, 1));
+    assert_eq!(prepared.statement(), &statement_for(0, 1));
     assert_eq!(prepared.meaning(), CertificateKind::Prepared);
     for replica in [1, 2, 3] {
         assert_eq!(
@@ -91,11 +90,11 @@ fn tally_makes_the_highest_prepared_certificate() {
             &cluster,
             replica,
             VoteKind::Prepare,
-            &said(2, 2),
+            &statement_for(2, 2),
         );
     }
     let prepared = votes.prepared(size).expect("q prepare votes");
-    assert_eq!(prepared.statement(), &said(2, 2));
+    assert_eq!(prepared.statement(), &statement_for(2, 2));
     assert_eq!(votes.decision(size), None);
 }
 
@@ -105,9 +104,15 @@ fn tally_votes_in_different_ballots_are_no_equivocation() {
     let cluster = Keys::of_four();
     let size = cluster.configuration.size();
     for kind in [VoteKind::Prepare, VoteKind::Commit] {
-        let mut votes = votes_of(&cluster, &[0, 1], kind, &said(1, 1));
-        assert_eq!(count(&mut votes, &cluster, 0, kind, &said(2, 2)), None);
-        assert_eq!(count(&mut votes, &cluster, 2, kind, &said(1, 1)), None);
+        let mut votes = votes_of(&cluster, &[0, 1], kind, &statement_for(1, 1));
+        assert_eq!(
+            count(&mut votes, &cluster, 0, kind, &statement_for(2, 2)),
+            None
+        );
+        assert_eq!(
+            count(&mut votes, &cluster, 2, kind, &statement_for(1, 1)),
+            None
+        );
         assert_eq!((votes.prepared(size), votes.decision(size)), (None, None));
     }
 }
@@ -117,7 +122,13 @@ fn tally_votes_in_different_ballots_are_no_equivocation() {
 fn tally_votes_of_other_kinds_do_not_count() {
     let cluster = Keys::of_four();
     let size = cluster.configuration.size();
-    let mut votes = votes_of(&cluster, &[0, 1], VoteKind::Prepare, &said(1, 1));
-    count(&mut votes, &cluster, 2, VoteKind::Commit, &said(1, 1));
+    let mut votes = votes_of(&cluster, &[0, 1], VoteKind::Prepare, &statement_for(1, 1));
+    count(
+        &mut votes,
+        &cluster,
+        2,
+        VoteKind::Commit,
+        &statement_for(1, 1),
+    );
     assert_eq!((votes.prepared(size), votes.decision(size)), (None, None));
 }

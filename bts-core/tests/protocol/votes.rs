@@ -5,47 +5,41 @@ use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::crypto::sign::Kind;
 use bts_core::hash::Digest;
-use bts_core::ids::{PublicKey, ReplicaId, VersionId};
+use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{id_in, keys_of, some_hash};
-
-const WRITER: PublicKey = PublicKey([7; 32]);
-
-fn entry() -> VersionId {
-    id_in("jobs", WRITER, 1)
-}
+use crate::support::{WRITER, bit_flips, edited, entry_id, id_in, keys_of, some_hash};
 
 /// Returns statements for every kind of vote.
 pub(crate) fn statements() -> Vec<(VoteKind, Statement)> {
     let take = some_hash(1);
     vec![
-        (VoteKind::First, statement(&entry(), 0, take)),
-        (VoteKind::Prepare, statement(&entry(), 1, take)),
-        (VoteKind::Commit, statement(&entry(), 0, take)),
-        (VoteKind::Commit, statement(&entry(), 9, take)),
+        (VoteKind::First, statement(&entry_id(), 0, take)),
+        (VoteKind::Prepare, statement(&entry_id(), 1, take)),
+        (VoteKind::Commit, statement(&entry_id(), 0, take)),
+        (VoteKind::Commit, statement(&entry_id(), 9, take)),
     ]
 }
 
 /// Returns copies of the statement, each with another part changed.
-pub(crate) fn altered(said: &Statement) -> Vec<Statement> {
+pub(crate) fn altered(stmt: &Statement) -> Vec<Statement> {
     let other_ids = [
         id_in("other", WRITER, 1),
         id_in("jobs", PublicKey([8; 32]), 1),
         id_in("jobs", WRITER, 2),
-        entry().next(),
+        entry_id().next(),
     ];
     let mut all: Vec<_> = other_ids
         .into_iter()
-        .map(|id| Statement { id, ..said.clone() })
+        .map(|id| Statement { id, ..stmt.clone() })
         .collect();
-    let mut take = said.clone();
+    let mut take = stmt.clone();
     take.hash = some_hash(2);
     all.push(take);
-    if said.ballot.0 > 0 {
-        let mut ballot = said.clone();
+    if stmt.ballot.0 > 0 {
+        let mut ballot = stmt.clone();
         ballot.ballot.0 += 1;
         all.push(ballot);
     }
@@ -55,34 +49,22 @@ pub(crate) fn altered(said: &Statement) -> Vec<Statement> {
 #[test]
 fn vote_every_change_is_refused() {
     let cluster = Keys::of_four();
-    for (kind, said) in statements() {
-        let vote = cluster.vote(1, kind, &said);
+    for (kind, stmt) in statements() {
+        let vote = cluster.vote(1, kind, &stmt);
         let bad = Err(InvalidMessage::BadSignature(cluster.key(1)));
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
-        for other in altered(&said) {
+        for other in altered(&stmt) {
             let payload = codec::encode(&other);
-            let forged = SignedVote {
-                payload,
-                ..vote.clone()
-            };
-            assert_eq!(cluster.verifier.vote(forged), bad, "{said} as {other}");
+            let forged = edited(&vote, |vote| vote.payload = payload);
+            assert_eq!(cluster.verifier.vote(forged), bad, "{stmt} as {other}");
         }
-        let replica = ReplicaId(2);
-        assert_eq!(
-            cluster.verifier.vote(SignedVote {
-                replica,
-                ..vote.clone()
-            }),
-            Err(InvalidMessage::BadSignature(cluster.key(2))),
-        );
-        let replica = ReplicaId(4);
-        assert_eq!(
-            cluster.verifier.vote(SignedVote {
-                replica,
-                ..vote.clone()
-            }),
-            Err(InvalidMessage::NoSuchReplica(replica)),
-        );
+        for (replica, why) in [
+            (2, InvalidMessage::BadSignature(cluster.key(2))),
+            (4, InvalidMessage::NoSuchReplica(ReplicaId(4))),
+        ] {
+            let forged = edited(&vote, |vote| vote.replica = ReplicaId(replica));
+            assert_eq!(cluster.verifier.vote(forged), Err(why));
+        }
     }
 }
 
@@ -90,12 +72,8 @@ fn vote_every_change_is_refused() {
 fn vote_with_another_kind_is_refused() {
     let cluster = Keys::of_four();
     let bad = Err(InvalidMessage::BadSignature(cluster.key(0)));
-    let as_kind = |vote: &SignedVote, kind| {
-        cluster.verifier.vote(SignedVote {
-            kind,
-            ..vote.clone()
-        })
-    };
+    let as_kind =
+        |vote: &SignedVote, kind| cluster.verifier.vote(edited(vote, |it| it.kind = kind));
     let malformed = Err(InvalidMessage::Malformed(Malformed::BadVote));
 
     let first = cluster.vote(0, VoteKind::First, &statements()[0].1);
@@ -117,9 +95,9 @@ fn vote_of_another_cluster_or_configuration_is_refused() {
         Keys::new(0..4, 0),
         Keys::new(0..5, 1),
     ];
-    for (kind, said) in statements() {
+    for (kind, stmt) in statements() {
         for there in &elsewhere {
-            let vote = there.vote(0, kind, &said);
+            let vote = there.vote(0, kind, &stmt);
             assert!(there.verifier.vote(vote.clone()).is_ok());
             assert_eq!(
                 here.verifier.vote(vote),
@@ -132,31 +110,17 @@ fn vote_of_another_cluster_or_configuration_is_refused() {
 #[test]
 fn vote_that_correct_replicas_never_give_is_ill_formed() {
     let cluster = Keys::of_four();
-    let take = some_hash(1);
-    let refused = |kind, said: &Statement, why| {
-        let vote = cluster.vote(0, kind, said);
-        assert_eq!(
-            cluster.verifier.vote(vote),
-            Err(InvalidMessage::Malformed(why)),
-            "{kind:?} {said}"
-        );
-    };
-    refused(
-        VoteKind::First,
-        &statement(&entry(), 1, take),
-        Malformed::BadVote,
-    );
-    refused(
-        VoteKind::Prepare,
-        &statement(&entry(), 0, take),
-        Malformed::BadVote,
-    );
+    let malformed = Err(InvalidMessage::Malformed(Malformed::BadVote));
+    for (kind, ballot) in [(VoteKind::First, 1), (VoteKind::Prepare, 0)] {
+        let vote = cluster.vote(0, kind, &statement(&entry_id(), ballot, some_hash(1)));
+        assert_eq!(cluster.verifier.vote(vote), malformed, "{kind:?}");
+    }
 }
 
 #[test]
 fn vote_a12_has_one_encoding() {
     let cluster = Keys::of_four();
-    let said = statement(&entry(), 1, some_hash(1));
+    let stmt = statement(&entry_id(), 1, some_hash(1));
     let signature = |payload: Vec<u8>| {
         let signature = cluster.replicas[0]
             .sign_batch(&[(Kind::Prepare, &payload)])
@@ -169,9 +133,9 @@ fn vote_a12_has_one_encoding() {
             signature,
         })
     };
-    let canonical = codec::encode(&said);
+    let canonical = codec::encode(&stmt);
     assert!(signature(canonical.clone()).is_ok());
-    // The last field has 32 bytes, after their number. The byte 251 announces a number of two bytes.
+    // The last field has 32 bytes, after its length. The byte 251 announces a number of two bytes.
     let mut wasteful = canonical.clone();
     let length = canonical.len() - 33;
     wasteful.splice(length..=length, [251, 32, 0]);
@@ -210,24 +174,22 @@ fn vote_with_an_endless_merkle_path_is_refused() {
 #[test]
 fn vote_every_flipped_bit_is_refused() {
     let cluster = Keys::of_four();
-    let said = codec::encode(&statements()[1].1);
+    let stmt = codec::encode(&statements()[1].1);
     let batch = [
-        (Kind::Prepare, said.as_slice()),
-        (Kind::Commit, &said),
+        (Kind::Prepare, stmt.as_slice()),
+        (Kind::Commit, &stmt),
         (Kind::Commit, &[]),
     ];
     let vote = SignedVote {
         kind: VoteKind::Prepare,
-        payload: said.clone(),
+        payload: stmt.clone(),
         replica: ReplicaId(3),
         signature: cluster.replicas[3].sign_batch(&batch).remove(0),
     };
     let bytes = codec::encode(&vote);
     assert!(cluster.verifier.vote(vote).is_ok());
     let mut decoded = 0;
-    for bit in 0..8 * bytes.len() {
-        let mut flipped = bytes.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
+    for (bit, flipped) in bit_flips(&bytes) {
         if let Ok(vote) = codec::decode_client::<SignedVote>(&flipped) {
             decoded += 1;
             assert!(cluster.verifier.vote(vote).is_err(), "bit {bit}");

@@ -14,7 +14,7 @@ use bts_test_signing::{Keys, public, statement};
 use ed25519_dalek::{Signature, SigningKey, Verifier as _, VerifyingKey};
 use sha2::{Digest as _, Sha512};
 
-use crate::support::{id_in, some_hash};
+use crate::support::{entry_id, some_hash};
 
 /// The encoding of the neutral element of the curve.
 const NEUTRAL: [u8; 32] = {
@@ -23,9 +23,8 @@ const NEUTRAL: [u8; 32] = {
     bytes
 };
 
-fn said() -> Statement {
-    let id = id_in("jobs", PublicKey([7; 32]), 1);
-    statement(&id, 0, some_hash(1))
+fn sample_statement() -> Statement {
+    statement(&entry_id(), 0, some_hash(1))
 }
 
 /// Returns the bytes that are signed for a batch of one message.
@@ -39,7 +38,7 @@ fn root_message(configuration: &Configuration, signer: &PublicKey, payload: &[u8
 fn vote_with(signature: [u8; 64], replica: u16) -> SignedVote {
     SignedVote {
         kind: VoteKind::First,
-        payload: codec::encode(&said()),
+        payload: codec::encode(&sample_statement()),
         replica: ReplicaId(replica),
         signature: BatchSignature {
             of_root: signature,
@@ -58,7 +57,7 @@ fn signature_a12_with_a_small_order_point_is_refused() {
     let message = root_message(
         &cluster.configuration,
         &cluster.key(3),
-        &codec::encode(&said()),
+        &codec::encode(&sample_statement()),
     );
     let hash = Sha512::new()
         .chain_update(NEUTRAL)
@@ -81,10 +80,7 @@ fn signature_a12_with_a_small_order_point_is_refused() {
     let plain = key
         .verifying_key()
         .verify(&message, &Signature::from_bytes(&signature));
-    assert!(
-        plain.is_ok(),
-        "the attack is real: plain verification takes it"
-    );
+    assert!(plain.is_ok(), "plain verification accepts it");
     assert_eq!(
         cluster.verifier.vote(vote_with(signature, 3)),
         Err(InvalidMessage::BadSignature(cluster.key(3)))
@@ -101,7 +97,7 @@ fn signature_a12_by_a_small_order_key_is_refused() {
     keys.push(weak);
     let configuration =
         Configuration::new(ClusterId([9; 32]), 1, keys, 1, Policy::default()).unwrap();
-    let message = root_message(&configuration, &weak, &codec::encode(&said()));
+    let message = root_message(&configuration, &weak, &codec::encode(&sample_statement()));
     let any = SigningKey::from_bytes(&[50; 32]);
     let mut signature = [0; 64];
     signature[..32].copy_from_slice(&public(&any).0);
@@ -109,10 +105,7 @@ fn signature_a12_by_a_small_order_key_is_refused() {
 
     let key = VerifyingKey::from_bytes(&weak.0).unwrap();
     let plain = key.verify(&message, &Signature::from_bytes(&signature));
-    assert!(
-        plain.is_ok(),
-        "the attack is real: plain verification takes it"
-    );
+    assert!(plain.is_ok(), "plain verification accepts it");
     let verifier = Verifier::new(Arc::new(configuration));
     assert_eq!(
         verifier.vote(vote_with(signature, 3)),
@@ -128,7 +121,10 @@ fn signature_a12_is_not_malleable() {
         0x14, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x10,
     ];
     let cluster = Keys::of_four();
-    let mut signature = cluster.vote(0, VoteKind::First, &said()).signature.of_root;
+    let mut signature = cluster
+        .vote(0, VoteKind::First, &sample_statement())
+        .signature
+        .of_root;
     let mut carry = 0;
     for (byte, order) in signature[32..].iter_mut().zip(ORDER) {
         let sum = u16::from(*byte) + u16::from(order) + carry;
@@ -141,19 +137,19 @@ fn signature_a12_is_not_malleable() {
     );
 }
 
-/// The verifier remembers the roots of valid votes. It must still refuse such a vote if it comes with another signature. Other
-/// replicas would refuse that vote, and blame the replica that relays it.
+/// The verifier caches the Merkle roots of valid votes. It must still refuse such a vote if it comes with another signature.
+/// Other replicas would refuse that vote, and blame the replica that relays it.
 #[test]
 fn signature_a12_is_checked_even_if_the_root_is_known() {
     let cluster = Keys::of_four();
-    let vote = cluster.vote(2, VoteKind::First, &said());
+    let vote = cluster.vote(2, VoteKind::First, &sample_statement());
     assert!(cluster.verifier.vote(vote.clone()).is_ok());
     let mut forged = vote;
     forged.signature.of_root = [0; 64];
     let bad = InvalidMessage::BadSignature(cluster.key(2));
     assert_eq!(cluster.verifier.vote(forged.clone()), Err(bad.clone()));
 
-    let mut certificate = cluster.certificate(VoteKind::First, &said(), 0..4);
+    let mut certificate = cluster.certificate(VoteKind::First, &sample_statement(), 0..4);
     assert!(cluster.verifier.certificate(certificate.clone()).is_ok());
     certificate.votes[2].1 = forged.signature;
     assert_eq!(cluster.verifier.certificate(certificate), Err(bad));
@@ -163,7 +159,7 @@ fn signature_a12_is_checked_even_if_the_root_is_known() {
 fn signature_of_a_batch_is_checked_once() {
     let cluster = Keys::of_four();
     let payloads: Vec<_> = (0..10)
-        .map(|number| codec::encode(&statement(&said().id, 0, some_hash(number))))
+        .map(|number| codec::encode(&statement(&sample_statement().id, 0, some_hash(number))))
         .collect();
     let messages: Vec<_> = payloads
         .iter()
