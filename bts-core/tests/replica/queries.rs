@@ -116,7 +116,9 @@ impl World {
     #[track_caller]
     pub(crate) fn since(&mut self, client: &Client, check: AbsenceCheckId) -> Since {
         match self.ask(client, 0, ClientBody::StillEmpty { check, nonce: 7 }) {
-            Some(ReplyBody::EmptySince { nonce, since, .. }) if nonce == 7 => since,
+            Some(ReplyBody::EmptySince {
+                nonce: 7, since, ..
+            }) => since,
             other => panic!("{other:?}"),
         }
     }
