@@ -174,18 +174,13 @@ impl Client {
 
     /// Returns the name that a client has in the cluster file.
     pub fn name_of(&self, key: PublicKey) -> Option<String> {
-        let cluster = self.cluster();
-        let mut names = cluster.configuration().policy().names.iter();
-        let (name, _) = names.find(|(_, named)| **named == key)?;
-        Some(name.clone())
+        name_in(&self.cluster().configuration().policy().names, key)
     }
 
     /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
     /// precedence, because a client can choose a name that looks like the key of another client.
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
-        let cluster = self.cluster();
-        let named = cluster.configuration().policy().names.get(text).copied();
-        bts_link::from_hex(text).map(PublicKey).or(named)
+        public_key_in(&self.cluster().configuration().policy().names, text)
     }
 
     /// Returns the state of the connection to each replica.
@@ -344,6 +339,18 @@ impl Shared {
         // If the driver has ended, the caller learns that from the missing answer.
         let _ = self.commands.send(command);
     }
+}
+
+/// Does the lookup of [`Client::name_of`] in the names of any cluster file.
+pub(crate) fn name_in(names: &BTreeMap<String, PublicKey>, key: PublicKey) -> Option<String> {
+    let (name, _) = names.iter().find(|(_, named)| **named == key)?;
+    Some(name.clone())
+}
+
+/// Does the lookup of [`Client::public_key_of`] in the names of any cluster file.
+pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> Option<PublicKey> {
+    let named = names.get(text).copied();
+    bts_link::from_hex(text).map(PublicKey).or(named)
 }
 
 /// Returns the error for a permanent refusal. Temporary ones never end an operation.

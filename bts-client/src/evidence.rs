@@ -118,7 +118,7 @@ impl VerifiedEvidence {
 
     /// Returns a comment that describes the proof, and a line with the protocol version and both signed statements.
     pub fn to_text(&self) -> String {
-        let hex = HEXLOWER.encode(&codec::encode(&self.evidence));
+        let hex = bts_link::hex(&codec::encode(&self.evidence));
         format!(
             "# {}\n{PROTOCOL_VERSION}:{hex}\n",
             self.to_string().replace('\n', " ")

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bts_client::seal::Protection;
 use bts_client::{Access, Authored, Config, Event, PublicKey, Query, Sealed, Tuple, WatchOptions};
-use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use bts_link::hex;
 use futures_util::TryStreamExt;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -108,13 +108,13 @@ impl Client {
         (
             value.0.into_iter().map(Value).collect(),
             self.name_of(author),
-            HEX.encode(&author.0),
+            hex(&author.0),
         )
     }
 
     fn name_of(&self, key: PublicKey) -> String {
         let named = self.client.name_of(key);
-        named.unwrap_or_else(|| HEX.encode(&key.0))
+        named.unwrap_or_else(|| hex(&key.0))
     }
 
     /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.

@@ -22,7 +22,8 @@ use super::write::{Target, Writes, cancel_earlier_writes};
 use crate::client::Client;
 use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::{SIZE_LIMIT, Sealed, Space};
+use crate::seal::SealingKey;
+use crate::space::{SIZE_LIMIT, Space};
 use crate::tuple::{Field, Tuple};
 
 /// The space of the markers. Backups leave it out, like all spaces with this suffix.
@@ -73,7 +74,7 @@ pub async fn restore(
         sealed_spaces: BTreeSet::new(),
         largest: 0,
         old_key,
-        sealed: None,
+        new_key: None,
     };
     let mut open = Vec::new();
     for (name, position) in restore.survey(&mut file, &mut summary)? {
@@ -87,8 +88,8 @@ pub async fn restore(
         }
     }
     if let Some(old_key) = &restore.old_key {
-        let (space, note) = old_key.renew(client, &header).await?;
-        restore.sealed = Some(space);
+        let (new_key, note) = old_key.successor(client, &header).await?;
+        restore.new_key = Some(new_key);
         summary.notes.push(note);
     } else if !open.is_empty() && options.sealed == SealedTuples::Report {
         summary.notes.push(VERSIONS.into());
@@ -114,8 +115,8 @@ struct Restore<'a> {
     /// The size of the largest tuple in the backup. The client need not download larger ones to compare them.
     largest: u64,
     old_key: Option<OldKey>,
-    /// The handle that seals tuples with the new key.
-    sealed: Option<Space<Sealed>>,
+    /// The key that seals the restored tuples.
+    new_key: Option<SealingKey>,
 }
 
 impl Restore<'_> {
@@ -182,10 +183,12 @@ impl Restore<'_> {
         summary: &mut Summary,
     ) -> Result<(), BackupError> {
         self.set_marker(name, BEGUN).await?;
-        let (raw, sealed) = (
-            &Entries::new(self.client, name.clone()),
-            self.sealed.as_ref(),
-        );
+        let raw = &Entries::new(self.client, name.clone());
+        let sealed = self
+            .new_key
+            .as_ref()
+            .map(|key| Space::new(raw.clone()).sealed(key));
+        let sealed = sealed.as_ref();
         let mut existing = self.existing_tuples(raw).await?;
         let (mut writes, mut expired) = (Writes::new(Target { raw, sealed }), 0);
         while let Some(entry) = file.next()?.filter(|it| it.space == *name) {
@@ -222,8 +225,8 @@ impl Restore<'_> {
         cancel_earlier_writes(raw).await?;
         let count = |scanned: Scanned| {
             let opened = scanned.and_then(|mut entry| {
-                if let Some(keyring) = self.sealed.as_ref().and_then(Space::keyring) {
-                    entry.tuple = keyring.open(&raw.name, entry.tuple, entry.author)?;
+                if let Some(key) = &self.new_key {
+                    entry.tuple = key.keyring.open(&raw.name, entry.tuple, entry.author)?;
                 }
                 Ok(entry)
             });

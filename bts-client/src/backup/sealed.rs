@@ -5,20 +5,21 @@
 
 use std::path::PathBuf;
 
-use bts_core::ids::{PublicKey, SpaceName};
+use bts_core::ids::SpaceName;
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::DecodePrivateKey;
 
 use super::entry::{Entry, EntryKind};
 use super::file::{Header, failed};
 use super::outcome::BackupError;
-use crate::client::Client;
+use crate::client::{Client, name_in, public_key_in};
+use crate::entries::Entries;
 use crate::error::{Error, SealingKeyError};
 use crate::large::reference::bytes_of;
 use crate::seal::cipher::has_envelope;
 use crate::seal::keyring::Keyring;
-use crate::seal::{KEY_LOG, MARK};
-use crate::space::{Sealed, Space};
+use crate::seal::{KEY_LOG, MARK, SealingKey};
+use crate::space::Space;
 
 /// How a restore treats sealed tuples. Sealed tuples need a member's key, so they are restored in a separate run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,8 +57,7 @@ impl OldKey {
         let [space] = spaces else {
             return Err(BackupError::Sealed("name exactly one space".into()));
         };
-        let given = bts_link::from_hex(founder).map(PublicKey);
-        let Some(founder) = given.or(header.names.get(founder).copied()) else {
+        let Some(founder) = public_key_in(&header.names, founder) else {
             return Err(BackupError::Sealed(format!(
                 "the old cluster had no client named {founder:?}: give the founder's old name or public key"
             )));
@@ -107,28 +107,24 @@ impl OldKey {
         Ok(entry)
     }
 
-    /// Returns the sealed space to restore into, and a note for the user.
+    /// Loads or creates the sealing key in the new cluster. Also returns a note for the user.
     ///
     /// A new key has no other members. Finding them by name would let the authors of the cluster file choose who can read.
-    pub(super) async fn renew(
+    pub(super) async fn successor(
         &self,
         client: &Client,
         header: &Header,
-    ) -> Result<(Space<Sealed>, String), Error> {
-        let space = client.space(self.keyring.space.as_str());
-        let (space, me) = (space.expect("the name was checked"), client.public_key());
-        let old_members = self.keyring.members().into_iter().map(|key| {
-            let named = header.names.iter().find(|(_, named)| **named == key);
-            named.map_or_else(|| bts_link::hex(&key.0), |(name, _)| name.clone())
-        });
-        let mut old_members: Vec<_> = old_members.collect();
+    ) -> Result<(SealingKey, String), Error> {
+        let space = Space::new(Entries::new(client, self.keyring.space.clone()));
+        let name = |key| name_in(&header.names, key).unwrap_or_else(|| bts_link::hex(&key.0));
+        let mut old_members: Vec<_> = self.keyring.members().into_iter().map(name).collect();
         old_members.sort();
         let founder = self.keyring.founder;
         match space.load_sealing_key(founder).await {
             Err(Error::SealingKey(SealingKeyError::NotCreated { .. })) => {}
             key => {
                 let note = "the tuples are sealed with the current key of the same founder";
-                return Ok((space.sealed(&key?), note.into()));
+                return Ok((key?, note.into()));
             }
         }
         let key = match space.create_sealing_key(&self.keyring.layout(), &[]).await {
@@ -137,14 +133,14 @@ impl OldKey {
                 Error::SealingKey(SealingKeyError::AlreadyCreated { .. })
                 | Error::Permanent { .. }
                 | Error::WriteProtected { .. },
-            ) => space.load_sealing_key(me).await?,
+            ) => space.load_sealing_key(client.public_key()).await?,
             key => key?,
         };
         let note = format!(
             "this client is the founder of the new sealing key: add members with `bts seal replace --add`. The old members were {}",
             old_members.join(", ")
         );
-        Ok((space.sealed(&key), note))
+        Ok((key, note))
     }
 }
 

@@ -52,10 +52,6 @@ impl KeyGroup {
         key::tuple(&self.name, value)
     }
 
-    pub(super) async fn get(&self, id: VersionId) -> Result<KeyVersion, Error> {
-        self.entries.get(id).await
-    }
-
     /// Replaces a version. Returns false if another client was faster.
     pub(super) async fn replace(&self, current: &KeyVersion, new: NewTuple) -> Result<bool, Error> {
         self.check_writable(current)?;
@@ -73,7 +69,7 @@ impl KeyGroup {
         value: &Field,
     ) -> Result<Option<Lease>, Error> {
         for index in indexes {
-            if let current = self.get(self.id(index)).await?
+            if let current = self.entries.get(self.id(index)).await?
                 && current.value().is_none()
             {
                 self.check_writable(&current)?;

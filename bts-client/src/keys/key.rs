@@ -192,7 +192,7 @@ impl Key {
     }
 
     async fn current(&self) -> Result<KeyVersion, Error> {
-        self.0.get(self.0.id(0)).await
+        self.0.entries.get(self.0.id(0)).await
     }
 }
 

@@ -105,7 +105,12 @@ async fn hold_in_turn(
     changes: &mut Changes,
 ) -> Result<Lease, Error> {
     let (holder, mut backoff) = (holder(keys), keys.backoff().await);
-    let nobody_waits = keys.get(keys.id(TURNSTILE)).await?.value().is_none();
+    let nobody_waits = keys
+        .entries
+        .get(keys.id(TURNSTILE))
+        .await?
+        .value()
+        .is_none();
     if nobody_waits && let Some(lease) = keys.try_hold(indexes.clone(), &holder).await? {
         return Ok(lease);
     }
@@ -127,7 +132,7 @@ async fn hold_in_turn(
 async fn wait_for_readers(keys: &KeyGroup, changes: &mut Changes) -> Result<(), Error> {
     let (mut first, mut count) = (SHARED, 1);
     loop {
-        let reads = (first..first + count).map(|index| keys.get(keys.id(index)));
+        let reads = (first..first + count).map(|index| keys.entries.get(keys.id(index)));
         let readers = try_join_all(reads).await?;
         if let Some(reader) = readers.iter().find(|it| it.value().is_some()) {
             first = reader.id.seq().0;

@@ -137,7 +137,7 @@ impl Log {
             let log = log.clone();
             async move {
                 let index = index?;
-                Ok::<_, Error>((index, log.keys.get(log.keys.log_id(index)).await?))
+                Ok::<_, Error>((index, log.keys.entries.get(log.keys.log_id(index)).await?))
             }
         });
         ResultStream::new(values.buffered(READ_AHEAD).map(move |item| {
@@ -152,7 +152,7 @@ impl Log {
     }
 
     pub(crate) async fn has_index(&self, index: u64) -> Result<bool, Error> {
-        let version = self.keys.get(self.keys.log_id(index)).await?;
+        let version = self.keys.entries.get(self.keys.log_id(index)).await?;
         Ok(version.value().is_some())
     }
 }

@@ -26,7 +26,7 @@ impl Reference {
     /// Returns the reference as a field of the same type as `value`.
     pub(crate) fn to_field(self, value: &Field) -> Field {
         let [upload, author, hash] =
-            [&self.upload[..], &self.author.0, &self.hash].map(|it| HEXLOWER.encode(it));
+            [&self.upload[..], &self.author.0, &self.hash].map(bts_link::hex);
         let text = format!("{PREFIX}{}:{upload}:{author}:{hash}", self.size);
         match value {
             Field::Text(_) => Field::Text(text),
@@ -66,6 +66,7 @@ pub(crate) fn bytes_of(field: &Field) -> &[u8] {
     }
 }
 
+/// Unlike [`bts_link::from_hex`], this refuses upper case.
 fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     HEXLOWER.decode(text.as_bytes()).ok()?.try_into().ok()
 }

@@ -87,12 +87,18 @@ impl Mode for Sealed {}
 impl Client {
     /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
     pub fn space(&self, name: &str) -> Result<Space, BadSpaceName> {
-        Ok(Space {
-            entries: Entries::new(self, SpaceName::new(name)?),
+        Ok(Space::new(Entries::new(self, SpaceName::new(name)?)))
+    }
+}
+
+impl Space {
+    pub(crate) fn new(entries: Entries) -> Self {
+        Self {
+            entries,
             size_limit: SIZE_LIMIT,
             encoding: Encoding::Plain,
             mode: PhantomData,
-        })
+        }
     }
 }
 

@@ -7,7 +7,6 @@ use bts_core::ids::PublicKey;
 use super::encoding::Encoding;
 use super::{Sealed, Space};
 use crate::error::Error;
-use crate::seal::keyring::Keyring;
 use crate::seal::{MARK, Protection, SealingKey};
 use crate::tuple::Field;
 
@@ -41,14 +40,5 @@ impl Space {
     /// Returns a handle that seals the tuples that it writes, and opens those that it reads.
     pub fn sealed(&self, key: &SealingKey) -> Space<Sealed> {
         self.with_encoding(Encoding::Sealed(Arc::clone(&key.keyring)))
-    }
-}
-
-impl Space<Sealed> {
-    pub(crate) fn keyring(&self) -> Option<&Keyring> {
-        match &self.encoding {
-            Encoding::Sealed(keyring) => Some(keyring),
-            Encoding::Raw | Encoding::Plain => None,
-        }
     }
 }

@@ -173,21 +173,9 @@ impl FieldReader {
             found: self.type_name(),
         })
     }
-
-    fn bytes<'de, V: Visitor<'de>>(
-        self,
-        expected: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, FromTupleError> {
-        match self.field {
-            Field::Bytes(bytes) => {
-                visitor.visit_seq(value::SeqDeserializer::new(bytes.into_iter()))
-            }
-            _ => self.refuse(expected),
-        }
-    }
 }
 
+/// Defines methods that accept one type of field.
 macro_rules! typed {
     ($($method:ident => $variant:ident, $expected:literal);* $(;)?) => {$(
         fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
@@ -199,9 +187,22 @@ macro_rules! typed {
     )*};
 }
 
+/// Defines methods that read a bytes field as a sequence of `u8`. They ignore the parameters in parentheses.
+macro_rules! sequences {
+    ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* visitor: V) -> Result<V::Value, FromTupleError> {
+            match self.field {
+                Field::Bytes(bytes) => visitor.visit_seq(value::SeqDeserializer::new(bytes.into_iter())),
+                _ => self.refuse($expected),
+            }
+        }
+    )*};
+}
+
+/// Defines methods for the Rust types that no field can have.
 macro_rules! refused {
-    ($($method:ident => $expected:literal);* $(;)?) => {$(
-        fn $method<V: Visitor<'de>>(self, _: V) -> Result<V::Value, FromTupleError> {
+    ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
+        fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* _: V) -> Result<V::Value, FromTupleError> {
             self.refuse($expected)
         }
     )*};
@@ -244,27 +245,18 @@ impl<'de> Deserializer<'de> for FieldReader {
         deserialize_byte_buf => Bytes, "bytes";
     }
 
+    sequences! {
+        deserialize_seq() => "bytes (a sequence)";
+        deserialize_tuple(usize) => "bytes (an array)";
+        deserialize_tuple_struct(&'static str, usize) => "bytes (an array)";
+    }
+
     refused! {
-        deserialize_option => "an Option (impossible in a tuple)";
-        deserialize_unit => "a unit (impossible in a tuple)";
-        deserialize_map => "a map (impossible in a tuple)";
-    }
-
-    fn deserialize_unit_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, FromTupleError> {
-        self.deserialize_unit(visitor)
-    }
-
-    fn deserialize_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: &'static [&'static str],
-        _: V,
-    ) -> Result<V::Value, FromTupleError> {
-        self.refuse("a struct (impossible in a tuple)")
+        deserialize_option() => "an Option (impossible in a tuple)";
+        deserialize_unit() => "a unit (impossible in a tuple)";
+        deserialize_unit_struct(&'static str) => "a unit (impossible in a tuple)";
+        deserialize_map() => "a map (impossible in a tuple)";
+        deserialize_struct(&'static str, &'static [&'static str]) => "a struct (impossible in a tuple)";
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -273,27 +265,6 @@ impl<'de> Deserializer<'de> for FieldReader {
         visitor: V,
     ) -> Result<V::Value, FromTupleError> {
         visitor.visit_newtype_struct(self)
-    }
-
-    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
-        self.bytes("bytes (a sequence)", visitor)
-    }
-
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, FromTupleError> {
-        self.bytes("bytes (an array)", visitor)
-    }
-
-    fn deserialize_tuple_struct<V: Visitor<'de>>(
-        self,
-        _: &'static str,
-        _: usize,
-        visitor: V,
-    ) -> Result<V::Value, FromTupleError> {
-        self.bytes("bytes (an array)", visitor)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
