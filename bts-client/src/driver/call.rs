@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
 use bts_core::ids::ReplicaId;
-use bts_core::message::Refused;
+use bts_core::message::{FoundEntry, Refused};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Timeout;
@@ -23,7 +23,7 @@ pub(crate) enum Command {
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
     /// Puts a tuple back, because the caller dropped the future before it received the tuple.
-    PutBack(Op),
+    PutBack(FoundEntry),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
     /// Closes the client. The driver answers when this is done.
@@ -188,7 +188,7 @@ impl Drop for Call {
         // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(Op::put_back(found)),
+            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -201,7 +201,6 @@ mod tests {
     use bts_core::client::TakeCallback;
     use bts_core::content::Attributes;
     use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
-    use bts_core::message::FoundEntry;
     use bts_core::template::Template;
     use bts_core::tuple::Tuple;
     use tokio::sync::mpsc::error::TryRecvError;
@@ -277,10 +276,13 @@ mod tests {
         assert!(answer.send(found()).is_ok());
         drop(call);
         match commands.try_recv() {
-            Ok(Command::PutBack(Op::Out { space, new })) => {
-                assert_eq!((space.as_str(), new.tuple.arity()), ("jobs", 1));
+            Ok(Command::PutBack(taken)) => {
                 assert_eq!(
-                    new.attributes,
+                    (taken.id.space().as_str(), taken.tuple.arity()),
+                    ("jobs", 1)
+                );
+                assert_eq!(
+                    taken.attributes,
                     Some(attributes()),
                     "the access lists are unchanged"
                 );

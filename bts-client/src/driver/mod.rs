@@ -19,7 +19,7 @@ use std::time::Duration;
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
 use bts_core::ids::{ReplicaId, Session};
-use bts_core::message::ClientRequest;
+use bts_core::message::{ClientRequest, FoundEntry};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -188,7 +188,7 @@ impl Driver {
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
-            Command::PutBack(out) => self.input(Input::Background(out)),
+            Command::PutBack(taken) => self.put_back(taken),
             Command::Ready(within, waiter) => {
                 self.quorum_waiters
                     .push((self.deadline_after(within), waiter));
@@ -393,9 +393,15 @@ impl Driver {
         let Some(waiting) = self.forget(handle, &ended) else {
             return;
         };
-        if let Err(Ended::Outcome(Outcome::Taken(found))) = waiting.answer.send(ended) {
-            self.input(Input::Background(Op::put_back(found)));
+        if let Err(Ended::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
+            self.put_back(taken);
         }
+    }
+
+    /// Writes a taken tuple again, because its caller dropped the future before it received the tuple. `space/take.rs` lists
+    /// the other cases in which a tuple goes back.
+    fn put_back(&mut self, taken: FoundEntry) {
+        self.input(Input::Background(Op::put_back(taken)));
     }
 
     fn forget(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {

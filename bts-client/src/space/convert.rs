@@ -29,27 +29,25 @@ enum Failure {
     Panicked(Box<dyn Any + Send>),
 }
 
-/// A failure, passed from the driver's thread to the caller.
+/// The failure of a callback's last run, if any. The driver's thread stores it, and the caller's task reads it.
 #[derive(Clone, Default)]
-pub(super) struct Declined(Arc<Mutex<Option<Failure>>>);
+pub(super) struct CallbackFailure(Arc<Mutex<Option<Failure>>>);
 
-impl Declined {
+impl CallbackFailure {
     /// Runs the caller's code, and remembers how it failed. This runs on the driver's thread, so it catches panics.
-    pub(super) fn guard<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
+    pub(super) fn catch<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
         let (value, failure) = match catch_unwind(AssertUnwindSafe(code)) {
             Ok(Ok(value)) => (value, None),
             Ok(Err(error)) => (None, Some(Failure::Failed(error))),
             Err(panic) => (None, Some(Failure::Panicked(panic))),
         };
-        *self.failure() = failure;
+        *self.lock() = failure;
         value
     }
 
     /// Resumes a panic of the caller's code.
-    pub(super) fn check_panic(&self) {
-        let panicked = self
-            .failure()
-            .take_if(|it| matches!(it, Failure::Panicked(_)));
+    pub(super) fn resume_panic(&self) {
+        let panicked = self.lock().take_if(|it| matches!(it, Failure::Panicked(_)));
         if let Some(Failure::Panicked(panic)) = panicked {
             resume_unwind(panic);
         }
@@ -57,14 +55,14 @@ impl Declined {
 
     /// Returns the error of the last attempt, or resumes its panic.
     pub(super) fn check(&self) -> Result<(), Error> {
-        self.check_panic();
-        match self.failure().take() {
+        self.resume_panic();
+        match self.lock().take() {
             Some(Failure::Failed(error)) => Err(error),
             Some(Failure::Panicked(_)) | None => Ok(()),
         }
     }
 
-    fn failure(&self) -> MutexGuard<'_, Option<Failure>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -74,21 +72,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn declined_keeps_only_the_failure_of_the_last_attempt() {
-        let declined = Declined::default();
-        assert_eq!(declined.guard::<u8>(|| Err(Error::Closed)), None);
-        assert_eq!(declined.guard(|| Ok(Some(1))), Some(1));
-        assert!(declined.check().is_ok());
-        declined.guard::<u8>(|| Err(Error::Closed));
-        assert!(matches!(declined.check(), Err(Error::Closed)));
+    fn callback_failure_is_that_of_the_last_attempt() {
+        let failure = CallbackFailure::default();
+        assert_eq!(failure.catch::<u8>(|| Err(Error::Closed)), None);
+        assert_eq!(failure.catch(|| Ok(Some(1))), Some(1));
+        assert!(failure.check().is_ok());
+        failure.catch::<u8>(|| Err(Error::Closed));
+        assert!(matches!(failure.check(), Err(Error::Closed)));
     }
 
     #[test]
-    fn declined_panics_at_the_caller() {
-        let declined = Declined::default();
-        assert_eq!(declined.guard::<u8>(|| std::panic::panic_any("boom")), None);
-        let caught = catch_unwind(AssertUnwindSafe(|| declined.check()));
-        let panic = caught.expect_err("the panic goes on");
+    fn callback_panic_resumes_in_the_caller() {
+        let failure = CallbackFailure::default();
+        assert_eq!(failure.catch::<u8>(|| std::panic::panic_any("boom")), None);
+        let caught = catch_unwind(AssertUnwindSafe(|| failure.check()));
+        let panic = caught.expect_err("the panic resumes");
         assert_eq!(panic.downcast_ref::<&str>(), Some(&"boom"));
     }
 }

@@ -1,8 +1,18 @@
 //! Takes and swaps.
 //!
-//! The driver takes a small plain tuple in one operation. A sealed or large tuple needs further requests, which the driver's
-//! callback cannot make. So the callback declines such a tuple. The client then decodes the tuple, and takes exactly this version.
-//! Either way, a tuple that the caller cannot read stays in the space.
+//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or computes its replacement. The callback
+//! runs on the driver's thread, because asking the caller's task would need a second operation, and so one more round trip.
+//!
+//! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the callback declines such a tuple.
+//! The caller's task then decodes the tuple, and takes exactly this version. Either way, an unreadable tuple stays in the space.
+//!
+//! If the caller drops its future, the current owner of the taken tuple puts it back:
+//!
+//! | state of the take | owner of the tuple | function |
+//! |---|---|---|
+//! | not decided yet | the state machine, if the take wins | `Op::put_back` |
+//! | won, but the caller's task has not received the tuple | the driver | `Driver::put_back` |
+//! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,7 +23,7 @@ use bts_core::message::FoundEntry;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::convert::{Declined, read_tuple};
+use super::convert::{CallbackFailure, read_tuple};
 use super::{Mode, Space};
 use crate::config::Timeout;
 use crate::entries::TakeOutcome;
@@ -93,14 +103,14 @@ impl<M: Mode> Space<M> {
         template: Template,
         wait: bool,
     ) -> Result<Option<Taken<M>>, Error> {
-        let callback = |declined: Declined| {
+        let callback = |failure: CallbackFailure| {
             let encoding = self.encoding.clone();
             TakeCallback::Check(Box::new(move |found| {
                 let check = || match encoding.leaves_unchanged(&found.tuple) {
                     true => read_tuple::<Q>(&found.tuple, found.author).map(|_| Some(())),
                     false => Ok(None),
                 };
-                declined.guard(check).is_some()
+                failure.catch(check).is_some()
             }))
         };
         let mut attempts = self.attempts(template, wait);
@@ -137,10 +147,10 @@ impl<M: Mode> Space<M> {
             let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(options.apply(to_tuple(&with(old))?))
         };
-        let callback = |declined: Declined| {
+        let callback = |failure: CallbackFailure| {
             let (encoding, replace) = (self.encoding.clone(), replace.clone());
             TakeCallback::Swap(Box::new(move |found| {
-                declined.guard(|| {
+                failure.catch(|| {
                     let is_plain = encoding.leaves_unchanged(&found.tuple);
                     let new = is_plain.then(|| replace(found)).transpose()?;
                     Ok(new.filter(|new| encoding.leaves_unchanged(&new.tuple)))
@@ -228,20 +238,20 @@ impl<M: Mode> Attempts<'_, M> {
     /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded form.
     async fn next(
         &mut self,
-        callback: impl Fn(Declined) -> TakeCallback,
+        callback: impl Fn(CallbackFailure) -> TakeCallback,
     ) -> Result<TakeOutcome, Error> {
         loop {
             self.check_timeout()?;
-            let (space, declined) = (self.space, Declined::default());
+            let (space, failure) = (self.space, CallbackFailure::default());
             let stored = space.encode_template(&self.template)?;
-            let with = callback(declined.clone());
+            let with = callback(failure.clone());
             let outcome = space.entries.take(stored, self.wait, with).await;
-            declined.check_panic();
+            failure.resume_panic();
             let found = match outcome? {
                 TakeOutcome::Declined(found) => found,
                 done => return Ok(done),
             };
-            declined.check()?;
+            failure.check()?;
             if let Some(found) = Box::pin(space.decode(found, &self.template)).await? {
                 return Ok(TakeOutcome::Declined(found));
             }
