@@ -52,7 +52,7 @@ pub struct Operator {
     connect_timeout: Duration,
     change_timeout: Duration,
     /// The replicas that have said that they lack room for a change.
-    without_room: Vec<String>,
+    lacking_resources: Vec<String>,
 }
 
 /// The result of an approval.
@@ -91,7 +91,7 @@ pub enum AdminError {
     #[error(
         "these replicas lack the memory or the disk space for a change, which would stop the cluster: {0}"
     )]
-    NoRoom(String),
+    LackOfResources(String),
     /// The approval may have arrived, and the replicas may still complete the change.
     #[error(
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
@@ -101,7 +101,7 @@ pub enum AdminError {
     #[error(
         "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
     )]
-    Overtaken(u64),
+    Superseded(u64),
 }
 
 /// The replicas that did not give the expected reply, by name, with the reasons.
@@ -127,7 +127,7 @@ impl Operator {
             identity: config.identity.clone(),
             connect_timeout: config.connect_timeout,
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
-            without_room: Vec::new(),
+            lacking_resources: Vec::new(),
         };
         loop {
             let needed = operator.size().all_but_f();
@@ -151,7 +151,7 @@ impl Operator {
                             })
                         )
                     });
-                    operator.without_room = replies.into_keys().collect();
+                    operator.lacking_resources = replies.into_keys().collect();
                     return Ok(operator);
                 }
                 Polled::Ended(_) => {}
@@ -161,8 +161,8 @@ impl Operator {
     }
 
     /// Lets [`approve`](Self::approve) continue even if the replicas expect to lack room.
-    pub fn ignore_lack_of_room(&mut self) {
-        self.without_room.clear();
+    pub fn ignore_lack_of_resources(&mut self) {
+        self.lacking_resources.clear();
     }
 
     /// Returns the configuration in which the cluster served at the last call.
@@ -184,10 +184,12 @@ impl Operator {
         );
         let approved = change.approve(&signer);
         approved.operators(&Verifier::new(ending.clone()))?;
-        if self.without_room.len() >= ending.size().weak_quorum() {
-            return Err(AdminError::NoRoom(self.without_room.join(", ")));
+        if self.lacking_resources.len() >= ending.size().weak_quorum() {
+            return Err(AdminError::LackOfResources(
+                self.lacking_resources.join(", "),
+            ));
         }
-        let polled = match self.check_next(&approved.change).await? {
+        let polled = match self.probe_next_replicas(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),
             None => {
                 let is_pending = |reply: &Reply| matches!(reply, Reply::Serving { .. });
@@ -206,14 +208,16 @@ impl Operator {
                 needed: ending.policy().approvals_needed(),
             }),
             Polled::Ended(decided) if decided == hash => self.wait_until_serving().await,
-            Polled::Ended(_) => Err(AdminError::Overtaken(self.cluster.configuration().number())),
+            Polled::Ended(_) => Err(AdminError::Superseded(
+                self.cluster.configuration().number(),
+            )),
             Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
         }
     }
 
     /// Checks that every new or moved replica answers, and `n-f` replicas of the new configuration. Returns the hash of the
     /// decided change if the configuration has ended meanwhile.
-    async fn check_next(
+    async fn probe_next_replicas(
         &mut self,
         change: &ConfigurationChange,
     ) -> Result<Option<Digest>, AdminError> {
@@ -226,13 +230,14 @@ impl Operator {
         if !self.identity.has_authority() && change.policy.clients == Allow::All {
             return Err(AdminError::ClientsNotListed);
         }
-        let is_new = |member: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *member);
+        let is_new =
+            |replica: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *replica);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
         let identity = self.identity.clone().also_trusting(&next);
         let all = next.configuration().size().all_but_f();
-        for (members, needed) in [(&new, new.len()), (&change.replicas, all)] {
+        for (replicas, needed) in [(&new, new.len()), (&change.replicas, all)] {
             let answers = |reply: &Reply| !matches!(reply, Reply::Refused(_));
-            let to = (&identity, members.as_slice());
+            let to = (&identity, replicas.as_slice());
             match self
                 .poll(to, self.status(), self.connect_timeout, (needed, answers))
                 .await?
@@ -263,30 +268,35 @@ impl Operator {
         timeout: Duration,
         enough: (usize, impl Fn(&Reply) -> bool),
     ) -> Result<Polled, AdminError> {
-        let members: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
-        self.poll((&self.identity.clone(), &members), request, timeout, enough)
-            .await
+        let replicas: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
+        self.poll(
+            (&self.identity.clone(), &replicas),
+            request,
+            timeout,
+            enough,
+        )
+        .await
     }
 
     /// Repeats a request until `needed` replicas give the expected reply, or one proves that the configuration has ended.
     async fn poll(
         &mut self,
-        (identity, members): (&LocalIdentity, &[ReplicaInfo]),
+        (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),
         request: Request,
         timeout: Duration,
         (needed, is_expected): (usize, impl Fn(&Reply) -> bool),
     ) -> Result<Polled, AdminError> {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
-        for member in members {
-            let poller = Poller::new(identity, self.cluster.id(), member.clone())?;
-            tasks.spawn(repeat(
+        for replica in replicas {
+            let poller = Poller::new(identity, self.cluster.id(), replica.clone())?;
+            tasks.spawn(poll_replica(
                 poller,
-                member.name.clone(),
+                replica.name.clone(),
                 request.clone(),
                 sender.clone(),
             ));
-            replies.insert(member.name.clone(), Err("it does not answer".into()));
+            replies.insert(replica.name.clone(), Err("it does not answer".into()));
         }
         let (deadline, mut enough_since) = (Instant::now() + timeout, None);
         loop {
@@ -297,7 +307,7 @@ impl Operator {
                 .count();
             enough_since = (count >= needed).then(|| enough_since.unwrap_or_else(Instant::now));
             let until = enough_since.map_or(deadline, |since| since + STRAGGLER_WAIT);
-            let is_over = count == members.len() || until <= Instant::now();
+            let is_over = count == replicas.len() || until <= Instant::now();
             match timeout_at(until, async {
                 if is_over { None } else { received.recv().await }
             })
@@ -328,7 +338,7 @@ impl Operator {
     }
 }
 
-async fn repeat(
+async fn poll_replica(
     mut poller: Poller,
     name: String,
     request: Request,

@@ -25,7 +25,7 @@ use crate::driver::replicas::ConnectionTable;
 use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
 
 /// How long the client waits before it first repeats an unanswered request.
-const RESEND: Span = Span::from_millis(250);
+const RESEND_DELAY: Span = Span::from_millis(250);
 /// With this many open requests or more, the client first sends an `rdp` to a quorum only (R-4.2e).
 const THRIFTY_FROM: usize = 4;
 /// How long a closing client waits for the release of dropped leases.
@@ -92,9 +92,9 @@ impl Client {
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
         let timeout = config.connect_timeout;
         let client = Self::start(config)?;
-        let (sender, mut welcomed) = oneshot::channel();
+        let (sender, mut connected) = oneshot::channel();
         client.shared.send(Command::Ready(timeout, sender));
-        match client.shared.commands.answer(&mut welcomed).await? {
+        match client.shared.commands.answer(&mut connected).await? {
             Some(Ok(())) => Ok(client),
             Some(Err(error)) => Err(error),
             None => Err(std::io::Error::other("the thread of the client has ended").into()),
@@ -132,19 +132,19 @@ impl Client {
             key: config.identity.signing_key().clone(),
             session,
             candidates: CANDIDATES,
-            resend: RESEND,
+            resend: RESEND_DELAY,
             thrifty_from: THRIFTY_FROM,
             roots: Process::current().verified.clone(),
         });
         let table = Arc::new(ConnectionTable::new(config.cluster.clone()));
-        let (commands, commanded) = Commands::channel();
+        let (commands, received) = Commands::channel();
         let driver = Driver::new(
             config.identity.clone(),
             session,
             Arc::clone(&table),
             machine,
         )?;
-        let driving = driver.run(commanded);
+        let driving = driver.run(received);
         let shared = Arc::new(Shared {
             config,
             connections: table,
@@ -203,16 +203,16 @@ impl Client {
             Ended::Outcome(Outcome::Inspected(reports)) => reports,
             Ended::Closed(_) => return Err(Error::Closed),
             Ended::Forked(forked) => return Err(forked.into()),
-            Ended::Outcome(_) | Ended::Expired { .. } => BTreeMap::new(),
+            Ended::Outcome(_) | Ended::TimedOut { .. } => BTreeMap::new(),
         };
         let status =
-            |((replica, member), link): ((ReplicaId, &bts_link::cluster::ReplicaInfo), _)| {
+            |((replica, info), link): ((ReplicaId, &bts_link::cluster::ReplicaInfo), _)| {
                 let (report, latency) = reports.remove(&replica).unzip();
                 ReplicaStatus {
                     replica,
-                    name: member.name.clone(),
-                    address: member.address.clone(),
-                    key: member.key,
+                    name: info.name.clone(),
+                    address: info.address.clone(),
+                    key: info.key,
                     link,
                     report,
                     latency: latency.map(|it| Duration::from_micros(it.as_micros())),
@@ -295,7 +295,7 @@ impl Shared {
     /// Returns the outcome of an operation that has succeeded, or else its error.
     pub(crate) fn result_of(&self, ended: Ended) -> Result<Outcome, Error> {
         Err(match ended {
-            Ended::Expired {
+            Ended::TimedOut {
                 after,
                 effect,
                 answered,

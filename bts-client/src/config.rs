@@ -196,7 +196,7 @@ mod tests {
         deployment(folder.path());
         let path = settings_path(folder.path(), "alice");
         let good = std::fs::read_to_string(path).expect("it is there");
-        for (from, to, told) in [
+        for (from, to, message) in [
             ("cluster.toml", "no.toml", "cannot read"),
             ("ca = ", "cs = ", "unknown field `cs`"),
             (
@@ -224,8 +224,10 @@ x = 1",
         ] {
             let changed = good.replace(from, to);
             assert_ne!(changed, good, "{from} is not in the file");
-            let found = load(folder.path(), &changed).expect_err(told).to_string();
-            assert!(found.contains(told), "{found:?} should say {told:?}");
+            let found = load(folder.path(), &changed)
+                .expect_err(message)
+                .to_string();
+            assert!(found.contains(message), "{found:?} should say {message:?}");
         }
         let missing = directory::load_member(folder.path(), "bob");
         assert!(

@@ -7,8 +7,8 @@
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let lab = bts_examples::cluster::Cluster::start(4, &["alice"])?;
 //! # let client = bts_client::Client::connect(bts_client::Config::load(lab.settings("alice"))?).await?;
-//! for proof in client.evidence(Duration::from_secs(5)).await? {
-//!     let saved = proof.to_text();
+//! for evidence in client.evidence(Duration::from_secs(5)).await? {
+//!     let saved = evidence.to_text();
 //!     // Anybody who has the cluster file can check the text, without a connection.
 //!     println!("{}", VerifiedEvidence::check(&saved, &client.cluster())?[0]);
 //! }
@@ -41,7 +41,7 @@ pub struct VerifiedEvidence {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum ProofError {
+pub enum EvidenceError {
     /// The text has only comments and empty lines.
     #[error("it contains no evidence")]
     Empty,
@@ -67,7 +67,7 @@ pub enum ProofError {
 }
 
 impl Client {
-    /// Asks all replicas for their evidence, for at most the time `within`. Returns one proof for each accused replica.
+    /// Asks all replicas for their evidence, for at most the time `within`. Returns one evidence for each accused replica.
     /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
     ///
     /// Replicas keep evidence only until they restart, or until the cluster changes. Fails if no replica answers.
@@ -85,38 +85,40 @@ impl Client {
         }
         let all = reports.into_iter().flat_map(|report| report.evidence);
         let valid = all.filter_map(|evidence| VerifiedEvidence::verify(evidence, &cluster, 0).ok());
-        let by_key: BTreeMap<_, _> = valid.map(|proof| (proof.key(), proof)).collect();
+        let by_key: BTreeMap<_, _> = valid.map(|evidence| (evidence.key(), evidence)).collect();
         Ok(by_key.into_values().collect())
     }
 }
 
 impl VerifiedEvidence {
     /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Comments are not verified, and are ignored.
-    pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, ProofError> {
+    pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, EvidenceError> {
         let lines = (1..).zip(text.lines().map(str::trim));
         let lines = lines.filter(|(_, hex)| !hex.is_empty() && !hex.starts_with('#'));
-        let proofs = lines.map(|(line, hex)| {
-            let (version, hex) = hex.split_once(':').ok_or(ProofError::Malformed { line })?;
-            let version = version.parse().or(Err(ProofError::Malformed { line }))?;
+        let verified = lines.map(|(line, hex)| {
+            let (version, hex) = hex
+                .split_once(':')
+                .ok_or(EvidenceError::Malformed { line })?;
+            let version = version.parse().or(Err(EvidenceError::Malformed { line }))?;
             if version != PROTOCOL_VERSION {
-                return Err(ProofError::OtherVersion { line, version });
+                return Err(EvidenceError::OtherVersion { line, version });
             }
             let bytes = HEXLOWER.decode(hex.as_bytes()).ok();
             let evidence = bytes.and_then(|bytes| codec::decode_payload(&bytes).ok());
             Self::verify(
-                evidence.ok_or(ProofError::Malformed { line })?,
+                evidence.ok_or(EvidenceError::Malformed { line })?,
                 cluster,
                 line,
             )
         });
-        let proofs: Vec<_> = proofs.collect::<Result<_, _>>()?;
-        match proofs.is_empty() {
-            true => Err(ProofError::Empty),
-            false => Ok(proofs),
+        let verified: Vec<_> = verified.collect::<Result<_, _>>()?;
+        match verified.is_empty() {
+            true => Err(EvidenceError::Empty),
+            false => Ok(verified),
         }
     }
 
-    /// Returns a comment that describes the proof, and a line with the protocol version and both signed statements.
+    /// Returns a comment that describes the evidence, and a line with the protocol version and both signed statements.
     pub fn to_text(&self) -> String {
         let hex = bts_link::hex(&codec::encode(&self.evidence));
         format!(
@@ -143,14 +145,15 @@ impl VerifiedEvidence {
             .map(|it| it.signature.of_root)
     }
 
-    fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, ProofError> {
+    fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, EvidenceError> {
         let equivocation = evidence.verify(cluster.id());
-        let equivocation = equivocation.map_err(|reason| ProofError::Invalid { line, reason })?;
+        let equivocation =
+            equivocation.map_err(|reason| EvidenceError::Invalid { line, reason })?;
         let signer = equivocation.signer;
-        let member = cluster.replicas().find(|(_, member)| member.key == signer);
-        let (_, member) = member.ok_or(ProofError::NotAReplica { line, signer })?;
+        let found = cluster.replicas().find(|(_, info)| info.key == signer);
+        let (_, info) = found.ok_or(EvidenceError::NotAReplica { line, signer })?;
         Ok(Self {
-            replica: member.name.clone(),
+            replica: info.name.clone(),
             equivocation,
             evidence,
         })

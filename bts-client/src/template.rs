@@ -136,9 +136,9 @@ pub struct TypedTemplate<T> {
 
 impl<T> TypedTemplate<T> {
     /// Creates a template from its fields. The macro [`template!`](crate::template!) calls this.
-    pub fn new<P: Places<Found = T>>(places: P) -> Self {
+    pub fn new<P: TemplateFields<Found = T>>(fields: P) -> Self {
         Self {
-            template: places.template(),
+            template: fields.template(),
             found: PhantomData,
         }
     }
@@ -196,7 +196,7 @@ impl<T> fmt::Debug for TypedTemplate<T> {
 }
 
 /// A field of a template: [`Exact`], [`Formal`] or [`Wildcard`].
-pub trait Place {
+pub trait TemplateField {
     /// The type of this field in a match.
     type Found;
 
@@ -229,7 +229,7 @@ impl<T: Typed> Default for Formal<T> {
     }
 }
 
-impl<V: Value> Place for Exact<V> {
+impl<V: Value> TemplateField for Exact<V> {
     type Found = V::Owned;
 
     fn pattern(self) -> Pattern {
@@ -237,7 +237,7 @@ impl<V: Value> Place for Exact<V> {
     }
 }
 
-impl<T: Typed> Place for Formal<T> {
+impl<T: Typed> TemplateField for Formal<T> {
     type Found = T;
 
     fn pattern(self) -> Pattern {
@@ -245,7 +245,7 @@ impl<T: Typed> Place for Formal<T> {
     }
 }
 
-impl Place for Wildcard {
+impl TemplateField for Wildcard {
     type Found = Field;
 
     fn pattern(self) -> Pattern {
@@ -331,8 +331,8 @@ impl<const N: usize> Value for &[u8; N] {
     }
 }
 
-/// The fields of a template: a Rust tuple of up to 16 [`Place`]s. For more fields, build a [`Template`] at run time.
-pub trait Places {
+/// The fields of a template: a Rust tuple of up to 16 [`TemplateField`]s. For more fields, build a [`Template`] at run time.
+pub trait TemplateFields {
     /// The type of the matches.
     type Found: DeserializeOwned;
 
@@ -340,37 +340,37 @@ pub trait Places {
     fn template(self) -> Template;
 }
 
-macro_rules! places {
-    ($($place:ident),*) => {
-        impl<$($place: Place<Found: DeserializeOwned>),*> Places for ($($place,)*) {
-            type Found = ($($place::Found,)*);
+macro_rules! template_fields {
+    ($($field:ident),*) => {
+        impl<$($field: TemplateField<Found: DeserializeOwned>),*> TemplateFields for ($($field,)*) {
+            type Found = ($($field::Found,)*);
 
             #[allow(non_snake_case)]
             fn template(self) -> Template {
-                let ($($place,)*) = self;
-                Template(vec![$($place.pattern()),*])
+                let ($($field,)*) = self;
+                Template(vec![$($field.pattern()),*])
             }
         }
     };
 }
 
-places!();
-places!(A);
-places!(A, B);
-places!(A, B, C);
-places!(A, B, C, D);
-places!(A, B, C, D, E);
-places!(A, B, C, D, E, F);
-places!(A, B, C, D, E, F, G);
-places!(A, B, C, D, E, F, G, H);
-places!(A, B, C, D, E, F, G, H, I);
-places!(A, B, C, D, E, F, G, H, I, J);
-places!(A, B, C, D, E, F, G, H, I, J, K);
-places!(A, B, C, D, E, F, G, H, I, J, K, L);
-places!(A, B, C, D, E, F, G, H, I, J, K, L, M);
-places!(A, B, C, D, E, F, G, H, I, J, K, L, M, N);
-places!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O);
-places!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P);
+template_fields!();
+template_fields!(A);
+template_fields!(A, B);
+template_fields!(A, B, C);
+template_fields!(A, B, C, D);
+template_fields!(A, B, C, D, E);
+template_fields!(A, B, C, D, E, F);
+template_fields!(A, B, C, D, E, F, G);
+template_fields!(A, B, C, D, E, F, G, H);
+template_fields!(A, B, C, D, E, F, G, H, I);
+template_fields!(A, B, C, D, E, F, G, H, I, J);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K, L);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O);
+template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P);
 
 /// Creates a [`TypedTemplate`]. An expression matches its value, `?` and a type match all values of this type, and `_` matches
 /// anything.
@@ -387,23 +387,23 @@ places!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P);
 /// ```
 #[macro_export]
 macro_rules! template {
-    (@places [$($place:expr,)*]) => {
-        $crate::TypedTemplate::new(($($place,)*))
+    (@fields [$($field:expr,)*]) => {
+        $crate::TypedTemplate::new(($($field,)*))
     };
-    (@places [$($place:expr,)*] _ $(, $($rest:tt)*)?) => {
-        $crate::template!(@places [$($place,)* $crate::template::Wildcard,] $($($rest)*)?)
+    (@fields [$($field:expr,)*] _ $(, $($rest:tt)*)?) => {
+        $crate::template!(@fields [$($field,)* $crate::template::Wildcard,] $($($rest)*)?)
     };
-    (@places [$($place:expr,)*] ? $typed:ty $(, $($rest:tt)*)?) => {
-        $crate::template!(@places [$($place,)* $crate::template::Formal::<$typed>::new(),] $($($rest)*)?)
+    (@fields [$($field:expr,)*] ? $typed:ty $(, $($rest:tt)*)?) => {
+        $crate::template!(@fields [$($field,)* $crate::template::Formal::<$typed>::new(),] $($($rest)*)?)
     };
-    (@places [$($place:expr,)*] $value:expr $(, $($rest:tt)*)?) => {
-        $crate::template!(@places [$($place,)* $crate::template::Exact($value),] $($($rest)*)?)
+    (@fields [$($field:expr,)*] $value:expr $(, $($rest:tt)*)?) => {
+        $crate::template!(@fields [$($field,)* $crate::template::Exact($value),] $($($rest)*)?)
     };
-    (@places $($rest:tt)*) => {
+    (@fields $($rest:tt)*) => {
         ::core::compile_error!("write `?u64` for any u64, `_` for any field, and expressions for values")
     };
-    ($($places:tt)*) => {
-        $crate::template!(@places [] $($places)*)
+    ($($fields:tt)*) => {
+        $crate::template!(@fields [] $($fields)*)
     };
 }
 
@@ -413,7 +413,7 @@ mod tests {
     use crate::tuple::to_tuple;
 
     #[test]
-    fn template_macro_makes_each_kind_of_place() {
+    fn template_macro_makes_each_kind_of_field() {
         let name = String::from("task");
         let template = template![&name, 17, -3i8, ?String, b"ab", 0.5, _,].untyped();
         let expected = Template(vec![
@@ -434,7 +434,7 @@ mod tests {
     }
 
     #[test]
-    fn template_found_type_follows_from_the_places() {
+    fn template_found_type_follows_from_the_fields() {
         fn read<Q: Query>(_: &Q, tuple: Tuple) -> Q::Found {
             Q::read(tuple, PublicKey([0; 32])).expect("matches have the type")
         }
@@ -450,7 +450,7 @@ mod tests {
     fn template_of_another_type_says_what_does_not_fit() {
         let tuple = to_tuple(&("task", 17u64)).expect("a tuple");
         let wrong = <TypedTemplate<(String, bool)> as Query>::read(tuple, PublicKey([0; 32]));
-        let told = wrong.expect_err("17 is an int").to_string();
-        assert_eq!(told, "field 1 is int, bool was expected");
+        let message = wrong.expect_err("17 is an int").to_string();
+        assert_eq!(message, "field 1 is int, bool was expected");
     }
 }

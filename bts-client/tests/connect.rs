@@ -21,11 +21,11 @@ enum Behavior {
     Silent,
     Refuses,
     /// Says that it is another replica.
-    Pretends,
+    ClaimsOtherId,
     /// Has a certificate of another authority, and trusts that one.
-    Foreign,
+    OtherAuthority,
     /// Has a certificate of the authority and the name of the replica, but another key.
-    Double,
+    OtherKey,
     /// Listens nowhere.
     Absent,
 }
@@ -74,10 +74,10 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
         panic!("two of four are no quorum");
     };
     assert_eq!((answers.needed, answers.answered.len()), (3, 2));
-    let told = answers.to_string();
+    let message = answers.to_string();
     assert!(
-        told.starts_with("3 replicas are required, 2 answered (s0, s3); s1 (127.0.0.1:"),
-        "{told}"
+        message.starts_with("3 replicas are required, 2 answered (s0, s3); s1 (127.0.0.1:"),
+        "{message}"
     );
     assert_eq!(link(&answers, 2), &LinkState::Connecting);
 }
@@ -85,9 +85,9 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
 #[tokio::test]
 async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     let behaviors = [
-        Behavior::Foreign,
+        Behavior::OtherAuthority,
         Behavior::Refuses,
-        Behavior::Pretends,
+        Behavior::ClaimsOtherId,
         Behavior::Accepts,
     ];
     let began = Instant::now();
@@ -98,32 +98,35 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
         began.elapsed() < TIMEOUT,
         "nothing would change until the deadline"
     );
-    let firm = [0, 1, 2].map(|index| link(&answers, index).to_string());
-    let told = [
+    let states = [0, 1, 2].map(|index| link(&answers, index).to_string());
+    let message = [
         "not the replica in the cluster file: this side rejected the peer: ",
         "refuses this client: you are unwelcome",
         "not the replica in the cluster file: it claims to be s0",
     ];
-    let known = told
+    let known = message
         .iter()
-        .zip(&firm)
-        .filter(|(told, link)| link.starts_with(**told));
-    assert!(known.count() >= 2, "{firm:?}");
+        .zip(&states)
+        .filter(|(message, link)| link.starts_with(**message));
+    assert!(known.count() >= 2, "{states:?}");
 }
 
 #[tokio::test]
 async fn connect_refuses_a_replica_with_another_key() {
     let behaviors = [
-        Behavior::Double,
-        Behavior::Double,
+        Behavior::OtherKey,
+        Behavior::OtherKey,
         Behavior::Accepts,
         Behavior::Accepts,
     ];
     let Err(ConnectError::Refused(answers)) = Client::connect(cluster(behaviors)).await else {
         panic!("two of four are not the replicas of the cluster file");
     };
-    let told = link(&answers, 1).to_string();
-    assert!(told.contains("differs from the cluster file"), "{told}");
+    let message = link(&answers, 1).to_string();
+    assert!(
+        message.contains("differs from the cluster file"),
+        "{message}"
+    );
 }
 
 #[tokio::test]
@@ -133,12 +136,12 @@ async fn connect_with_a_certificate_of_another_authority_says_so() {
     let Err(ConnectError::Refused(answers)) = Client::connect(config).await else {
         panic!("our certificate is of another authority");
     };
-    let told = link(&answers, 0).to_string();
+    let message = link(&answers, 0).to_string();
     assert!(
         ["unknown authority", "rejected the peer", "was refused"]
             .iter()
-            .any(|why| told.contains(why)),
-        "{told}"
+            .any(|why| message.contains(why)),
+        "{message}"
     );
 }
 
@@ -186,11 +189,11 @@ fn cluster(behaviors: [Behavior; 4]) -> Config {
 /// Starts the listeners. The client's certificate comes from the authority of the replicas, or from `foreign`.
 fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
-    let members: Vec<ReplicaInfo> = (0..)
+    let replicas: Vec<ReplicaInfo> = (0..)
         .zip(behaviors)
         .map(|(i, behavior)| listen(i, behavior, &authority))
         .collect();
-    let cluster = Cluster::new(ClusterId([7; 32]), 1, &members, &Policy::default());
+    let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &Policy::default());
     let subject = Subject::client("alice").expect("a good name");
     let issuer = foreign.unwrap_or(&authority);
     let issued = issuer
@@ -215,12 +218,12 @@ fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo 
     let foreign = other
         .member(&subject, Validity::days(1))
         .expect("a certificate");
-    let double = authority
+    let other_key = authority
         .member(&subject, Validity::days(1))
         .expect("a certificate");
     let local = match behavior {
-        Behavior::Foreign => &foreign,
-        Behavior::Double => &double,
+        Behavior::OtherAuthority => &foreign,
+        Behavior::OtherKey => &other_key,
         _ => &own,
     };
     let anywhere: SocketAddr = "127.0.0.1:0".parse().expect("an address");
@@ -260,7 +263,7 @@ async fn answer(replica: ReplicaId, behavior: Behavior, mut link: bts_link::Link
     };
     let reply = match behavior {
         Behavior::Refuses => HelloReply::Refused("you are unwelcome".into()),
-        Behavior::Pretends => ack(ReplicaId((replica.0 + 2) % 4)),
+        Behavior::ClaimsOtherId => ack(ReplicaId((replica.0 + 2) % 4)),
         _ => ack(replica),
     };
     if behavior != Behavior::Silent {

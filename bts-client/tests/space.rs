@@ -162,7 +162,7 @@ async fn space_blocked_take_gets_a_later_tuple() {
 }
 
 #[tokio::test]
-async fn space_deadline_error_lists_the_replicas_that_answered() {
+async fn space_timeout_error_lists_the_replicas_that_answered() {
     let cluster = Cluster::start();
     let client = cluster.client("alice").await;
     let jobs = client.space("jobs").expect("a good name");
@@ -182,7 +182,7 @@ async fn space_deadline_error_lists_the_replicas_that_answered() {
 
 /// A worker may wait for a match longer than any other operation may take, but not for replicas that are down.
 #[tokio::test]
-async fn space_blocked_take_has_a_deadline_only_without_quorum() {
+async fn space_blocked_take_times_out_only_without_quorum() {
     let mut cluster = Cluster::start();
     let timeout = Duration::from_secs(3);
     let settings = std::fs::read_to_string(cluster.config_path("alice")).expect("written");

@@ -291,7 +291,7 @@ async fn tasks_results_are_delivered_again_after_a_crash_of_the_reader() {
 /// Programs that only claim tasks also return the tasks of crashed workers. This also works if new tasks arrive more often than
 /// claims expire.
 #[tokio::test]
-async fn tasks_of_crashed_workers_return_without_run() {
+async fn tasks_of_crashed_workers_return_without_a_call_of_work() {
     let cluster = Cluster::start();
     let queue = queue(&cluster, "claims").await;
     let id = queue.push(1).await.expect("a quorum");

@@ -149,7 +149,7 @@ impl Call {
 
 impl Call {
     /// Marks a take. If its thread had to wait for the GIL with the tuple in hand, a Ctrl-C in that time would lose the tuple.
-    pub(crate) fn taking(self) -> Self {
+    pub(crate) fn holding_gil(self) -> Self {
         Self {
             holds_gil: true,
             ..self

@@ -158,7 +158,7 @@ impl Space {
                 .await?
                 .transpose()?
         })
-        .taking()
+        .holding_gil()
     }
 
     fn swap(&self, conditions: Vec<Condition>, function: Py<PyAny>, wait: bool) -> Call {
@@ -183,7 +183,7 @@ impl Space {
             let taken = space.take_up_to(limit, query).await?.into_iter();
             taken.map(|it| client.found(it)).collect::<Vec<_>>()
         })
-        .taking()
+        .holding_gil()
     }
 
     fn count(&self, conditions: Vec<Condition>) -> Call {

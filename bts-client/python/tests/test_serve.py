@@ -14,7 +14,7 @@ from schemathesis.specs.openapi import checks
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/http.md"
 TOKEN = "a-token-for-the-tests"
-PATIENCE = 60
+TIMEOUT = 60
 
 
 class Server:
@@ -33,11 +33,11 @@ class Server:
 
     def __exit__(self, *_):
         self.process.terminate()
-        self.process.communicate(timeout=PATIENCE)
+        self.process.communicate(timeout=TIMEOUT)
 
     def start(self, path, method="POST", token=None, **body):
         """Starts curl, which prints the answer and then the status."""
-        command = ["curl", "-sSN", "--noproxy", "*", "-m", str(PATIENCE), "-w", "%{http_code}", "-X", method]
+        command = ["curl", "-sSN", "--noproxy", "*", "-m", str(TIMEOUT), "-w", "%{http_code}", "-X", method]
         command += ["-H", f"Authorization: Bearer {self.token if token is None else token}"]
         command += ["-d", json.dumps(body)] if body else []
         return subprocess.Popen([*command, f"{self.url}/{path}"], stdout=subprocess.PIPE, text=True)
@@ -72,7 +72,7 @@ def test_requests_need_the_token(server):
 
 def test_weak_token_is_refused(bts_command, config):
     command = [*bts_command, "serve", "--config", str(config)]
-    ended = subprocess.run(command, env=os.environ | {"BTS_TOKEN": ""}, capture_output=True, timeout=PATIENCE)
+    ended = subprocess.run(command, env=os.environ | {"BTS_TOKEN": ""}, capture_output=True, timeout=TIMEOUT)
     assert ended.returncode == 2 and b"BTS_TOKEN" in ended.stderr
 
 
@@ -184,7 +184,7 @@ def test_renewed_claim_outlives_its_lease_and_can_fail(server):
 def test_commands_of_the_guide(server):
     script = "".join(re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.DOTALL))
     env = os.environ | {"BTS_URL": server.url, "BTS_TOKEN": server.token, "no_proxy": "*"}
-    printed = subprocess.check_output(["bash", "-ec", script], env=env, text=True, timeout=PATIENCE)
+    printed = subprocess.check_output(["bash", "-ec", script], env=env, text=True, timeout=TIMEOUT)
     shown = re.findall(r"\S +# (.*)", script)
     assert shown
     for answer in shown:
@@ -218,7 +218,7 @@ def test_answers_match_the_openapi_file(server):
                         case.body, case.media_type = {}, "application/json"
                     hypothesis.assume(isinstance(case.body, dict))
                     case.body["timeout"] = 0.1
-                answer = case.call(headers={"Authorization": f"Bearer {server.token}"}, timeout=PATIENCE)
+                answer = case.call(headers={"Authorization": f"Bearer {server.token}"}, timeout=TIMEOUT)
                 assert answer.status_code not in (401, 500), answer.text
                 case.validate_response(answer, checks=conformance)
 

@@ -120,11 +120,11 @@ impl Reader {
             checksum: [0; 32],
             is_complete: false,
         };
-        if reader.up_to(FIRST_LINE.len() as u64)? != FIRST_LINE {
+        if reader.read_up_to(FIRST_LINE.len() as u64)? != FIRST_LINE {
             return Err(reader.damaged("it is not a backup, or a newer `bts` has written it"));
         }
         reader.checksum = reader.hash_contents().map_err(failed(path))?;
-        if reader.up_to(CHECKSUM_BYTES)? != reader.checksum {
+        if reader.read_up_to(CHECKSUM_BYTES)? != reader.checksum {
             return Err(reader.damaged("it is truncated or damaged: its checksum is wrong"));
         }
         reader.seek(FIRST_LINE.len() as u64)?;
@@ -183,9 +183,9 @@ impl Reader {
     }
 
     fn block(&mut self) -> Result<Vec<u8>, BackupError> {
-        let length = self.up_to(8)?.try_into().map(u64::from_le_bytes);
+        let length = self.read_up_to(8)?.try_into().map(u64::from_le_bytes);
         let length = length.map_err(|_| self.damaged("it ends too early"))?;
-        let block = self.up_to(length)?;
+        let block = self.read_up_to(length)?;
         match block.len() as u64 == length {
             true => Ok(block),
             false => Err(self.damaged("it ends too early")),
@@ -193,7 +193,7 @@ impl Reader {
     }
 
     /// Reads this many bytes, or the rest of the file if that is shorter.
-    fn up_to(&mut self, length: u64) -> Result<Vec<u8>, BackupError> {
+    fn read_up_to(&mut self, length: u64) -> Result<Vec<u8>, BackupError> {
         let mut bytes = Vec::new();
         let read = (&mut self.file).take(length).read_to_end(&mut bytes);
         read.map(|_| bytes).map_err(failed(&self.path))
@@ -226,13 +226,13 @@ mod tests {
     use super::*;
     use crate::tuple::Tuple;
 
-    const MAKER: PublicKey = PublicKey([1; 32]);
+    const CREATOR: PublicKey = PublicKey([1; 32]);
 
     fn begin(path: &Path) -> Result<Writer, BackupError> {
         let header = Header {
             cluster: ClusterId([2; 32]),
-            creator: MAKER,
-            names: [("ann".into(), MAKER)].into(),
+            creator: CREATOR,
+            names: [("ann".into(), CREATOR)].into(),
             began_ms: 3,
         };
         Writer::create(path, &header)
@@ -244,12 +244,12 @@ mod tests {
 
     fn write(path: &Path) -> Vec<u8> {
         let space = SpaceName::new("jobs").expect("a name");
-        let id = VersionId::written(space, MAKER, Session(1), Seq(1));
-        let mut entry = Entry::new(&id, MAKER, tuple().into());
+        let id = VersionId::written(space, CREATOR, Session(1), Seq(1));
+        let mut entry = Entry::new(&id, CREATOR, tuple().into());
         entry.large = vec![1];
         let mut writer = begin(path).expect("a new file");
-        writer.add(entry).expect("room");
-        writer.finish(true).expect("room");
+        writer.add(entry).expect("free disk space");
+        writer.finish(true).expect("free disk space");
         std::fs::read(path).expect("it was just written")
     }
 
@@ -274,7 +274,7 @@ mod tests {
             let mut changed = intact.clone();
             changed[at] ^= 1;
             for bytes in [&changed, &intact[..at]] {
-                std::fs::write(&path, bytes).expect("room");
+                std::fs::write(&path, bytes).expect("free disk space");
                 let opened = Reader::open(&path);
                 assert!(matches!(opened, Err(BackupError::Damaged { .. })), "{at}");
             }

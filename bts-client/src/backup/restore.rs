@@ -17,7 +17,7 @@ use super::entry::{Entry, Fingerprint};
 use super::file::{Header, Reader};
 use super::outcome::{BackupError, Summary, name_for_users};
 use super::scan::{Scanned, scan};
-use super::sealed::{OldKey, SealedTuples, is_record, is_sealed_flag, looks_sealed};
+use super::sealed::{OldKey, SealedTuples, is_key_record, is_sealed_marker, looks_sealed};
 use super::write::{Target, Writes, cancel_earlier_writes};
 use crate::client::Client;
 use crate::entries::Entries;
@@ -27,15 +27,15 @@ use crate::space::{SIZE_LIMIT, Space};
 use crate::tuple::{Field, Tuple};
 
 /// The space of the markers. Backups leave it out, like all spaces with this suffix.
-const MARKERS: &str = "bts-restore#pieces";
+const MARKER_SPACE: &str = "bts-restore#pieces";
 const BEGUN: &str = "begun";
 const DONE: &str = "done";
 
-const VERSIONS: &str =
+const VERSIONS_NOTE: &str =
     "versions of keys and fencing tokens start again: reset the resources that check them";
-const INCOMPLETE: &str = "the backup had reported problems, so it may lack data";
-const SEALED: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
-const UNREADABLE: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
+const INCOMPLETE_NOTE: &str = "the backup had reported problems, so it may lack data";
+const SEALED_PROBLEM: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
+const UNREADABLE_PROBLEM: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
 
 /// The options of [`restore`].
 #[derive(Clone, Debug, Default)]
@@ -70,16 +70,16 @@ pub async fn restore(
         client,
         options,
         checksum: file.checksum,
-        clients: counterparts(client, &header, &mut summary),
+        clients: map_clients_by_name(client, &header, &mut summary),
         sealed_spaces: BTreeSet::new(),
         largest: 0,
         old_key,
         new_key: None,
     };
-    let mut open = Vec::new();
-    for (name, position) in restore.survey(&mut file, &mut summary)? {
+    let mut pending = Vec::new();
+    for (name, position) in restore.find_spaces(&mut file, &mut summary)? {
         match restore.needs_restore(&name).await {
-            Ok(true) => open.push((name, position)),
+            Ok(true) => pending.push((name, position)),
             Ok(false) => summary.notes.push(format!(
                 "skipped {:?}, which was restored from this backup before",
                 name.as_str()
@@ -91,12 +91,12 @@ pub async fn restore(
         let (new_key, note) = old_key.successor(client, &header).await?;
         restore.new_key = Some(new_key);
         summary.notes.push(note);
-    } else if !open.is_empty() && options.sealed == SealedTuples::Report {
-        summary.notes.push(VERSIONS.into());
+    } else if !pending.is_empty() && options.sealed == SealedTuples::Report {
+        summary.notes.push(VERSIONS_NOTE.into());
     }
-    for (name, position) in open {
+    for (name, position) in pending {
         file.seek(position)?;
-        if let Err(error) = restore.space(&name, &mut file, &mut summary).await {
+        if let Err(error) = restore.restore_space(&name, &mut file, &mut summary).await {
             summary.tolerate(client, &name, error)?;
         }
     }
@@ -121,7 +121,7 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     /// Reads the whole file. Returns the spaces to restore, and where each begins in the file.
-    fn survey(
+    fn find_spaces(
         &mut self,
         file: &mut Reader,
         summary: &mut Summary,
@@ -132,7 +132,7 @@ impl Restore<'_> {
             if !named.is_empty() && !named.iter().any(|it| belongs(&entry.space, it)) {
                 continue;
             }
-            if is_record(&entry) {
+            if is_key_record(&entry) {
                 self.sealed_spaces.insert(entry.space.clone());
                 self.old_key.iter().for_each(|key| key.apply(&entry));
             }
@@ -145,11 +145,11 @@ impl Restore<'_> {
         }
         self.old_key.as_ref().map_or(Ok(()), OldKey::check_member)?;
         if !file.is_complete {
-            summary.notes.push(INCOMPLETE.into());
+            summary.notes.push(INCOMPLETE_NOTE.into());
         }
         if self.options.sealed == SealedTuples::Report {
             for space in &self.sealed_spaces {
-                summary.problem(space, SEALED);
+                summary.problem(space, SEALED_PROBLEM);
             }
         } else {
             positions.retain(|it, _| !it.holds_keys() && self.sealed_spaces.contains(&it.keys()));
@@ -167,7 +167,7 @@ impl Restore<'_> {
         }
         if !self.has_marker(name, BEGUN).await? {
             let refuse = |scanned: Scanned| match scanned {
-                Ok(it) if it.is_held || is_sealed_flag(&it) || !self.is_wanted(&it) => Ok(()),
+                Ok(it) if it.is_held || is_sealed_marker(&it) || !self.is_wanted(&it) => Ok(()),
                 _ => Err(BackupError::NotEmpty(name_for_users(name).into())),
             };
             scan(&Entries::new(self.client, name.clone()), SIZE_LIMIT, refuse).await?;
@@ -176,7 +176,7 @@ impl Restore<'_> {
     }
 
     /// Restores the space whose entries come next in the file.
-    async fn space(
+    async fn restore_space(
         &self,
         name: &SpaceName,
         file: &mut Reader,
@@ -243,7 +243,7 @@ impl Restore<'_> {
     fn is_wanted(&self, entry: &Entry) -> bool {
         let is_sealed = looks_sealed(entry) && self.sealed_spaces.contains(&entry.space.keys());
         match self.options.sealed {
-            SealedTuples::Report => !is_sealed && !is_record(entry),
+            SealedTuples::Report => !is_sealed && !is_key_record(entry),
             SealedTuples::Reseal { .. } | SealedTuples::Raw => is_sealed,
         }
     }
@@ -256,7 +256,7 @@ impl Restore<'_> {
         // The client could not see such a tuple after an interruption, and would write it twice.
         let me = self.client.public_key();
         if entry.read.as_ref().is_some_and(|it| !it.contains(&me)) {
-            return Err(UNREADABLE.into());
+            return Err(UNREADABLE_PROBLEM.into());
         }
         match &self.old_key {
             Some(key) => key.open(entry),
@@ -295,7 +295,7 @@ impl Restore<'_> {
     fn marker(&self, name: &SpaceName, state: &str) -> (Entries, Tuple) {
         let (cluster, me) = (self.client.cluster(), self.client.public_key());
         let policy = cluster.configuration().policy();
-        let mut space = SpaceName::new(MARKERS).expect("a valid name");
+        let mut space = SpaceName::new(MARKER_SPACE).expect("a valid name");
         if !policy.may_insert(&me, &space) || !policy.may_read(&me, &space, None) {
             space = name.pieces();
         }
@@ -307,7 +307,7 @@ impl Restore<'_> {
 }
 
 /// Finds the clients of the old cluster in the new one, by their names. A client that kept its key needs no counterpart.
-fn counterparts(
+fn map_clients_by_name(
     client: &Client,
     header: &Header,
     summary: &mut Summary,

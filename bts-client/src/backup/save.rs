@@ -34,12 +34,12 @@ pub async fn save(
         began_ms: now_ms(),
     };
     let (mut file, mut summary) = (Writer::create(path, &header)?, Summary::default());
-    let before = SpaceSizes::take(client).await?;
+    let before = SpaceSizes::fetch(client).await?;
     if spaces.is_empty() && before.is_partial {
         summary.problems.insert(PARTIAL.into(), 1);
     }
     let (mut listed, mut held) = (BTreeMap::new(), 0);
-    for name in to_save(client, spaces, &before) {
+    for name in spaces_to_save(client, spaces, &before) {
         let sink = |scanned: Scanned| {
             match scanned {
                 Ok(entry) if entry.is_held => held += 1,
@@ -65,7 +65,7 @@ pub async fn save(
     }
     check_counts(
         listed,
-        [before, SpaceSizes::take(client).await?],
+        [before, SpaceSizes::fetch(client).await?],
         &mut summary,
     );
     if held > 0 {
@@ -106,7 +106,7 @@ fn check_counts(
 
 /// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the
 /// key of each sealed tuple.
-fn to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
+fn spaces_to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
     let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
     if named.is_empty() {
         spaces.extend(sizes.sizes.keys().cloned());

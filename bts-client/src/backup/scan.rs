@@ -141,8 +141,8 @@ async fn while_watching(
         Timeout::Total(limit) => Timeout::ExceptWaiting(limit),
         other => other,
     };
-    let patient = space.with_timeout(timeout);
-    let mut watch = Watch::start(&patient, any(length), WatchOptions::default()).await?;
+    let watched = space.with_timeout(timeout);
+    let mut watch = Watch::start(&watched, any(length), WatchOptions::default()).await?;
     let mut listing = pin!(async {
         listing.await?;
         space.shared.sleep(WATCH_LAG).await;

@@ -18,7 +18,7 @@ use crate::error::{Error, SealingKeyError};
 use crate::large::reference::bytes_of;
 use crate::seal::cipher::has_envelope;
 use crate::seal::keyring::Keyring;
-use crate::seal::{KEY_LOG, MARK, SealingKey};
+use crate::seal::{KEY_LOG, SEALED_MARKER, SealingKey};
 use crate::space::Space;
 
 /// How a restore treats sealed tuples. Sealed tuples need a member's key, so they are restored in a separate run.
@@ -150,12 +150,12 @@ pub(super) fn looks_sealed(entry: &Entry) -> bool {
 }
 
 /// Returns whether an entry is in the log of the key of a sealed space.
-pub(super) fn is_record(entry: &Entry) -> bool {
+pub(super) fn is_key_record(entry: &Entry) -> bool {
     let name = entry.key().and_then(|(name, _)| name.strip_prefix("log/"));
     matches!(entry.kind, EntryKind::Log(_)) && name.is_some_and(|it| it.starts_with(KEY_LOG))
 }
 
 /// Returns whether an entry is the key that marks a space as sealed.
-pub(super) fn is_sealed_flag(entry: &Entry) -> bool {
-    entry.key().and_then(|(name, _)| name.strip_prefix("key/")) == Some(MARK)
+pub(super) fn is_sealed_marker(entry: &Entry) -> bool {
+    entry.key().and_then(|(name, _)| name.strip_prefix("key/")) == Some(SEALED_MARKER)
 }

@@ -25,7 +25,7 @@ pub(super) struct SpaceSizes {
 }
 
 impl SpaceSizes {
-    pub(super) async fn take(client: &Client) -> Result<Self, BackupError> {
+    pub(super) async fn fetch(client: &Client) -> Result<Self, BackupError> {
         let (reports, size) = reports(client).await?;
         Ok(Self::of(&reports, size))
     }

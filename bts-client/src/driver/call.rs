@@ -50,7 +50,7 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 )]
 pub(crate) enum Ended {
     Outcome(Outcome),
-    Expired {
+    TimedOut {
         after: Duration,
         effect: Effect,
         answered: BTreeMap<ReplicaId, Option<Refused>>,
@@ -321,8 +321,8 @@ mod tests {
             let Ended::Forked(forked) = call.ended().await else {
                 panic!("there is nobody to answer");
             };
-            let told = format!("this client was created by process {}; ", forked.created_by);
-            assert!(forked.to_string().starts_with(&told), "{forked}");
+            let message = format!("this client was created by process {}; ", forked.created_by);
+            assert!(forked.to_string().starts_with(&message), "{forked}");
         }
         drop(Call::start(
             &commands,

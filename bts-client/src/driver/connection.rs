@@ -63,10 +63,10 @@ impl Connections {
     ) -> Self {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let (cluster, mut tasks) = (table.cluster(), JoinSet::new());
-        for (replica, member) in cluster.replicas() {
+        for (replica, info) in cluster.replicas() {
             let connection = Connection {
                 replica,
-                member: member.clone(),
+                info: info.clone(),
                 hello: Hello {
                     version: PROTOCOL_VERSION,
                     cluster: cluster.id(),
@@ -74,7 +74,7 @@ impl Connections {
                     role: HelloRole::Client { session },
                 },
                 dialer: Arc::clone(&dialer),
-                connections: Arc::clone(table),
+                table: Arc::clone(table),
                 events: sender.clone(),
             };
             tasks.spawn(connection.run());
@@ -99,10 +99,10 @@ pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<ReplicaDialer>, LinkE
 /// One replica, and what is needed to reach it.
 struct Connection {
     replica: ReplicaId,
-    member: ReplicaInfo,
+    info: ReplicaInfo,
     hello: Hello,
     dialer: Arc<ReplicaDialer>,
-    connections: Arc<ConnectionTable>,
+    table: Arc<ConnectionTable>,
     events: mpsc::Sender<Event>,
 }
 
@@ -114,9 +114,9 @@ impl Connection {
             let state = match self.connect().await {
                 Ok((reader, writer, closer)) => {
                     let began = Instant::now();
-                    self.connections.set_link(self.replica, Some(closer));
+                    self.table.set_connection(self.replica, Some(closer));
                     let ended = self.serve(reader, writer).await;
-                    self.connections.set_link(self.replica, None);
+                    self.table.set_connection(self.replica, None);
                     if began.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -127,12 +127,12 @@ impl Connection {
                 }
                 Err(state) => state,
             };
-            if self.connections.is_leaving() {
+            if self.table.is_closing() {
                 let _ = self.events.send(Event::Disconnected(self.replica)).await;
                 return;
             }
-            if self.connections.set(self.replica, state.clone()) {
-                tracing::info!(replica = %self.replica, address = self.member.address, "{state}");
+            if self.table.set_state(self.replica, state.clone()) {
+                tracing::info!(replica = %self.replica, address = self.info.address, "{state}");
             }
             if self
                 .events
@@ -150,14 +150,14 @@ impl Connection {
     async fn back_off(&self, pause: Duration) -> Duration {
         tokio::select! {
             () = sleep(pause.mul_f64(rand::random_range(0.5..1.5))) => (pause * 2).min(PAUSE_MAX),
-            () = self.connections.any_reconnects() => PAUSE_MIN,
+            () = self.table.any_reconnects() => PAUSE_MIN,
         }
     }
 
     /// Connects, and waits until the replica has accepted the client.
     async fn connect(&self) -> Result<(FrameReader, FrameWriter, Closer), LinkState> {
         let of = |error: LinkError| LinkState::of(&error);
-        let peer = self.dialer.connect(&self.member).await.map_err(of)?;
+        let peer = self.dialer.connect(&self.info).await.map_err(of)?;
         let (mut reader, writer, closer) = peer.link.split();
         writer
             .try_send(codec::encode(&self.hello))
@@ -207,26 +207,26 @@ impl Connection {
     /// Verifies an encoded transition, and returns the configuration after it.
     fn next_cluster(&self, transition: &[u8]) -> Result<Cluster, String> {
         let transition = codec::decode_client(transition).map_err(|error| error.to_string())?;
-        let next = self.connections.cluster().after(&transition);
+        let next = self.table.cluster().after(&transition);
         next.map_err(|error| error.to_string())
     }
 
     /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver has ended.
     async fn serve(&self, mut reader: FrameReader, writer: FrameWriter) -> Option<String> {
-        tracing::info!(replica = %self.replica, address = self.member.address, "connected");
-        self.connections.set(self.replica, LinkState::Connected);
+        tracing::info!(replica = %self.replica, address = self.info.address, "connected");
+        self.table.set_state(self.replica, LinkState::Connected);
         let connected = Event::Connected(self.replica, writer);
         self.events.send(connected).await.ok()?;
         loop {
             let mut replies = Vec::new();
-            let arrived = take_arrived(&mut reader, &mut replies);
+            let arrived = decode_arrived(&mut reader, &mut replies);
             if !replies.is_empty() {
                 let replies = Event::Replies(self.replica, replies);
                 self.events.send(replies).await.ok()?;
             }
             match arrived {
-                Ok(Arrived::Some) => continue,
-                Ok(Arrived::All) => {}
+                Ok(Decoded::Partly) => continue,
+                Ok(Decoded::All) => {}
                 Err(why) => return Some(why),
             }
             match reader.more().await {
@@ -239,24 +239,24 @@ impl Connection {
 }
 
 /// Whether all replies that had arrived were taken.
-enum Arrived {
+enum Decoded {
     All,
-    Some,
+    Partly,
 }
 
 /// Decodes replies that have arrived, up to the size of a batch. Returns an error if the connection cannot be used any more.
-fn take_arrived(reader: &mut FrameReader, replies: &mut Vec<Reply>) -> Result<Arrived, String> {
+fn decode_arrived(reader: &mut FrameReader, replies: &mut Vec<Reply>) -> Result<Decoded, String> {
     let mut bytes = 0;
     while bytes < BATCH_BYTES {
         let Some(frame) = reader.arrived().map_err(|error| error.to_string())? else {
-            return Ok(Arrived::All);
+            return Ok(Decoded::All);
         };
         bytes += frame.len().max(REPLY_BYTES_MIN);
         let reply = codec::decode_client(frame);
         replies
             .push(reply.map_err(|error| format!("the replica sent an invalid message: {error}"))?);
     }
-    Ok(Arrived::Some)
+    Ok(Decoded::Partly)
 }
 
 /// Shortens a replica's text, and escapes characters that could manipulate a terminal or a log file.

@@ -41,13 +41,13 @@ const BATCH_MAX: usize = 64;
 /// How long the background work may take after the client was closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
-const FAULTS_PAUSE: Duration = Duration::from_secs(10);
+const FAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the replicas may take to end the session.
-const END_TIMEOUT: Duration = Duration::from_secs(1);
+const END_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the replicas may take to end their side of the connections.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reason that the client sends when it closes a connection.
-const GOODBYE: &str = "the client was closed";
+const CLOSE_REASON: &str = "the client was closed";
 
 /// An operation whose caller waits.
 struct Waiting {
@@ -83,8 +83,8 @@ pub(crate) struct Driver {
     identity: LocalIdentity,
     session: Session,
     size: ClusterSize,
-    links: Connections,
-    pub(crate) connections: Arc<ConnectionTable>,
+    connections: Connections,
+    table: Arc<ConnectionTable>,
     machine: Client,
     outputs: Outputs,
     clock: Clock,
@@ -98,7 +98,7 @@ pub(crate) struct Driver {
     inspections: BTreeSet<Handle>,
     quorum_waiters: Vec<(Time, QuorumWaiter)>,
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
-    /// Whether the client has told the replicas that its session ends.
+    /// Whether the client has message the replicas that its session ends.
     ending: bool,
     spans: Option<Spans>,
 }
@@ -108,16 +108,16 @@ impl Driver {
     pub(crate) fn new(
         identity: LocalIdentity,
         session: Session,
-        connections: Arc<ConnectionTable>,
+        table: Arc<ConnectionTable>,
         machine: Client,
     ) -> Result<Self, LinkError> {
         Ok(Self {
-            links: Connections::open(bind(&identity)?, &connections, session),
-            size: connections.cluster().configuration().size(),
+            connections: Connections::open(bind(&identity)?, &table, session),
+            size: table.cluster().configuration().size(),
             spans: Spans::from_env(identity.identity(), session),
             identity,
             session,
-            connections,
+            table,
             machine,
             outputs: Outputs::default(),
             clock: Clock::start(),
@@ -136,12 +136,12 @@ impl Driver {
     /// Runs until the client is closed, or until its last handle is dropped. Then finishes the background work.
     pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut listening = true;
-        let mut timer = pin!(sleep_until(self.wake()));
+        let mut timer = pin!(sleep_until(self.next_wakeup()));
         while !self.is_finished() {
             // Sets the timer again only if it must fire earlier, or has fired. If it fires too early, nothing happens.
-            let wake = self.wake();
-            if wake < timer.deadline() || timer.is_elapsed() {
-                timer.as_mut().reset(wake);
+            let wakeup = self.next_wakeup();
+            if wakeup < timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(wakeup);
             }
             tokio::select! {
                 command = commands.recv(), if listening => match command {
@@ -151,11 +151,11 @@ impl Driver {
                         self.close(None);
                     }
                 },
-                Some(event) = self.links.events.recv() => self.on_event(event),
-                () = &mut timer => self.on_time(),
+                Some(event) = self.connections.events.recv() => self.on_event(event),
+                () = &mut timer => self.on_timer(),
             }
             for _ in 0..BATCH_MAX {
-                match (commands.try_recv(), self.links.events.try_recv()) {
+                match (commands.try_recv(), self.connections.events.try_recv()) {
                     (Err(_), Err(_)) => break,
                     (command, event) => {
                         command
@@ -175,7 +175,7 @@ impl Driver {
             self.on_command(command);
         }
         self.send();
-        self.leave().await;
+        self.disconnect().await;
     }
 
     fn on_command(&mut self, command: Command) {
@@ -184,7 +184,7 @@ impl Driver {
             Command::Cancel(handle) => {
                 // If the operation has already taken a tuple, this puts the tuple back.
                 self.deliver();
-                self.forget(handle, &Ended::Closed(Effect::Possible));
+                self.remove_call(handle, &Ended::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
@@ -237,13 +237,13 @@ impl Driver {
             number = configuration.number(),
             "the cluster has a new configuration"
         );
-        self.links.dialer.close("the configuration has ended");
-        self.connections.reconfigure(next);
-        self.links = Connections::open(dialer, &self.connections, self.session);
+        self.connections.dialer.close("the configuration has ended");
+        self.table.reconfigure(next);
+        self.connections = Connections::open(dialer, &self.table, self.session);
         (self.identity, self.size) = (identity, configuration.size());
         self.writers.clear();
         self.track_quorum();
-        self.renew_waiting();
+        self.restart_timeouts();
         self.input(Input::Reconfigured(configuration));
     }
 
@@ -316,7 +316,7 @@ impl Driver {
         if !is_wanted || !self.machine.is_idle() || !self.has_quorum() {
             return;
         }
-        let at_most = self.deadline_after(END_TIMEOUT);
+        let at_most = self.deadline_after(END_SESSION_TIMEOUT);
         let Some((until, _)) = self.closing.as_mut().filter(|(until, _)| *until > now) else {
             return;
         };
@@ -381,7 +381,7 @@ impl Driver {
         }
         for (replica, fault) in self.outputs.events.drain(..) {
             let now = Instant::now();
-            let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULTS_PAUSE;
+            let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULT_LOG_INTERVAL;
             if self.faults.get(&replica).is_none_or(is_quiet) {
                 self.faults.insert(replica, now);
                 tracing::warn!(%replica, "faulty replica: {fault}");
@@ -390,7 +390,7 @@ impl Driver {
     }
 
     fn answer(&mut self, handle: Handle, ended: Ended) {
-        let Some(waiting) = self.forget(handle, &ended) else {
+        let Some(waiting) = self.remove_call(handle, &ended) else {
             return;
         };
         if let Err(Ended::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
@@ -404,7 +404,7 @@ impl Driver {
         self.input(Input::Background(Op::put_back(taken)));
     }
 
-    fn forget(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
+    fn remove_call(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
         let waiting = self.calls.remove(&handle)?;
         if let Some(spans) = &mut self.spans {
             spans.end(handle, ended);
@@ -422,13 +422,13 @@ impl Driver {
     }
 
     /// Closes the client after the replicas have received all messages. Each replica then ends its side of the connection.
-    async fn leave(mut self) {
-        let Connections { events, dialer, .. } = &mut self.links;
-        self.connections.leave();
+    async fn disconnect(mut self) {
+        let Connections { events, dialer, .. } = &mut self.connections;
+        self.table.close();
         let mut open = std::mem::take(&mut self.writers)
             .into_keys()
             .collect::<BTreeSet<_>>();
-        let until = Instant::now() + GOODBYE_TIMEOUT;
+        let until = Instant::now() + DISCONNECT_TIMEOUT;
         while !open.is_empty() {
             match timeout_at(until, events.recv()).await {
                 Ok(Some(Event::Disconnected(replica))) => open.remove(&replica),
@@ -436,7 +436,7 @@ impl Driver {
                 Ok(None) | Err(_) => break,
             };
         }
-        dialer.close(GOODBYE);
+        dialer.close(CLOSE_REASON);
         // Yields to the tasks that send the last packets. They are queued before this one on the same thread.
         yield_now().await;
         if let Some(spans) = self.spans {
@@ -446,7 +446,7 @@ impl Driver {
             let _ = closed.send(());
         }
         // QUIC keeps a closed connection for three timeouts, to answer late packets. The caller need not wait for that.
-        dialer.shutdown(GOODBYE).await;
+        dialer.shutdown(CLOSE_REASON).await;
     }
 
     fn now(&self) -> Time {

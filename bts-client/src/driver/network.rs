@@ -71,7 +71,7 @@ impl Threads {
         })
     }
 
-    fn leave(&self, runtime: &Arc<Handle>) {
+    fn release(&self, runtime: &Arc<Handle>) {
         self.lock().retain_mut(|thread| {
             if Arc::ptr_eq(&thread.runtime, runtime) {
                 thread.clients -= 1;
@@ -87,7 +87,7 @@ impl Threads {
 
 impl Drop for ThreadSlot {
     fn drop(&mut self) {
-        self.threads.leave(&self.runtime);
+        self.threads.release(&self.runtime);
     }
 }
 
@@ -95,22 +95,22 @@ impl Thread {
     /// Starts a thread, which creates its own runtime. The caller may be async code, where a runtime must not be dropped.
     fn start() -> io::Result<Self> {
         let (ending, ended) = oneshot::channel();
-        let (begins, began) = mpsc::sync_channel(1);
+        let (report, started) = mpsc::sync_channel(1);
         let work = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
                 // This fails only if the caller has left. Then the thread ends as well.
-                let _ = begins.send(Ok(runtime.handle().clone()));
+                let _ = report.send(Ok(runtime.handle().clone()));
                 // This ends with an error when the sender is dropped.
                 let _ = runtime.block_on(ended);
             }
-            Err(error) => drop(begins.send(Err(error))),
+            Err(error) => drop(report.send(Err(error))),
         };
         thread::Builder::new()
             .name("bts-client".into())
             .spawn(work)?;
         let panicked = |_| io::Error::other("the thread of the client has ended");
         Ok(Self {
-            runtime: Arc::new(began.recv().map_err(panicked)??),
+            runtime: Arc::new(started.recv().map_err(panicked)??),
             clients: 0,
             _ending: ending,
         })
@@ -163,11 +163,11 @@ mod tests {
         let (one, other) = (slot(&THREADS, 1), slot(&THREADS, 1));
         one.run(async { panic!("this is meant to happen") });
         eventually(|| THREADS.lock().iter().all(|thread| thread.clients == 1));
-        let (said, heard) = oneshot::channel();
+        let (sender, received) = oneshot::channel();
         other.run(async {
-            let _ = said.send("still here");
+            let _ = sender.send("still here");
         });
-        assert_eq!(heard.blocking_recv(), Ok("still here"));
+        assert_eq!(received.blocking_recv(), Ok("still here"));
         eventually(|| THREADS.lock().is_empty());
     }
 
@@ -175,10 +175,10 @@ mod tests {
         threads.slot_among(enough).expect("a thread")
     }
 
-    fn eventually(mut is_so: impl FnMut() -> bool) {
+    fn eventually(mut condition: impl FnMut() -> bool) {
         let began = Instant::now();
-        while !is_so() {
-            assert!(began.elapsed() < TIMEOUT, "it never is so");
+        while !condition() {
+            assert!(began.elapsed() < TIMEOUT, "the condition never holds");
             thread::sleep(Duration::from_millis(1));
         }
     }

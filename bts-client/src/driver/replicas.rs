@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
 
 /// A replica counts as refusing after this many refusals in a row. A replica that is starting may refuse once.
-const REFUSALS_FIRM: u32 = 2;
+const PERSISTENT_REFUSALS_MIN: u32 = 2;
 
 /// The state of all connections.
 #[derive(Debug)]
@@ -20,8 +20,8 @@ pub(crate) struct ConnectionTable {
     /// The current configuration. It may be newer than the cluster file.
     cluster: Mutex<Arc<Cluster>>,
     links: Mutex<Vec<Link>>,
-    leaving: AtomicBool,
-    came_up: Notify,
+    closing: AtomicBool,
+    reconnected: Notify,
 }
 
 #[derive(Clone, Debug)]
@@ -29,9 +29,10 @@ struct Link {
     state: LinkState,
     /// Refused attempts in a row.
     refusals: u32,
-    /// The current connection, and the traffic of earlier ones.
+    /// The current connection.
     open: Option<Closer>,
-    before: Traffic,
+    /// The traffic of the connections that have ended.
+    earlier_traffic: Traffic,
 }
 
 impl ConnectionTable {
@@ -39,8 +40,8 @@ impl ConnectionTable {
         Self {
             links: Mutex::new(new_links(&cluster)),
             cluster: Mutex::new(Arc::new(cluster)),
-            leaving: AtomicBool::new(false),
-            came_up: Notify::new(),
+            closing: AtomicBool::new(false),
+            reconnected: Notify::new(),
         }
     }
 
@@ -51,13 +52,13 @@ impl ConnectionTable {
     /// Forgets the connections to the replicas of the old configuration, except for their traffic.
     pub(crate) fn reconfigure(&self, next: Cluster) {
         let mut links = new_links(&next);
-        links[0].before = self.traffic();
+        links[0].earlier_traffic = self.traffic();
         *self.lock() = links;
         *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
     /// Sets the state. Returns whether it has changed.
-    pub(crate) fn set(&self, replica: ReplicaId, state: LinkState) -> bool {
+    pub(crate) fn set_state(&self, replica: ReplicaId, state: LinkState) -> bool {
         let mut links = self.lock();
         let Some(link) = links.get_mut(usize::from(replica.0)) else {
             return false;
@@ -66,29 +67,33 @@ impl ConnectionTable {
             true => link.refusals.saturating_add(1),
             false => 0,
         };
-        let is_news = std::mem::replace(&mut link.state, state.clone()) != state;
-        if is_news && state == LinkState::Connected {
-            self.came_up.notify_waiters();
+        let has_changed = std::mem::replace(&mut link.state, state.clone()) != state;
+        if has_changed && state == LinkState::Connected {
+            self.reconnected.notify_waiters();
         }
-        is_news
+        has_changed
     }
 
-    pub(crate) fn set_link(&self, replica: ReplicaId, open: Option<Closer>) {
+    pub(crate) fn set_connection(&self, replica: ReplicaId, open: Option<Closer>) {
         if let Some(link) = self.lock().get_mut(usize::from(replica.0)) {
             let ended = std::mem::replace(&mut link.open, open);
-            link.before = link.before + ended.map(|link| link.traffic()).unwrap_or_default();
+            link.earlier_traffic =
+                link.earlier_traffic + ended.map(|link| link.traffic()).unwrap_or_default();
         }
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
         let links = self.lock();
         let now = |link: &Link| link.open.as_ref().map(Closer::traffic).unwrap_or_default();
-        links.iter().map(|link| link.before + now(link)).sum()
+        links
+            .iter()
+            .map(|link| link.earlier_traffic + now(link))
+            .sum()
     }
 
     /// Waits until a replica accepts the client. Then others may be reachable again as well, for example after a power cut.
     pub(crate) async fn any_reconnects(&self) {
-        self.came_up.notified().await;
+        self.reconnected.notified().await;
     }
 
     pub(crate) fn states(&self) -> Vec<LinkState> {
@@ -96,24 +101,24 @@ impl ConnectionTable {
     }
 
     /// Notes that the client closes. Connections that end from now on are not replaced.
-    pub(crate) fn leave(&self) {
-        self.leaving.store(true, Ordering::Relaxed);
+    pub(crate) fn close(&self) {
+        self.closing.store(true, Ordering::Relaxed);
         for link in self.lock().iter_mut() {
             link.state = LinkState::Unreachable("the client is closed".into());
         }
     }
 
-    pub(crate) fn is_leaving(&self) -> bool {
-        self.leaving.load(Ordering::Relaxed)
+    pub(crate) fn is_closing(&self) -> bool {
+        self.closing.load(Ordering::Relaxed)
     }
 
     /// Returns how many replicas have refused the client, or had the wrong identity, at least twice in a row. More attempts are
     /// useless until an operator changes something.
-    pub(crate) fn firm_refusals(&self) -> usize {
+    pub(crate) fn persistent_refusals(&self) -> usize {
         let links = self.lock();
         links
             .iter()
-            .filter(|link| link.refusals >= REFUSALS_FIRM)
+            .filter(|link| link.refusals >= PERSISTENT_REFUSALS_MIN)
             .count()
     }
 
@@ -132,9 +137,9 @@ impl ConnectionTable {
         ReplicaAnswers {
             needed: cluster.configuration().size().quorum(),
             silent: silent
-                .map(|((replica, member), link)| MissingAnswer {
+                .map(|((replica, info), link)| MissingAnswer {
                     replica,
-                    address: member.address.clone(),
+                    address: info.address.clone(),
                     link,
                 })
                 .collect(),
@@ -153,7 +158,7 @@ fn new_links(cluster: &Cluster) -> Vec<Link> {
         state: LinkState::Connecting,
         refusals: 0,
         open: None,
-        before: Traffic::default(),
+        earlier_traffic: Traffic::default(),
     };
     vec![link; cluster.configuration().size().replicas()]
 }
@@ -172,7 +177,7 @@ mod tests {
 
     fn table_of_two() -> ConnectionTable {
         let authority = Authority::create(Validity::days(1)).expect("an authority");
-        let member = |index| {
+        let replica = |index| {
             let subject = Subject::replica(index, &["127.0.0.1"]).expect("a name");
             let local = authority.member(&subject, Validity::days(1));
             let identity = local.expect("a certificate").identity().clone();
@@ -185,7 +190,7 @@ mod tests {
         let cluster = Cluster::new(
             ClusterId([7; 32]),
             0,
-            &[0, 1].map(member),
+            &[0, 1].map(replica),
             &Policy::default(),
         );
         ConnectionTable::new(cluster.expect("a cluster"))
@@ -195,17 +200,17 @@ mod tests {
     fn replicas_refusal_counts_after_two_in_a_row() {
         let (connections, replica) = (table_of_two(), ReplicaId(1));
         let refusal = || LinkState::RefusesUs("not ready".into());
-        connections.set(replica, refusal());
-        assert_eq!(connections.firm_refusals(), 0);
-        connections.set(replica, LinkState::Unreachable("gone".into()));
-        connections.set(replica, refusal());
-        assert_eq!(connections.firm_refusals(), 0, "not in a row");
-        connections.set(replica, refusal());
-        assert_eq!(connections.firm_refusals(), 1);
+        connections.set_state(replica, refusal());
+        assert_eq!(connections.persistent_refusals(), 0);
+        connections.set_state(replica, LinkState::Unreachable("gone".into()));
+        connections.set_state(replica, refusal());
+        assert_eq!(connections.persistent_refusals(), 0, "not in a row");
+        connections.set_state(replica, refusal());
+        assert_eq!(connections.persistent_refusals(), 1);
         assert!(!connections.has_tried_all(), "the other is not reached yet");
-        connections.set(ReplicaId(0), LinkState::Connected);
+        connections.set_state(ReplicaId(0), LinkState::Connected);
         assert!(connections.has_tried_all());
-        connections.set(ReplicaId(7), LinkState::Connected);
+        connections.set_state(ReplicaId(7), LinkState::Connected);
         assert_eq!(connections.states(), [LinkState::Connected, refusal()]);
     }
 
@@ -216,13 +221,13 @@ mod tests {
         let mut waiting = pin!(connections.any_reconnects());
         let moment = Duration::from_millis(1);
         assert!(timeout(moment, &mut waiting).await.is_err());
-        connections.set(one, LinkState::Unreachable("gone".into()));
+        connections.set_state(one, LinkState::Unreachable("gone".into()));
         assert!(timeout(moment, &mut waiting).await.is_err());
-        connections.set(other, LinkState::Connected);
+        connections.set_state(other, LinkState::Connected);
         waiting.await;
         let mut waiting = pin!(connections.any_reconnects());
         assert!(timeout(moment, &mut waiting).await.is_err());
-        connections.set(other, LinkState::Connected);
+        connections.set_state(other, LinkState::Connected);
         assert!(timeout(moment, &mut waiting).await.is_err(), "it was up");
     }
 }

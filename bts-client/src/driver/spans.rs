@@ -112,7 +112,7 @@ fn name_of(op: &Op) -> Option<&'static str> {
 fn result_of(ended: &Ended) -> Result<&'static str, &'static str> {
     match ended {
         Ended::Outcome(Outcome::Refused(_) | Outcome::Malformed(_)) => Err("refused"),
-        Ended::Expired { .. } => Err("timeout"),
+        Ended::TimedOut { .. } => Err("timeout"),
         Ended::Outcome(Outcome::Cancelled | Outcome::Unknown)
         | Ended::Closed(_)
         | Ended::Forked(_) => Ok("cancelled"),

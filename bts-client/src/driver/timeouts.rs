@@ -12,7 +12,7 @@ use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
 
 impl Driver {
-    pub(super) fn on_time(&mut self) {
+    pub(super) fn on_timer(&mut self) {
         let now = self.now();
         if self.machine.deadline().is_some_and(|(at, _)| at <= now) {
             self.input(Input::Tick);
@@ -20,7 +20,7 @@ impl Driver {
         while let Some(&(at, handle)) = self.deadlines.first().filter(|(at, _)| *at <= now) {
             self.deadlines.remove(&(at, handle));
             if !self.extend_deadline(handle) {
-                self.expire(handle);
+                self.end_now(handle);
             }
         }
         self.answer_quorum_waiters();
@@ -35,15 +35,13 @@ impl Driver {
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        let size = self.size;
-        self.writers.len() >= size.quorum()
+        self.writers.len() >= self.size.quorum()
     }
 
     /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not
     /// answer the operation, or could not be reached for the whole timeout.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
-        let size = self.size;
-        let is_answered = self.machine.answered(handle).len() >= size.quorum();
+        let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();
         let Some(waiting) = self.calls.get_mut(&handle) else {
             return false;
@@ -61,7 +59,7 @@ impl Driver {
     }
 
     /// Gives the replicas of a new configuration a whole timeout to answer the operations that wait for a match.
-    pub(super) fn renew_waiting(&mut self) {
+    pub(super) fn restart_timeouts(&mut self) {
         let now = self.now();
         for (handle, waiting) in &mut self.calls {
             if let (Timeout::ExceptWaiting(timeout), Some(old)) =
@@ -76,7 +74,7 @@ impl Driver {
     }
 
     /// Ends an operation that took too long. If it has a result at this moment, the caller gets the result.
-    pub(super) fn expire(&mut self, handle: Handle) {
+    pub(super) fn end_now(&mut self, handle: Handle) {
         let waiting = self.calls.get(&handle);
         let after = waiting.and_then(|waiting| waiting.timeout.duration());
         let after = after.unwrap_or_default();
@@ -87,7 +85,7 @@ impl Driver {
             Some(ended) => return self.answer(handle, ended),
             None => Effect::Possible,
         };
-        let ended = Ended::Expired {
+        let ended = Ended::TimedOut {
             after,
             effect,
             answered,
@@ -97,7 +95,7 @@ impl Driver {
 
     /// Ends inspections that all connected replicas have answered.
     pub(super) fn end_inspections(&mut self) {
-        if self.inspections.is_empty() || !self.connections.has_tried_all() {
+        if self.inspections.is_empty() || !self.table.has_tried_all() {
             return;
         }
         for handle in self.inspections.clone() {
@@ -107,7 +105,7 @@ impl Driver {
                 .keys()
                 .all(|replica| answered.contains_key(replica))
             {
-                self.expire(handle);
+                self.end_now(handle);
             }
         }
     }
@@ -120,20 +118,17 @@ impl Driver {
         }
         let (now, size) = (self.now(), self.size);
         let connected = self.has_quorum();
-        let open = size
+        let accepting = size
             .replicas()
-            .saturating_sub(self.connections.firm_refusals());
-        let refused = open < size.quorum();
-        let (over, waiting) = std::mem::take(&mut self.quorum_waiters)
+            .saturating_sub(self.table.persistent_refusals());
+        let refused = accepting < size.quorum();
+        let (finished, waiting) = std::mem::take(&mut self.quorum_waiters)
             .into_iter()
             .partition(|(at, _)| connected || refused || *at <= now);
         self.quorum_waiters = waiting;
-        let over: Vec<(Time, QuorumWaiter)> = over;
-        for (_, waiter) in over {
-            let answers = || {
-                self.connections
-                    .answers(self.writers.keys().copied().collect())
-            };
+        let finished: Vec<(Time, QuorumWaiter)> = finished;
+        for (_, waiter) in finished {
+            let answers = || self.table.answers(self.writers.keys().copied().collect());
             let result = match (connected, refused) {
                 (true, _) => Ok(()),
                 (false, true) => Err(ConnectError::Refused(answers())),
@@ -144,7 +139,7 @@ impl Driver {
     }
 
     /// Returns when the driver has to act next, at most one minute from now.
-    pub(super) fn wake(&self) -> Instant {
+    pub(super) fn next_wakeup(&self) -> Instant {
         let due = self.machine.deadline().map(|(at, _)| at).into_iter();
         let due = due.chain(self.machine.batch_until());
         let due = due.chain(self.deadlines.first().map(|(at, _)| *at));

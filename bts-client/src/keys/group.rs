@@ -198,9 +198,12 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Returns when the caller should read the keys again. `matters` gets the index of a key that changed, and whether the key
+    /// Returns when the caller should read the keys again. `is_relevant` gets the index of a key that changed, and whether the key
     /// has a value.
-    pub(super) async fn wait(&mut self, matters: impl Fn(u64, bool) -> bool) -> Result<(), Error> {
+    pub(super) async fn wait(
+        &mut self,
+        is_relevant: impl Fn(u64, bool) -> bool,
+    ) -> Result<(), Error> {
         let Some(watch) = &mut self.watch else {
             // The keys may have changed before the watch started.
             self.watch = Some(self.keys.watch().await?);
@@ -220,7 +223,7 @@ impl Changes {
             has_changed |= match change? {
                 Observed::Event(change) => {
                     let has_value = matches!(key::parse(&change.tuple), Some((_, Some(_))));
-                    matters(change.id.seq().0, has_value)
+                    is_relevant(change.id.seq().0, has_value)
                 }
                 Observed::Missed => true,
             };

@@ -33,7 +33,7 @@ pub(crate) struct Keyring {
     /// The space whose log has the records.
     pub(crate) space: SpaceName,
     pub(crate) founder: PublicKey,
-    own: SigningKey,
+    signing_key: SigningKey,
     state: Mutex<State>,
 }
 
@@ -42,7 +42,7 @@ struct State {
     /// The index of the next value of the log.
     next_index: u64,
     /// The hash of the last valid record. At first, it is that of the cluster, the space and the founder.
-    last: [u8; 32],
+    last_hash: [u8; 32],
     /// The members in the last valid record. Empty before the first one.
     members: BTreeSet<PublicKey>,
     layout: Vec<Protection>,
@@ -68,11 +68,11 @@ impl Keyring {
         cluster: ClusterId,
         space: SpaceName,
         founder: PublicKey,
-        own: SigningKey,
+        signing_key: SigningKey,
     ) -> Self {
         let state = Mutex::new(State {
             next_index: 0,
-            last: Sha256::digest(codec::encode(&(cluster, &space, founder))).into(),
+            last_hash: Sha256::digest(codec::encode(&(cluster, &space, founder))).into(),
             members: BTreeSet::new(),
             layout: Vec::new(),
             keys: Vec::new(),
@@ -81,7 +81,7 @@ impl Keyring {
         Self {
             space,
             founder,
-            own,
+            signing_key,
             state,
         }
     }
@@ -100,7 +100,7 @@ impl Keyring {
 
     /// Checks that this client has the latest key.
     pub(crate) fn check_member(&self) -> Result<(), SealingKeyError> {
-        self.of_member().map(drop)
+        self.state_as_member().map(drop)
     }
 
     /// Applies the value at an index of the log. Returns whether it was the next one, and a valid record.
@@ -122,7 +122,7 @@ impl Keyring {
             state.layout = record.layout;
         }
         state.members = record.wrapped_keys.into_keys().collect();
-        state.last = Sha256::digest(value).into();
+        state.last_hash = Sha256::digest(value).into();
         true
     }
 
@@ -149,7 +149,7 @@ impl Keyring {
         add: &[PublicKey],
         remove: &[PublicKey],
     ) -> Result<Vec<u8>, SealingKeyError> {
-        let mut state = self.of_member()?;
+        let mut state = self.state_as_member()?;
         if remove.contains(&self.public_key()) {
             return Err(SealingKeyError::RemovesItself);
         }
@@ -159,7 +159,7 @@ impl Keyring {
     }
 
     pub(crate) fn seal(&self, space: &SpaceName, tuple: Tuple) -> Result<Tuple, Error> {
-        self.of_member()?
+        self.state_as_member()?
             .cipher(space)
             .seal(tuple, self.public_key())
     }
@@ -194,7 +194,7 @@ impl Keyring {
             })
     }
 
-    fn of_member(&self) -> Result<State, SealingKeyError> {
+    fn state_as_member(&self) -> Result<State, SealingKeyError> {
         let (state, space, founder) = (self.state().clone(), self.space.to_string(), self.founder);
         match (state.is_member, state.members.is_empty()) {
             (true, _) => Ok(state),
@@ -207,21 +207,21 @@ impl Keyring {
     fn record(&self, state: State) -> Result<Vec<u8>, SealingKeyError> {
         let key: SymmetricKey = rand::random();
         let wrap = |member: &PublicKey| {
-            let wrap = encrypt_for(member, &state.last, &key);
+            let wrap = encrypt_for(member, &state.last_hash, &key);
             Ok((
                 *member,
                 wrap.ok_or(SealingKeyError::InvalidMember(*member))?,
             ))
         };
         let mut record = codec::encode(&Record {
-            previous: state.last,
+            previous: state.last_hash,
             signer: self.public_key(),
             wrapped_keys: state.members.iter().map(wrap).collect::<Result<_, _>>()?,
             earlier: encrypt(&key, EARLIER_KEYS, state.keys.as_flattened()),
             layout: state.layout,
         });
         record.extend(
-            self.own
+            self.signing_key
                 .sign(&[SIGNATURE_PREFIX, &record].concat())
                 .to_bytes(),
         );
@@ -236,7 +236,7 @@ impl Keyring {
             false => state.members.contains(&record.signer),
         };
         if !may_sign
-            || record.previous != state.last
+            || record.previous != state.last_hash
             || !record.wrapped_keys.contains_key(&record.signer)
         {
             return None;
@@ -253,7 +253,8 @@ impl Keyring {
     fn decrypt_keys(&self, record: &Record) -> Option<Vec<SymmetricKey>> {
         let (encapsulated, encrypted) = record.wrapped_keys.get(&self.public_key())?;
         let encapsulated = <X25519 as Kem>::EncappedKey::from_bytes(encapsulated).ok()?;
-        let own = <X25519 as Kem>::PrivateKey::from_bytes(&self.own.to_scalar_bytes()).ok()?;
+        let own =
+            <X25519 as Kem>::PrivateKey::from_bytes(&self.signing_key.to_scalar_bytes()).ok()?;
         let open = hpke::single_shot_open::<ChaCha20Poly1305, HkdfSha256, X25519>;
         let key = open(
             &OpModeR::Base,
@@ -269,7 +270,7 @@ impl Keyring {
     }
 
     fn public_key(&self) -> PublicKey {
-        PublicKey(self.own.verifying_key().to_bytes())
+        PublicKey(self.signing_key.verifying_key().to_bytes())
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -348,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn keyring_ignores_records_of_strangers_and_of_former_members() {
+    fn keyring_ignores_records_of_non_members_and_of_former_members() {
         let all @ [alice, bob, carol] = &keyrings();
         let forged = |by: &Keyring| {
             let mut state = by.state().clone();

@@ -47,7 +47,7 @@ pub use cipher::Protection;
 use keyring::Keyring;
 
 /// The name of the key that marks a space as sealed.
-pub(crate) const MARK: &str = "bts-sealed";
+pub(crate) const SEALED_MARKER: &str = "bts-sealed";
 /// Begins the name of the log with the records of a sealing key. The public key of the founder follows.
 pub(crate) const KEY_LOG: &str = "bts-space-key/";
 
@@ -69,7 +69,7 @@ impl SealingKey {
         let key = Self::empty(entries, entries.shared.public_key());
         key.append(|keyring| keyring.first_record(layout, members))
             .await?;
-        Key::new(&entries.unrestricted(entries.name.clone()), MARK)
+        Key::new(&entries.unrestricted(entries.name.clone()), SEALED_MARKER)
             .set(true)
             .await?;
         Ok(key)

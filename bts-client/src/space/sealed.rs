@@ -7,7 +7,7 @@ use bts_core::ids::PublicKey;
 use super::encoding::Encoding;
 use super::{Sealed, Space};
 use crate::error::Error;
-use crate::seal::{MARK, Protection, SealingKey};
+use crate::seal::{Protection, SEALED_MARKER, SealingKey};
 use crate::tuple::Field;
 
 impl Space {
@@ -34,7 +34,12 @@ impl Space {
     /// It is only a hint: any client that may write can set or delete the mark,
     /// which is the [`key`](Self::key) `bts-sealed`.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
-        Ok(self.key(MARK).get::<Field>().await?.value.is_some())
+        Ok(self
+            .key(SEALED_MARKER)
+            .get::<Field>()
+            .await?
+            .value
+            .is_some())
     }
 
     /// Returns a handle that seals the tuples that it writes, and opens those that it reads.

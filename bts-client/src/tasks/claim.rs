@@ -22,10 +22,10 @@ use crate::value::{from_field, to_field};
 const TOO_LARGE: &str = "the tuple of the task has no room for a result";
 /// How long a worker waits before it gives back a task that it cannot read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
-/// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICE`, so that workers
+/// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICES`, so that workers
 /// seldom compete for one task.
 const REMEMBERED_MAX: usize = 1000;
-const CHOICE: usize = 8;
+const CHOICES: usize = 8;
 /// How many remembered tasks a worker tries to claim before it waits for any task.
 const OLDEST_TRIES: usize = 64;
 
@@ -50,10 +50,10 @@ impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
         let holder = self.new_holder();
         let claimer = Claimer::new(self.queue.clone(), State::Waiting, holder, self.order);
         self.reaper.begin(&self.queue, self.heartbeat_timeout / 2);
-        self.claim_by(&claimer).await
+        self.claim_with(&claimer).await
     }
 
-    pub(super) async fn claim_by(&self, claimer: &Claimer) -> Result<Claim<T, R>, TaskError> {
+    pub(super) async fn claim_with(&self, claimer: &Claimer) -> Result<Claim<T, R>, TaskError> {
         loop {
             let tuple = claimer.next().await?;
             let (id, mut input) = (tuple.id.clone(), [tuple.input.clone()]);
@@ -261,7 +261,7 @@ impl Claimer {
             waiting.truncate(REMEMBERED_MAX);
             *oldest = waiting.into();
         }
-        let choice = oldest.len().clamp(1, CHOICE);
+        let choice = oldest.len().clamp(1, CHOICES);
         Ok(oldest.remove(rand::random_range(0..choice)))
     }
 }

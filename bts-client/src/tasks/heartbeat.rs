@@ -44,7 +44,7 @@ pub(crate) struct HeldTask {
     queue: Queue,
     tuple: Arc<Mutex<TaskTuple>>,
     channels: TaskChannels,
-    _beating: JoinSet<()>,
+    _heartbeats: JoinSet<()>,
 }
 
 /// The channels between the function that executes a task and the heartbeats of the task.
@@ -63,8 +63,8 @@ impl HeldTask {
         };
         let heartbeat_timeout = tuple.heartbeat_timeout();
         let tuple = Arc::new(Mutex::new(tuple));
-        let mut beating = JoinSet::new();
-        beating.spawn(send_heartbeats(
+        let mut heartbeats = JoinSet::new();
+        heartbeats.spawn(send_heartbeats(
             queue.clone(),
             Arc::clone(&tuple),
             channels.clone(),
@@ -74,7 +74,7 @@ impl HeldTask {
             queue: queue.clone(),
             tuple,
             channels,
-            _beating: beating,
+            _heartbeats: heartbeats,
         }
     }
 
@@ -203,11 +203,11 @@ impl Reaper {
                 }
                 tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.2))).await;
             }
-            let turns = u32::try_from(self.alive).unwrap_or(u32::MAX) / CONCURRENT_SCANNERS;
-            let rest = SCANS_IN_A_ROW
-                .saturating_mul(turns.saturating_sub(1))
+            let groups = u32::try_from(self.alive).unwrap_or(u32::MAX) / CONCURRENT_SCANNERS;
+            let skipped = SCANS_IN_A_ROW
+                .saturating_mul(groups.saturating_sub(1))
                 .min(PAUSE_SCANS_MAX);
-            tokio::time::sleep(pause.saturating_mul(rest)).await;
+            tokio::time::sleep(pause.saturating_mul(skipped)).await;
         }
     }
 
@@ -217,10 +217,10 @@ impl Reaper {
             let template = find::in_state(state, &self.queue.name);
             held.extend(self.queue.list(template).await?);
         }
-        for silent in self.silent(held, Instant::now()) {
-            let id = silent.id.clone();
-            let (state, holder) = (silent.state.name(), silent.holder.clone());
-            match self.queue.expire(silent).await {
+        for timed_out in self.timed_out(held, Instant::now()) {
+            let id = timed_out.id.clone();
+            let (state, holder) = (timed_out.state.name(), timed_out.holder.clone());
+            match self.queue.expire(timed_out).await {
                 Ok(true) => {
                     tracing::warn!(
                         task = id,
@@ -254,9 +254,9 @@ impl Reaper {
     }
 
     /// Returns the tasks whose version has not changed for a whole heartbeat timeout.
-    fn silent(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
+    fn timed_out(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
         let mut seen = HashMap::new();
-        let (mut silent, mut alive) = (Vec::new(), HashSet::new());
+        let (mut timed_out, mut alive) = (Vec::new(), HashSet::new());
         for tuple in held {
             let since = match self.seen.get(&tuple.id) {
                 Some((version, since)) if *version == tuple.version => *since,
@@ -267,11 +267,11 @@ impl Reaper {
             };
             seen.insert(tuple.id.clone(), (tuple.version, since));
             if now.duration_since(since) >= tuple.heartbeat_timeout() {
-                silent.push(tuple);
+                timed_out.push(tuple);
             }
         }
         self.seen = seen;
         self.alive = alive.len();
-        silent
+        timed_out
     }
 }

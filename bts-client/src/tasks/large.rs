@@ -13,7 +13,7 @@ impl Queue {
     /// Writes a new task. Returns it as it is stored.
     pub(super) async fn write(&self, mut task: TaskTuple) -> Result<TaskTuple, Error> {
         let mut uploads = Vec::new();
-        if !task.has_room_for_notes() || is_reference(&task.input) {
+        if !task.fits_with_notes() || is_reference(&task.input) {
             uploads.push(self.upload(&mut task.input).await?);
         }
         let new = self.space.entries.options.apply(to_tuple(&task.to_row())?);
@@ -27,7 +27,7 @@ impl Queue {
         task: &TaskTuple,
         result: &mut Field,
     ) -> Result<Option<Attached>, Error> {
-        if !is_reference(result) && task.has_room_for(result) {
+        if !is_reference(result) && task.fits_with_result(result) {
             return Ok(None);
         }
         let upload = self.upload(result).await?;

@@ -132,7 +132,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         // Reserves 256 bytes for the input, which is enough for a reference.
         let mut tuple = TaskTuple::new(&self.queue.name, id, priority, Field::Bytes(vec![0; 256]));
         tuple.notes.after = options.after;
-        if !tuple.has_room_for_notes() {
+        if !tuple.fits_with_notes() {
             return Err(refused(
                 "it waits for too many tasks: about 1400 ids fit".into(),
             ));

@@ -88,9 +88,9 @@ impl Queue {
             self.space.rdp(template).await.map(|found| found.is_some())
         };
         // A result may have become a task again between the two reads.
-        let is_used =
+        let has_tasks =
             has(TASK).await? || (including_results && (has(RESULT).await? || has(TASK).await?));
-        Ok(!is_used)
+        Ok(!has_tasks)
     }
 
     /// Returns whether a task still has to be done.
@@ -104,7 +104,7 @@ impl Queue {
         Ok(closed.is_some())
     }
 
-    pub(crate) async fn closed(&self) -> Result<(), Error> {
+    pub(crate) async fn wait_until_closed(&self) -> Result<(), Error> {
         self.space
             .rd(template![CLOSED, &*self.name])
             .await
@@ -153,9 +153,9 @@ impl Queue {
     }
 
     /// Takes a task from a holder that has exceeded its heartbeat timeout. Returns whether the task was unchanged.
-    pub(crate) async fn expire(&self, silent: TaskTuple) -> Result<bool, Error> {
-        let next = silent.clone().expired();
-        self.replace(&silent, Some(&next)).await
+    pub(crate) async fn expire(&self, task: TaskTuple) -> Result<bool, Error> {
+        let next = task.clone().expired();
+        self.replace(&task, Some(&next)).await
     }
 
     /// Removes the unclaimed ones among these tasks if the queue was closed while they were written, because all workers may have

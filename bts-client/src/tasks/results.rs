@@ -25,7 +25,7 @@ use crate::tuple::Field;
 use crate::value::from_field;
 
 /// Number of results that a reader claims at the same time.
-const AHEAD: usize = 8;
+const PREFETCH: usize = 8;
 const UNREADABLE: &str = "a reader cannot read the task";
 
 /// A task that has ended.
@@ -53,8 +53,8 @@ pub struct Failed {
 #[derive(Debug)]
 pub struct Results<T, R> {
     claimed: mpsc::Receiver<Result<Claimed, TaskError>>,
-    used: mpsc::UnboundedSender<Used>,
-    /// The result that the caller uses.
+    consumed: mpsc::UnboundedSender<Consumed>,
+    /// The result that the caller is processing.
     current: Option<HeldTask>,
     types: PhantomData<fn(T) -> R>,
 }
@@ -69,14 +69,14 @@ struct Claimed {
 }
 
 /// A result that the caller has confirmed, or could not decode. In the second case, the error says why.
-type Used = (HeldTask, Result<(), String>);
+type Consumed = (HeldTask, Result<(), String>);
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
     /// Returns the results of all tasks in the queue, in no order. Several readers share them: each result goes
     /// to one reader, which need not be the program that pushed the task. Call this within a tokio runtime.
     pub fn results(&self) -> Results<T, R> {
         let (claims, claimed) = mpsc::channel(1);
-        let (used, uses) = mpsc::unbounded_channel();
+        let (consumed, confirmations) = mpsc::unbounded_channel();
         let holder = self.new_holder();
         let reader = Reader {
             name: holder.name.clone(),
@@ -90,10 +90,10 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
             claims,
         };
         let reaper = Reaper::new(&self.queue);
-        tokio::spawn(reader.run(uses, reaper, self.heartbeat_timeout));
+        tokio::spawn(reader.run(confirmations, reaper, self.heartbeat_timeout));
         Results {
             claimed,
-            used,
+            consumed,
             current: None,
             types: PhantomData,
         }
@@ -133,7 +133,7 @@ pub struct ResultClaim(HeldTask);
 impl ResultClaim {
     /// Removes the result from the queue. A failed task stays, so that it can be retried.
     pub async fn confirm(self) -> Result<(), TaskError> {
-        self.0.end(TaskTuple::used).await
+        self.0.end(TaskTuple::confirmed).await
     }
 
     /// Returns the result to the queue.
@@ -151,9 +151,9 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
 
     /// Stops reading, and confirms the last result.
     pub async fn finish(mut self) -> Result<(), TaskError> {
-        self.use_current(Ok(()));
-        let (used, _) = mpsc::unbounded_channel();
-        drop(std::mem::replace(&mut self.used, used));
+        self.consume_current(Ok(()));
+        let (consumed, _) = mpsc::unbounded_channel();
+        drop(std::mem::replace(&mut self.consumed, consumed));
         while let Some(claimed) = self.claimed.recv().await {
             claimed?;
         }
@@ -166,10 +166,10 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
         self.finish().await
     }
 
-    fn use_current(&mut self, result: Result<(), String>) {
+    fn consume_current(&mut self, result: Result<(), String>) {
         if let Some(held) = self.current.take() {
             // The reader may have ended with an error, which the caller gets.
-            let _ = self.used.send((held, result));
+            let _ = self.consumed.send((held, result));
         }
     }
 
@@ -177,7 +177,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
         self.current = Some(claimed.held);
         let id = claimed.tuple.id.clone();
         decode(claimed.tuple, claimed.values).map_err(|reason| {
-            self.use_current(Err(format!("{UNREADABLE}: {reason}")));
+            self.consume_current(Err(format!("{UNREADABLE}: {reason}")));
             TaskError::WrongType { id, reason }
         })
     }
@@ -212,7 +212,7 @@ impl<T: DeserializeOwned, R: DeserializeOwned> Stream for Results<T, R> {
     type Item = Result<Finished<T, R>, TaskError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.use_current(Ok(()));
+        self.consume_current(Ok(()));
         let claimed = std::task::ready!(self.claimed.poll_recv(context));
         Poll::Ready(claimed.map(|claimed| self.read(claimed?)))
     }
@@ -227,10 +227,15 @@ struct Reader {
 }
 
 impl Reader {
-    async fn run(self, mut uses: mpsc::UnboundedReceiver<Used>, reaper: Reaper, timeout: Duration) {
+    async fn run(
+        self,
+        mut confirmations: mpsc::UnboundedReceiver<Consumed>,
+        reaper: Reaper,
+        timeout: Duration,
+    ) {
         let mut removing = JoinSet::new();
         let mut claiming = JoinSet::new();
-        for _ in 0..AHEAD {
+        for _ in 0..PREFETCH {
             let (queue, claims) = (self.queue.clone(), self.claims.clone());
             claiming.spawn(claim_all(queue, Arc::clone(&self.claimer), claims));
         }
@@ -238,9 +243,9 @@ impl Reader {
         let mut done = pin!(until_done(&self.queue, true));
         let ended = loop {
             tokio::select! {
-                used = uses.recv() => match used {
-                    Some(used) => {
-                        removing.spawn(remove(used, self.claims.clone()));
+                consumed = confirmations.recv() => match consumed {
+                    Some(consumed) => {
+                        removing.spawn(remove(consumed, self.claims.clone()));
                     }
                     None => break Ok(()),
                 },
@@ -287,9 +292,9 @@ async fn claim_one(queue: &Queue, claimer: &Claimer) -> Result<Claimed, Error> {
     })
 }
 
-async fn remove((held, result): Used, errors: mpsc::Sender<Result<Claimed, TaskError>>) {
+async fn remove((held, result): Consumed, errors: mpsc::Sender<Result<Claimed, TaskError>>) {
     let ended = held.end(|tuple| match result {
-        Ok(()) => tuple.used(),
+        Ok(()) => tuple.confirmed(),
         Err(error) => Some(tuple.unreadable(&error)),
     });
     if let Err(error) = ended.await {

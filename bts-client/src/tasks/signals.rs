@@ -10,16 +10,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const INTERRUPTED: i32 = 130;
 
 /// Number of workers that handle the signals.
-static LISTENING: AtomicUsize = AtomicUsize::new(0);
+static LISTENERS: AtomicUsize = AtomicUsize::new(0);
 static GUARD: Once = Once::new();
 
 /// The registration of a worker that handles the signals. It lasts until it is dropped.
 #[derive(Debug)]
-pub(super) struct Listening(());
+pub(super) struct SignalListener(());
 
-impl Listening {
+impl SignalListener {
     pub(super) fn begin() -> Self {
-        LISTENING.fetch_add(1, Ordering::Relaxed);
+        LISTENERS.fetch_add(1, Ordering::Relaxed);
         GUARD.call_once(|| {
             // If the thread cannot start, signals are ignored while no worker is running.
             let _ = std::thread::Builder::new()
@@ -34,9 +34,9 @@ impl Listening {
     }
 }
 
-impl Drop for Listening {
+impl Drop for SignalListener {
     fn drop(&mut self) {
-        LISTENING.fetch_sub(1, Ordering::Relaxed);
+        LISTENERS.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -46,7 +46,7 @@ fn exit_on_unhandled_signal() {
         runtime.block_on(async {
             loop {
                 signal().await;
-                if LISTENING.load(Ordering::Relaxed) == 0 {
+                if LISTENERS.load(Ordering::Relaxed) == 0 {
                     std::process::exit(INTERRUPTED);
                 }
             }

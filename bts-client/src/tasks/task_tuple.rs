@@ -169,12 +169,12 @@ impl TaskTuple {
     }
 
     /// Returns whether a worker can add its notes to the task.
-    pub(crate) fn has_room_for_notes(&self) -> bool {
+    pub(crate) fn fits_with_notes(&self) -> bool {
         self.bytes() + NOTES_BYTES <= TUPLE_BYTES_MAX
     }
 
     /// Returns whether this result fits into the tuple, and leaves room for the notes of readers.
-    pub(crate) fn has_room_for(&self, result: &Field) -> bool {
+    pub(crate) fn fits_with_result(&self, result: &Field) -> bool {
         self.bytes() + codec::encoded_len(result) + NOTES_BYTES / 2 <= TUPLE_BYTES_MAX
     }
 
@@ -231,7 +231,7 @@ impl TaskTuple {
         let timeout_ms = u64::try_from(holder.heartbeat_timeout.as_millis());
         next.notes.heartbeat_timeout_ms = timeout_ms.unwrap_or(u64::MAX);
         next.notes.since_ms = now_ms;
-        next.fitted()
+        next.fail_if_too_large()
     }
 
     /// Renews the claim: the new version is a heartbeat.
@@ -267,7 +267,7 @@ impl TaskTuple {
             true => self.failed_permanently(&format!(
                 "{lost} workers stopped responding while they worked on this task"
             )),
-            false => self.returned().fitted(),
+            false => self.returned().fail_if_too_large(),
         }
     }
 
@@ -292,7 +292,7 @@ impl TaskTuple {
             true => self.failed_permanently(error),
             false => {
                 self.add_error(error);
-                self.returned().fitted()
+                self.returned().fail_if_too_large()
             }
         }
     }
@@ -303,11 +303,11 @@ impl TaskTuple {
         let mut next = self.returned();
         next.state = State::Finished;
         next.notes.has_failed = true;
-        next.fitted()
+        next.fail_if_too_large()
     }
 
     /// Removes a task whose result was confirmed. A failed task stays, so that it can be retried.
-    pub(crate) fn used(self) -> Option<Self> {
+    pub(crate) fn confirmed(self) -> Option<Self> {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }
 
@@ -315,7 +315,7 @@ impl TaskTuple {
     pub(crate) fn unreadable(mut self, error: &str) -> Self {
         self.add_error(error);
         self.notes.has_failed = true;
-        self.next(State::Failed, "").fitted()
+        self.next(State::Failed, "").fail_if_too_large()
     }
 
     /// Lets workers try a failed task again.
@@ -362,7 +362,7 @@ impl TaskTuple {
     /// Returns the task if it fits into a tuple. Otherwise returns a failed task without its input, so that no worker claims it
     /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) leaves room for
     /// notes.
-    fn fitted(self) -> Self {
+    fn fail_if_too_large(self) -> Self {
         if self.bytes() <= TUPLE_BYTES_MAX {
             return self;
         }
@@ -458,18 +458,18 @@ mod tests {
 
         let reading = again(failed);
         assert_eq!(reading.state, State::Reading);
-        let told = reading.clone().used().expect("it can be tried again");
-        assert_eq!(told.state, State::Failed);
-        assert_eq!(told.retried().notes, Notes::default());
+        let kept = reading.clone().confirmed().expect("it can be tried again");
+        assert_eq!(kept.state, State::Failed);
+        assert_eq!(kept.retried().notes, Notes::default());
         assert_eq!(reading.expired().state, State::Finished);
     }
 
     /// A task without room for notes fails, and does not stop the worker that claims it.
     #[test]
-    fn task_tuple_without_room_for_notes_fails() {
+    fn task_tuple_too_large_for_notes_fails() {
         let large =
             |bytes| TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; bytes]));
-        assert!(large(56_000).has_room_for_notes() && !large(60_000).has_room_for_notes());
+        assert!(large(56_000).fits_with_notes() && !large(60_000).fits_with_notes());
         let mut full = large(TUPLE_BYTES_MAX - 70);
         full.notes.errors = vec!["x".into(); 3];
         let mut with_long_id = task();
@@ -482,9 +482,9 @@ mod tests {
 
     /// Errors do not displace the task, even if they are longer as JSON than as text.
     #[test]
-    fn task_tuple_of_the_largest_task_has_room_for_all_its_errors() {
+    fn task_tuple_of_the_largest_task_fits_with_all_its_errors() {
         let mut task = TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; 57_000]));
-        while !task.has_room_for_notes() {
+        while !task.fits_with_notes() {
             task.input = Field::Bytes(vec![0; task.bytes() - NOTES_BYTES - 1_000]);
         }
         let input = task.input.clone();

@@ -19,7 +19,7 @@ use super::claim::Claimer;
 use super::error::TaskError;
 use super::heartbeat::{Reaper, TaskChannels};
 use super::queue::Queue;
-use super::signals::Listening;
+use super::signals::SignalListener;
 use super::task_tuple::State;
 use crate::tuple::Field;
 use crate::value::to_field;
@@ -179,7 +179,7 @@ where
         }
         let (reaper, pause) = (Reaper::new(&self.queue), self.heartbeat_timeout / 2);
         slots.spawn(async move { match reaper.run(pause).await {} });
-        let listening = Listening::begin();
+        let signals = SignalListener::begin();
         let ended = tokio::select! {
             ended = slots.join_next() => match ended {
                 Some(Ok(Err(error))) => Err(error),
@@ -188,7 +188,7 @@ where
                 None => Ok(false),
             },
             done = until_done(&self.queue, false) => done.map(|()| false),
-            () = listening.interrupted() => Ok(true),
+            () = signals.interrupted() => Ok(true),
         };
         if matches!(ended, Ok(false)) {
             // Waits until the slots have counted the last tasks.
@@ -207,7 +207,7 @@ where
 
 /// Waits until the queue is closed and [empty](Queue::is_empty).
 pub(super) async fn until_done(queue: &Queue, including_results: bool) -> Result<(), TaskError> {
-    queue.closed().await?;
+    queue.wait_until_closed().await?;
     let mut pause = *EMPTY_PAUSES.start();
     while !queue.is_empty(including_results).await? {
         tokio::time::sleep(pause).await;
@@ -230,7 +230,7 @@ where
     Fut: Future<Output: TaskOutput<R>> + 'static,
 {
     loop {
-        let claim = tasks.claim_by(&claimer).await?;
+        let claim = tasks.claim_with(&claimer).await?;
         let _busy = counts.busy.read().await;
         let (id, channels) = (claim.id().to_owned(), claim.channels());
         let (task, completion) = claim.into_parts();

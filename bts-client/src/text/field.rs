@@ -49,8 +49,8 @@ pub(super) fn type_named(name: &str) -> Option<FieldType> {
     types.find(|field_type| type_name(*field_type) == name)
 }
 
-pub(super) fn tuple(places: Vec<TextField>) -> Result<Tuple, ParseError> {
-    let fields = places.into_iter().filter_map(|place| match place {
+pub(super) fn tuple(parsed: Vec<TextField>) -> Result<Tuple, ParseError> {
+    let fields = parsed.into_iter().filter_map(|field| match field {
         TextField::Value(field) => Some(field),
         TextField::Typed(_) | TextField::Any | TextField::Taken(_) => None,
     });
@@ -59,8 +59,8 @@ pub(super) fn tuple(places: Vec<TextField>) -> Result<Tuple, ParseError> {
     Ok(tuple)
 }
 
-pub(super) fn template(places: Vec<TextField>) -> Result<Template, ParseError> {
-    let patterns = places.into_iter().filter_map(|place| match place {
+pub(super) fn template(parsed: Vec<TextField>) -> Result<Template, ParseError> {
+    let patterns = parsed.into_iter().filter_map(|field| match field {
         TextField::Value(field) => Some(Pattern::Exact(field)),
         TextField::Typed(field_type) => Some(Pattern::Typed(field_type)),
         TextField::Any => Some(Pattern::Any),
@@ -74,7 +74,7 @@ pub(super) fn template(places: Vec<TextField>) -> Result<Template, ParseError> {
 /// The tuple that a swap puts in place of the taken one. It can contain fields of the taken tuple.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwapTuple {
-    places: Vec<TextField>,
+    fields: Vec<TextField>,
 }
 
 /// A replacement names a field that the taken tuple does not have.
@@ -89,13 +89,13 @@ pub struct NoSuchField {
 }
 
 impl SwapTuple {
-    pub(super) fn new(places: Vec<TextField>) -> Self {
-        Self { places }
+    pub(super) fn new(fields: Vec<TextField>) -> Self {
+        Self { fields }
     }
 
     /// Checks that a tuple with `arity` fields has all fields that the replacement names.
     pub fn check(&self, arity: usize) -> Result<(), NoSuchField> {
-        self.places.iter().try_for_each(|place| match place {
+        self.fields.iter().try_for_each(|field| match field {
             TextField::Taken(index) if *index >= arity => Err(NoSuchField {
                 index: *index,
                 arity,
@@ -107,11 +107,11 @@ impl SwapTuple {
     /// Returns the new tuple for a taken one.
     pub fn fill(&self, taken: &Tuple) -> Result<Tuple, NoSuchField> {
         self.check(taken.arity())?;
-        let field = |place: &TextField| match place {
+        let value = |field: &TextField| match field {
             TextField::Value(field) => Some(field.clone()),
             TextField::Taken(index) => taken.fields().get(*index).cloned(),
             TextField::Typed(_) | TextField::Any => None,
         };
-        Ok(self.places.iter().filter_map(field).collect())
+        Ok(self.fields.iter().filter_map(value).collect())
     }
 }

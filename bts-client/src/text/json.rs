@@ -10,9 +10,9 @@ use super::show::show_special_float;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Int, Tuple, type_name};
 
-pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
+pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
     let list: Vec<Value> = serde_json::from_str(text).map_err(not_json)?;
-    of_list(list, role)
+    parse_list(list, role)
 }
 
 /// Parses several tuples, written as a JSON list of lists.
@@ -49,43 +49,43 @@ pub fn template_values(template: &Template) -> Vec<Value> {
 
 /// Parses a tuple from the elements of a JSON list.
 pub fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
-    of_list(list, Role::Tuple).and_then(field::tuple)
+    parse_list(list, Role::Tuple).and_then(field::tuple)
 }
 
 /// Parses a template from the elements of a JSON list.
 pub fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
-    of_list(list, Role::Template).and_then(field::template)
+    parse_list(list, Role::Template).and_then(field::template)
 }
 
 /// Parses the replacement of a swap from the elements of a JSON list.
 pub fn replacement_of(list: Vec<Value>) -> Result<SwapTuple, ParseError> {
-    of_list(list, Role::SwapTuple).map(SwapTuple::new)
+    parse_list(list, Role::SwapTuple).map(SwapTuple::new)
 }
 
 fn not_json(error: serde_json::Error) -> ParseError {
     ParseError::Json(error.to_string())
 }
 
-fn of_list(list: Vec<Value>, role: Role) -> Result<Vec<TextField>, ParseError> {
+fn parse_list(list: Vec<Value>, role: Role) -> Result<Vec<TextField>, ParseError> {
     let of_value = |(index, value)| {
-        let found = place(value);
-        let fits = found.and_then(|place| match place.violation(role) {
+        let found = parse_field(value);
+        let fits = found.and_then(|field| match field.violation(role) {
             Some(violation) => Err(violation.into()),
-            None => Ok(place),
+            None => Ok(field),
         });
         fits.map_err(|reason| ParseError::Field { index, reason })
     };
     list.into_iter().enumerate().map(of_value).collect()
 }
 
-fn place(value: Value) -> Result<TextField, String> {
+fn parse_field(value: Value) -> Result<TextField, String> {
     let field = match value {
         Value::Null => return Ok(TextField::Any),
         Value::Bool(value) => value.into(),
         Value::Number(number) => number_field(&number)?,
         Value::String(text) => Field::Text(text),
         Value::Array(_) => return Err("a tuple cannot contain a list".into()),
-        Value::Object(object) => return object_place(&object),
+        Value::Object(object) => return parse_object(&object),
     };
     Ok(TextField::Value(field))
 }
@@ -97,14 +97,14 @@ fn number_field(number: &Number) -> Result<Field, String> {
     field.ok_or_else(|| format!("a tuple cannot contain the number {number}"))
 }
 
-fn object_place(object: &Map<String, Value>) -> Result<TextField, String> {
+fn parse_object(object: &Map<String, Value>) -> Result<TextField, String> {
     let kinds =
         r#"an object is one of {"float": "nan"}, {"bytes": "00ff"}, {"type": "int"}, {"taken": 0}"#;
-    let mut members = object.iter();
-    let (Some((kind, value)), None) = (members.next(), members.next()) else {
+    let mut pairs = object.iter();
+    let (Some((kind, value)), None) = (pairs.next(), pairs.next()) else {
         return Err(kinds.into());
     };
-    let place = match (kind.as_str(), value) {
+    let field = match (kind.as_str(), value) {
         ("float", Value::String(text)) => special_float(text).map(|f| TextField::Value(f.into())),
         ("bytes", Value::String(text)) => {
             return Ok(TextField::Value(Field::Bytes(from_hex(text)?)));
@@ -118,7 +118,7 @@ fn object_place(object: &Map<String, Value>) -> Result<TextField, String> {
         }
         _ => None,
     };
-    place.ok_or_else(|| kinds.into())
+    field.ok_or_else(|| kinds.into())
 }
 
 /// Returns the JSON value for a field.
@@ -157,13 +157,13 @@ mod tests {
 
     #[test]
     fn json_errors_name_tuple_and_field() {
-        let told = |text: &str| parse_tuples(text).expect_err(text).to_string();
+        let message = |text: &str| parse_tuples(text).expect_err(text).to_string();
         assert_eq!(
-            told(r#"[["a"], ["b", null]]"#),
+            message(r#"[["a"], ["b", null]]"#),
             "tuple 1: field 1: only templates can contain wildcards"
         );
         assert_eq!(
-            told("[[[1]]]"),
+            message("[[[1]]]"),
             "tuple 0: field 0: a tuple cannot contain a list"
         );
         for strange in [
@@ -172,15 +172,15 @@ mod tests {
             "{}",
             r#"{"float": "1"}"#,
         ] {
-            let told = told(&format!("[[{strange}]]"));
+            let message = message(&format!("[[{strange}]]"));
             assert!(
-                told.starts_with("tuple 0: field 0: an object is one of"),
-                "{told}"
+                message.starts_with("tuple 0: field 0: an object is one of"),
+                "{message}"
             );
         }
-        assert!(told("[1]").starts_with("not usable as JSON: invalid type: integer `1`"));
-        assert!(told("[[1]").starts_with("not usable as JSON: EOF"));
-        assert!(told(&"[".repeat(100_000)).starts_with("not usable as JSON: recursion limit"));
+        assert!(message("[1]").starts_with("not usable as JSON: invalid type: integer `1`"));
+        assert!(message("[[1]").starts_with("not usable as JSON: EOF"));
+        assert!(message(&"[".repeat(100_000)).starts_with("not usable as JSON: recursion limit"));
     }
 
     #[test]

@@ -72,25 +72,25 @@ pub enum ParseError {
 
 /// Parses a tuple in either syntax.
 pub fn parse_tuple(text: &str) -> Result<Tuple, ParseError> {
-    field::tuple(places(text, Role::Tuple)?)
+    field::tuple(fields(text, Role::Tuple)?)
 }
 
 /// Parses a template in either syntax.
 pub fn parse_template(text: &str) -> Result<Template, ParseError> {
-    field::template(places(text, Role::Template)?)
+    field::template(fields(text, Role::Template)?)
 }
 
 /// Parses the tuple that a swap puts in place of the taken one, in either syntax. `$0`, `$1`, ... stand for the fields of the
 /// taken tuple.
 pub fn parse_replacement(text: &str) -> Result<SwapTuple, ParseError> {
-    Ok(SwapTuple::new(places(text, Role::SwapTuple)?))
+    Ok(SwapTuple::new(fields(text, Role::SwapTuple)?))
 }
 
-fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
+fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
     if text.trim_start().starts_with('[') {
-        json::places(text, role)
+        json::fields(text, role)
     } else {
-        parse::places(text, role)
+        parse::fields(text, role)
     }
 }
 

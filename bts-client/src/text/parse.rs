@@ -7,25 +7,25 @@ use super::ParseError;
 use super::field::{Role, TextField, type_named};
 use crate::tuple::{Field, Int, IntOutOfRange, TupleError};
 
-pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
+pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
     let mut scanner = Scanner { text, at: 0 };
     scanner.skip_space();
     scanner.expect('(', "a tuple starts with (")?;
-    let mut places = Vec::new();
+    let mut fields = Vec::new();
     loop {
         scanner.skip_space();
         if scanner.take(')') {
             break;
         }
         let start = scanner.at;
-        let place = scanner.place()?;
-        if let Some(violation) = place.violation(role) {
+        let field = scanner.field()?;
+        if let Some(violation) = field.violation(role) {
             return Err(scanner.error_at(start, violation));
         }
-        places.push(place);
-        if places.len() > FIELDS_MAX {
+        fields.push(field);
+        if fields.len() > FIELDS_MAX {
             return Err(TupleError::TooManyFields {
-                fields: places.len(),
+                fields: fields.len(),
             }
             .into());
         }
@@ -36,7 +36,7 @@ pub(super) fn places(text: &str, role: Role) -> Result<Vec<TextField>, ParseErro
     }
     scanner.skip_space();
     match scanner.peek() {
-        None => Ok(places),
+        None => Ok(fields),
         Some(_) => Err(scanner.error("nothing may follow the ) of a tuple")),
     }
 }
@@ -48,7 +48,7 @@ struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    fn place(&mut self) -> Result<TextField, ParseError> {
+    fn field(&mut self) -> Result<TextField, ParseError> {
         if self.take('"') {
             return Ok(TextField::Value(Field::Text(self.string()?)));
         }
@@ -166,7 +166,7 @@ impl<'a> Scanner<'a> {
 
 /// Parses a word without quotes.
 fn classify(word: &str) -> Result<TextField, String> {
-    let place = match word {
+    let field = match word {
         "" => return Err("a value is missing here".into()),
         "_" => TextField::Any,
         "true" => TextField::Value(true.into()),
@@ -182,7 +182,7 @@ fn classify(word: &str) -> Result<TextField, String> {
             return number(word).map(TextField::Value);
         }
     };
-    Ok(place)
+    Ok(field)
 }
 
 fn number(word: &str) -> Result<Field, String> {
@@ -262,7 +262,7 @@ mod tests {
 
     #[test]
     fn text_errors_say_where_and_what_to_write() {
-        for (text, told) in [
+        for (text, message) in [
             ("", "column 1: a tuple starts with ("),
             ("task, 17", "column 1: a tuple starts with ("),
             (
@@ -308,7 +308,10 @@ mod tests {
             ),
         ] {
             let found = parse_tuple(text).expect_err(text).to_string();
-            assert!(found.starts_with(told), "{found:?} should say {told:?}");
+            assert!(
+                found.starts_with(message),
+                "{found:?} should say {message:?}"
+            );
         }
     }
 
@@ -318,9 +321,9 @@ mod tests {
         let replacement = parse_replacement(r#"("done", $1, $2, $1)"#).expect("a replacement");
         let filled = replacement.fill(&taken).expect("all fields are there");
         assert_eq!(Ok(filled), parse_tuple(r#"("done", 17, x"00", 17)"#));
-        let told = replacement.check(2).expect_err("no $2").to_string();
+        let message = replacement.check(2).expect_err("no $2").to_string();
         assert_eq!(
-            told,
+            message,
             "the new tuple refers to $2, but the old one has 2 fields, of which $0 is the first"
         );
         assert!(parse_replacement("(_)").is_err() && parse_template("($1)").is_err());

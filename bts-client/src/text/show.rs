@@ -25,8 +25,8 @@ pub(super) fn show_special_float(float: f64) -> Option<String> {
     (!float.is_finite()).then(|| float.to_string().to_lowercase())
 }
 
-fn in_parentheses(places: impl Iterator<Item = String>) -> String {
-    format!("({})", places.collect::<Vec<_>>().join(", "))
+fn in_parentheses(fields: impl Iterator<Item = String>) -> String {
+    format!("({})", fields.collect::<Vec<_>>().join(", "))
 }
 
 fn field(field: &Field) -> String {

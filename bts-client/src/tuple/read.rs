@@ -385,7 +385,7 @@ mod tests {
 
     #[test]
     fn tuple_read_errors_name_field_expected_and_found() {
-        for (found, told) in [
+        for (found, message) in [
             (
                 reason::<(String, u64)>(),
                 "the tuple has 3 fields, 2 were expected",
@@ -416,7 +416,7 @@ mod tests {
             ),
             (reason::<u64>(), "invalid type: sequence, expected u64"),
         ] {
-            assert!(found.contains(told), "{found:?} should say {told:?}");
+            assert!(found.contains(message), "{found:?} should say {message:?}");
         }
     }
 }

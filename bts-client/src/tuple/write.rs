@@ -409,7 +409,7 @@ mod tests {
         enum Shape {
             Round(u8),
         }
-        for (found, told) in [
+        for (found, message) in [
             (reason(17), "a single value is not a tuple"),
             (reason(BTreeMap::from([("a", 1)])), "a map is not a tuple"),
             (
@@ -444,7 +444,7 @@ mod tests {
             (reason(Sparse { hint: None }), "skips its field hint"),
             (reason(vec![0u16; 65]), "65 fields, but at most 64"),
         ] {
-            assert!(found.contains(told), "{found:?} should say {told:?}");
+            assert!(found.contains(message), "{found:?} should say {message:?}");
         }
     }
 }

@@ -82,7 +82,7 @@ pub(crate) async fn run(
         return Ok(Exit::Done);
     }
     if options.force {
-        operator.ignore_lack_of_room();
+        operator.ignore_lack_of_resources();
     }
     output.line(&match operator.approve(change).await? {
         ApprovalOutcome::Pending { given, needed } => {

@@ -100,7 +100,7 @@ impl From<ConnectError> for Failure {
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         let exit = match error {
-            AdminError::Invalid(InvalidChange::NotAnOperator(_)) | AdminError::Overtaken(_) => {
+            AdminError::Invalid(InvalidChange::NotAnOperator(_)) | AdminError::Superseded(_) => {
                 Exit::Refused
             }
             AdminError::Invalid(_) | AdminError::File(_) | AdminError::ClientsNotListed => {
