@@ -41,17 +41,17 @@ use crate::driver::connection::printable;
 
 /// Pause between two requests to a replica.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// How long the operator waits for further replies once there are enough. Other replicas may know more.
+/// How long the operator waits for further replies once there are enough. The remaining replicas may have newer information.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 
-/// An operator of a cluster. Its functions need a tokio runtime.
+/// An operator of a cluster. Its methods need a tokio runtime.
 #[derive(Debug)]
 pub struct Operator {
     cluster: Cluster,
     identity: LocalIdentity,
     connect_timeout: Duration,
     change_timeout: Duration,
-    /// The replicas that have said that they lack room for a change.
+    /// The replicas that report too little memory or disk space for a change.
     lacking_resources: Vec<String>,
 }
 
@@ -61,11 +61,11 @@ pub struct Operator {
 pub enum ApprovalOutcome {
     /// Further operators must approve the same change.
     Pending { given: usize, needed: usize },
-    /// The cluster serves in the new configuration.
+    /// The cluster runs in the new configuration.
     Done,
 }
 
-/// The reason why an operator's request failed.
+/// Why an operator's request failed.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
@@ -160,19 +160,19 @@ impl Operator {
         }
     }
 
-    /// Lets [`approve`](Self::approve) continue even if the replicas expect to lack room.
+    /// Lets [`approve`](Self::approve) continue even if replicas report too little memory or disk space for a change.
     pub fn ignore_lack_of_resources(&mut self) {
         self.lacking_resources.clear();
     }
 
-    /// Returns the configuration in which the cluster served at the last call.
+    /// Returns the latest configuration that this operator knows.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Approves a change. If this approval is the last one that is needed, waits until the new configuration serves.
+    /// Approves a change. If this approval is the last one that is needed, waits until the cluster runs in the new configuration.
     ///
-    /// An approval cannot be withdrawn. It may count until the configuration changes. Replicas lose it when they restart.
+    /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a replica that restarts loses it.
     pub async fn approve(
         &mut self,
         change: ConfigurationChange,
@@ -215,7 +215,7 @@ impl Operator {
         }
     }
 
-    /// Checks that every new or moved replica answers, and `n-f` replicas of the new configuration. Returns the hash of the
+    /// Checks that all new or moved replicas answer, and that `n-f` replicas of the new configuration do. Returns the hash of the
     /// decided change if the configuration has ended meanwhile.
     async fn probe_next_replicas(
         &mut self,

@@ -26,7 +26,7 @@ use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
 
 /// How long the client waits before it first repeats an unanswered request.
 const RESEND_DELAY: Span = Span::from_millis(250);
-/// With this many open requests or more, the client first sends an `rdp` to a quorum only (R-4.2e).
+/// With at least this many open requests, the client first sends an `rdp` to a quorum instead of to all replicas (R-4.2e).
 const THRIFTY_FROM: usize = 4;
 /// How long a closing client waits for the release of dropped leases.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,11 +34,11 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of entries in one answer of a replica.
 const CANDIDATES: u8 = 4;
-/// Number of random low bits in a session number, so that clients that start at the same time have different ones.
+/// Number of random low bits in a session number, so that clients that start at the same time get different numbers.
 const SESSION_RANDOM_BITS: u32 = 12;
 
-/// A client of a cluster. Cheap to clone: all clones share one set of connections. A client works with any async runtime, and
-/// from many tasks and threads at the same time.
+/// A client of a cluster. Cheap to clone: all clones share one set of connections. Many tasks and threads can use a client at the
+/// same time. Any async runtime works, but [task queues](crate::tasks) need tokio.
 ///
 /// Call [`close`](Self::close) before the program ends. If the program only drops all clones and all [`Space`]s, the client
 /// closes in the background, and the process may end before the client has finished its work.
@@ -60,9 +60,10 @@ pub(crate) struct Shared {
     next_handle: AtomicU64,
     /// The runtime of the driver.
     runtime: runtime::Handle,
-    /// Becomes true when the client closes. Each lease has a receiver until it is released.
+    /// Becomes true when the client closes. Each lease holds a receiver until it is released, so `close` can wait for all leases.
     pub(crate) closing: watch::Sender<bool>,
-    /// Each taken tuple has a receiver until the caller gets it, or until it is back in the space.
+    /// Lets `close` wait for taken tuples. Each holds a receiver until the caller gets the tuple, or the tuple is back in the
+    /// space.
     pub(crate) undelivered: watch::Sender<()>,
 }
 
@@ -71,11 +72,11 @@ pub(crate) struct Shared {
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
     pub replica: ReplicaId,
-    /// The name in its certificate.
+    /// The name in the replica's certificate.
     pub name: String,
     pub address: String,
     pub key: PublicKey,
-    /// The state of the connection to it.
+    /// The state of the connection to the replica.
     pub link: LinkState,
     /// The replica's report about itself, if it answered. A faulty replica may lie.
     pub report: Option<StatusReport>,
@@ -167,7 +168,8 @@ impl Client {
         self.shared.public_key()
     }
 
-    /// Returns the current configuration of the cluster. It is newer than that of the settings if operators have changed it.
+    /// Returns the current configuration of the cluster. It is newer than the cluster file if operators have changed the cluster
+    /// since.
     pub fn cluster(&self) -> Arc<Cluster> {
         self.shared.connections.cluster()
     }
@@ -194,8 +196,8 @@ impl Client {
         self.shared.connections.traffic()
     }
 
-    /// Asks all replicas for reports about themselves. Returns when all replicas that can be reached have answered, at the latest
-    /// after the time `within`. The result has an element for each replica, also for those that did not answer.
+    /// Asks all replicas for reports about themselves. Returns when all reachable replicas have answered, or after the timeout
+    /// `within`. The result has an element for each replica, also for those that did not answer.
     pub async fn inspect(&self, within: Duration) -> Result<Vec<ReplicaStatus>, Error> {
         let call = self.shared.call(Op::Inspect, Timeout::Total(within));
         let ended = call.ended().await;
@@ -226,17 +228,17 @@ impl Client {
             .collect())
     }
 
-    /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or [`Error::ClosedDuringOperation`], and new
-    /// ones fail.
+    /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or
+    /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
-    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. It then ends its session, and those
-    /// of crashed processes with the same client key, so that the replicas can delete their state. This takes at most about 8
-    /// seconds. Putting tuples back can add a minute.
+    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. It then ends its own session and
+    /// the sessions of crashed processes with the same client key, so that the replicas can delete the state of these sessions.
+    /// Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
         let undelivered = self.shared.undelivered.clone();
         let releasing = self.shared.spawn(async move {
-            // This comes first, because the upload of a large tuple needs a lease.
+            // Tuples go back before the leases end, because the upload of a large tuple needs a lease.
             let _ = tokio::time::timeout(PUT_BACK_TIMEOUT, undelivered.closed()).await;
             closing.send_replace(true);
             tokio::time::timeout(RELEASE_TIMEOUT, closing.closed()).await
@@ -285,7 +287,7 @@ impl Shared {
         Ok(self.runtime.spawn(task))
     }
 
-    /// Sleeps, whichever async runtime the caller uses.
+    /// Sleeps with a timer of the driver's runtime, so that the caller need not use tokio.
     pub(crate) async fn sleep(&self, duration: Duration) {
         if let Ok(sleeping) = self.spawn(async move { tokio::time::sleep(duration).await }) {
             let _ = sleeping.await;
@@ -353,7 +355,7 @@ pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> 
     bts_link::from_hex(text).map(PublicKey).or(named)
 }
 
-/// Returns the error for a permanent refusal. Temporary ones never end an operation.
+/// Returns the error for a permanent refusal. A temporary refusal never ends an operation.
 fn refusal_error(refused: &Refused) -> Error {
     let reason = printable(&refused.to_string());
     match refused {

@@ -17,9 +17,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// The operation ends after this time. If it waits for a match, it ends only if no quorum could be reached for this time.
+    /// The operation fails after this time. An operation that waits for a match fails only if no quorum was reachable for this
+    /// time.
     ExceptWaiting(Duration),
-    /// The operation ends after this time, even if it waits for a match.
+    /// The operation fails after this time, even if it waits for a match.
     Total(Duration),
     Never,
 }
@@ -33,16 +34,16 @@ impl Timeout {
     }
 }
 
-/// The settings of a client. They can be in a file like this:
+/// The settings of a client. [`Config::load`] reads them from a file like this:
 ///
 /// ```toml
 /// cluster = "cluster.toml"    # paths are relative to this file
 /// certificate = "alice.crt"
 /// key = "alice.key"
-/// ca = "ca.crt"               # without it, the client trusts the keys in the cluster file
+/// ca = "ca.crt"               # optional; without it, the client trusts the keys in the cluster file
 ///
-/// [timeouts]                  # optional, like each of its lines
-/// operation_ms = 30000        # limit for an operation, without the wait for a match
+/// [timeouts]                  # optional, and so is each setting below
+/// operation_ms = 30000        # limit for an operation, not counting the wait for a match
 /// connect_ms = 10000          # limit for connecting to a quorum of the replicas
 /// ```
 #[derive(Clone, Debug)]
@@ -177,7 +178,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         deployment(folder.path());
         let path = settings_path(folder.path(), "alice");
-        let config = Config::load(&path).expect("written to be read");
+        let config = Config::load(&path).expect("valid settings");
         assert_eq!(config.identity().name, "alice");
         assert_eq!(config.cluster().replicas().count(), 4);
         let usual = Timeout::ExceptWaiting(OPERATION_TIMEOUT);
@@ -230,9 +231,6 @@ x = 1",
             assert!(found.contains(message), "{found:?} should say {message:?}");
         }
         let missing = directory::load_member(folder.path(), "bob");
-        assert!(
-            missing.is_err(),
-            "only members that were made can be loaded"
-        );
+        assert!(missing.is_err(), "the deployment has no client bob");
     }
 }

@@ -168,7 +168,7 @@ impl Entries {
         parts.try_flatten()
     }
 
-    /// Returns the part of a listing that begins `after` the previous one, and where it ends unless it is the last part.
+    /// Returns the part of a listing that begins at the cursor `after`. Also returns the cursor of the next part, if there is one.
     async fn list_part(
         &self,
         template: Template,
@@ -191,8 +191,8 @@ impl Entries {
     }
 }
 
-/// Returns the temporary tuple that the client later swaps for a large one. Only its writer may read it, and usual
-/// templates are too short to match it.
+/// Returns the temporary tuple that the client later swaps for a large one. Only the writer may read this tuple. It has
+/// the maximum number of fields, so ordinary templates do not match it.
 pub(crate) fn placeholder() -> Tuple {
     let mut fields = vec!["bts-placeholder".into()];
     fields.resize(FIELDS_MAX, false.into());

@@ -43,8 +43,8 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// Enough replicas answered, but the operation was not done in time. Either nothing matched, or the replicas had not
-    /// decided yet, or the client reached a limit. `answers` names such a limit.
+    /// Enough replicas answered, but the operation did not finish in time: nothing matched, the replicas had not decided yet, or
+    /// the client had reached a quota or another limit. In the last case, [`ReplicaAnswers::refused`] names the limit.
     #[error("not done within {after:?}; {answers}; {effect}")]
     Timeout {
         after: Duration,
@@ -69,19 +69,20 @@ pub enum Error {
     /// The tuple or template breaks a rule of the protocol. The operation had no effect.
     #[error("malformed: {0}")]
     Malformed(String),
-    /// The value cannot become a tuple. The operation had no effect.
+    /// The value cannot be converted to a tuple. The operation had no effect.
     #[error("not a tuple: {0}")]
     NotATuple(#[from] ToTupleError),
-    /// A matching tuple does not have the type that the program expects. The tuple stays in the space, even if the operation was
-    /// to take it.
+    /// A matching tuple does not have the type that the program expects. The tuple stays in the space, even after a take or a
+    /// swap.
     #[error("the matching tuple does not have the expected type: {source}")]
     WrongType {
         tuple: Tuple,
         /// Why the tuple cannot be converted.
         source: FromTupleError,
     },
-    /// A matching tuple lacks pieces of a large value, exceeds the size limit, or was not sealed by a member. The tuple stays in
-    /// the space. [`Space::purge`](crate::Space::purge) removes it, unless it is only too large.
+    /// A matching tuple lacks pieces of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
+    /// The tuple stays in the space. [`Space::purge`](crate::Space::purge) removes such tuples, except those that exceed the size
+    /// limit.
     #[error("cannot read a tuple of the client {author}: {reason}; the tuple stays in the space")]
     Unreadable { author: PublicKey, reason: String },
     /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
@@ -102,7 +103,7 @@ pub enum Error {
     /// The timeout passed while the operation waited for other clients, such as the holder of a lock. It had no effect.
     #[error("waited {after:?} for other users of {name}: try again, or allow more time")]
     WaitedTooLong { name: String, after: Duration },
-    /// The replicas answered each attempt in time, but other clients won all of them. The operation had no effect.
+    /// The replicas answered each attempt in time, but another client was faster each time. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
     /// A [`Lease`](crate::Lease) was not renewed in time, so another client may hold it now.
@@ -147,7 +148,7 @@ impl Error {
         }
     }
 
-    /// Returns the error for an operation whose earlier steps may have written something.
+    /// Marks the error with [`Effect::Possible`], because earlier steps of the operation may have written something.
     pub(crate) fn after_write(mut self) -> Self {
         match &mut self {
             Self::NoQuorum { effect, .. }
@@ -178,7 +179,7 @@ pub enum SealingKeyError {
     /// The current sealing key is not shared with this client.
     #[error("this client is not a member of the sealed space {space}: ask a member to add it")]
     NotAMember { space: String },
-    /// A public key is not that of a certificate.
+    /// The public key of a new member is not a valid Ed25519 key.
     #[error("{0} is not a valid public key: take it from the member's certificate")]
     InvalidMember(PublicKey),
     /// The client to remove is not a member.
@@ -202,18 +203,18 @@ pub struct Forked {
 /// Whether an operation that failed may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The step that failed had no effect, and will have none. Earlier steps stay done: `out_all` may have written other tuples,
-    /// and `take_and_consume` may have taken the tuple that it could not put back.
+    /// The step that failed had no effect, and will have none. Earlier steps are not undone: `out_all` may have written other
+    /// tuples, and `take_and_consume` may have taken the tuple that it could not put back.
     None,
-    /// An `out` or a swap may still take effect. A take may still win a tuple, which the client then puts back.
+    /// An `out` or a swap may still take effect. A take may still remove a tuple, which the client then puts back.
     Possible,
 }
 
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::None => "it had no effect",
-            Self::Possible => "it may still take effect",
+            Self::None => "the operation had no effect",
+            Self::Possible => "the operation may still take effect",
         })
     }
 }
@@ -227,7 +228,7 @@ pub struct ReplicaAnswers {
     pub answered: Vec<ReplicaId>,
     /// Replicas that did not answer.
     pub silent: Vec<MissingAnswer>,
-    /// Replicas that refuse the operation for now, by reason. For example, a limit may be reached.
+    /// Replicas that temporarily refuse the operation, grouped by reason, such as an exceeded quota.
     pub refused: BTreeMap<String, Vec<ReplicaId>>,
 }
 
@@ -237,7 +238,7 @@ pub struct ReplicaAnswers {
 pub struct MissingAnswer {
     pub replica: ReplicaId,
     pub address: String,
-    /// The state of the connection to it.
+    /// The state of the connection to the replica.
     pub link: LinkState,
 }
 
@@ -258,7 +259,7 @@ pub enum LinkState {
 }
 
 impl LinkState {
-    /// Returns the state after a connection has failed before the replica accepted the client.
+    /// Returns the state after a failed attempt to connect.
     pub(crate) fn of(error: &LinkError) -> Self {
         match error {
             LinkError::RefusedByPeer(_) | LinkError::ClosedByPeer(_) => {
@@ -319,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn error_no_quorum_names_who_answered_and_who_did_not() {
+    fn error_no_quorum_names_the_replicas_with_and_without_an_answer() {
         let silent = |index, link| MissingAnswer {
             replica: ReplicaId(index),
             address: format!("10.0.0.{index}:7400"),
@@ -332,7 +333,7 @@ mod tests {
                 silent(1, LinkState::Unreachable("no answer".into())),
                 silent(2, LinkState::Connected),
             ],
-            refused: [("no room".into(), vec![ReplicaId(0), ReplicaId(3)])].into(),
+            refused: [("the disk is full".into(), vec![ReplicaId(0), ReplicaId(3)])].into(),
         };
         let error = Error::NoQuorum {
             answers,
@@ -343,7 +344,7 @@ mod tests {
             "no quorum: 3 replicas are required, 2 answered (s0, s3); \
              s1 (10.0.0.1:7400): unreachable: no answer; \
              s2 (10.0.0.2:7400): connected, but silent; \
-             refused for now by s0, s3: no room; it may still take effect"
+             refused for now by s0, s3: the disk is full; the operation may still take effect"
         );
         let refused = Error::Refused {
             reason: "you may not take".into(),

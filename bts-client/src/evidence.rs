@@ -37,7 +37,7 @@ pub struct VerifiedEvidence {
     evidence: Evidence,
 }
 
-/// The reason why a text proves nothing.
+/// Why a text is not valid evidence.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -67,7 +67,7 @@ pub enum EvidenceError {
 }
 
 impl Client {
-    /// Asks all replicas for their evidence, for at most the time `within`. Returns one evidence for each accused replica.
+    /// Asks all replicas for their evidence, with the timeout `within`. Returns one piece of evidence for each accused replica.
     /// Ignores evidence that does not verify, so a faulty replica cannot accuse a correct one.
     ///
     /// Replicas keep evidence only until they restart, or until the cluster changes. Fails if no replica answers.
@@ -91,7 +91,7 @@ impl Client {
 }
 
 impl VerifiedEvidence {
-    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Comments are not verified, and are ignored.
+    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Ignores comments.
     pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, EvidenceError> {
         let lines = (1..).zip(text.lines().map(str::trim));
         let lines = lines.filter(|(_, hex)| !hex.is_empty() && !hex.starts_with('#'));

@@ -1,5 +1,6 @@
-//! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for an
-//! equal one. The replicas start the TTL when they store a version, so a version lives for at least one TTL after it is sent.
+//! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
+//! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
+//! after it is sent.
 //!
 //! Claimed tasks must not expire, so they use `tasks::heartbeat` instead.
 
@@ -20,7 +21,7 @@ use crate::error::Error;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// The tolerated drift between the clocks of the holder and the replicas. The holder does not rely on this part of the TTL.
+/// The tolerated drift between the clocks of the holder and the replicas. The holder does not rely on this fraction of the TTL.
 const CLOCK_DRIFT_MAX: f64 = 0.1;
 /// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
@@ -46,11 +47,11 @@ impl Lease {
     pub const TTL_DEFAULT: Duration = Duration::from_secs(15);
     /// The shortest TTL of a lease.
     pub const TTL_MIN: Duration = Duration::from_secs(1);
-    /// The longest TTL of a lease. Longer ones would depend on wall clocks.
+    /// The longest TTL of a lease. A longer TTL would make the lease depend on synchronized clocks.
     pub const TTL_MAX: Duration = Duration::from_micros(CLOCK_SKEW_MAX.as_micros());
 
-    /// Returns the fencing token. It is greater than that of all earlier holders of this mutex, write lock, election or key.
-    /// Returns `None` for read locks, permits and tuples, which do not exclude other holders.
+    /// Returns the fencing token. The token is greater than those of all earlier holders of this mutex, write lock, election or
+    /// key. Returns `None` for read locks, permits and tuples, which do not exclude other holders.
     ///
     /// A process can be suspended just after it has checked its lease. So send the token to the resource that the lock protects,
     /// and let the resource refuse tokens below the highest that it has seen.
@@ -70,8 +71,8 @@ impl Lease {
         while held_until.changed().await.is_ok() {}
     }
 
-    /// Releases the lease. Success proves that the lease was held all the time. Returns [`Error::LeaseLost`] if the lease may
-    /// have expired. If the release itself fails, the lease expires after its TTL.
+    /// Releases the lease. Success proves that the lease was held without interruption. Returns [`Error::LeaseLost`] if the lease
+    /// may have expired. If the release itself fails, the lease expires after its TTL.
     pub async fn release(self) -> Result<(), Error> {
         drop(self.release);
         self.renewing.await.unwrap_or(Err(Error::Closed))
@@ -117,7 +118,7 @@ impl Lease {
         tuple: Tuple,
     ) -> Result<Option<Self>, Error> {
         let (holder, ttl) = for_leases(entries);
-        // If the caller drops the future, the task drops the lease that it may still win.
+        // If the caller drops the future, the task continues, and releases the lease if it acquires one.
         let closing = entries.shared.closing.subscribe();
         let acquiring = entries.shared.spawn(async move {
             let mut held = Held {
@@ -198,7 +199,7 @@ impl Held {
             tokio::select! {
                 biased;
                 last = &mut released => break last.ok(),
-                // The program may still rely on the lease, so the client lets it expire.
+                // The program may still rely on the lease, so the closing client lets it expire instead of releasing it.
                 _ = self.closing.wait_for(|is_closing| *is_closing) => return Err(Error::Closed),
                 () = tokio::time::sleep(pause) => {}
             }

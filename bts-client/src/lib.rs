@@ -17,7 +17,7 @@
 //! ```
 //!
 //! - [`Client`] connects to a cluster, with the settings in a [`Config`].
-//! - [`tasks`] has task queues, which lose no task if workers crash.
+//! - [`tasks`] has task queues that lose no task when workers crash.
 //! - [`Space`] has the operations on tuples. Operations resume after a reconnect.
 //! - [`keys`] has keys, counters, logs, locks, barriers and elections.
 //! - [`seal`] hides tuples from the replicas. [`evidence`] proves that a replica has lied.
@@ -28,7 +28,7 @@
 //!
 //! `docs/guide/` in the repository is a programming guide with more examples.
 
-// The modules form layers. Each uses only those before it:
+// The modules form layers. Each layer uses only those before it in this list:
 // `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`, `backup`.
 
 #![warn(missing_docs)]

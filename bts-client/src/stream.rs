@@ -10,8 +10,8 @@ use crate::error::Error;
 
 /// A [`Stream`] of items or errors. Drop it to end the operation.
 ///
-/// The stream continues after [`Error::WrongType`], [`Error::Unreadable`] and [`Error::BadValue`], which concern only one item. So a client that
-/// writes a value of another type cannot stop the readers. The stream ends after any other error.
+/// The stream continues after [`Error::WrongType`], [`Error::Unreadable`] and [`Error::BadValue`], which concern only one item.
+/// So a client that writes a value of another type cannot stop the readers. The stream ends after any other error.
 #[must_use = "a stream does nothing unless it is read"]
 pub struct ResultStream<T>(Option<BoxStream<'static, Result<T, Error>>>);
 

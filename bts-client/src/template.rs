@@ -255,7 +255,7 @@ impl TemplateField for Wildcard {
 
 /// A Rust type that can follow `?` in a template.
 #[diagnostic::on_unimplemented(
-    message = "`{Self}` is not a type of field",
+    message = "`{Self}` is not a field type",
     note = "the types are i64, u64, f64, bool, String and Vec<u8>"
 )]
 pub trait Typed {

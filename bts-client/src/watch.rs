@@ -32,7 +32,7 @@ pub(crate) enum Observed {
     Missed,
 }
 
-/// A watch that has started.
+/// A running watch of entries.
 #[derive(Debug)]
 pub(crate) struct Watch {
     shared: Arc<Shared>,
@@ -72,8 +72,7 @@ impl Watch {
         Ok(watch)
     }
 
-    /// Waits for the next event. Cancel-safe. The caller must not call this
-    /// again after an error.
+    /// Waits for the next event. Cancel-safe. The caller must not call this again after an error.
     pub(crate) async fn next(&mut self) -> Result<Observed, Error> {
         match self.next_event().await? {
             WatchEvent::Journal(event) => Ok(Observed::Event(event)),

@@ -17,7 +17,7 @@ use bts_link::{LinkLimits, Listener, replica_name};
 #[derive(Clone, Copy, PartialEq)]
 enum Behavior {
     Accepts,
-    /// Accepts the link and says nothing.
+    /// Accepts the connection, but never answers the Hello.
     Silent,
     Refuses,
     /// Says that it is another replica.
@@ -26,14 +26,14 @@ enum Behavior {
     OtherAuthority,
     /// Has a certificate of the authority and the name of the replica, but another key.
     OtherKey,
-    /// Listens nowhere.
+    /// Does not listen.
     Absent,
 }
 
 /// A connect timeout that no test should reach.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// A connect timeout that a test reaches.
-const DEADLINE: Duration = Duration::from_secs(3);
+/// A connect timeout for the test that expects a timeout.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[tokio::test]
 async fn connect_needs_a_quorum() {
@@ -45,7 +45,7 @@ async fn connect_needs_a_quorum() {
     ]);
     let client = Client::connect(config)
         .await
-        .expect("three of four welcome us");
+        .expect("three of four accept the client");
     let connected = client
         .links()
         .into_iter()
@@ -69,7 +69,7 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
         Behavior::Silent,
         Behavior::Accepts,
     ];
-    let config = cluster(behaviors).with_connect_timeout(DEADLINE);
+    let config = cluster(behaviors).with_connect_timeout(SHORT_TIMEOUT);
     let Err(ConnectError::NoQuorum(answers)) = Client::connect(config).await else {
         panic!("two of four are no quorum");
     };
@@ -96,7 +96,7 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     };
     assert!(
         began.elapsed() < TIMEOUT,
-        "nothing would change until the deadline"
+        "the client does not wait for the timeout"
     );
     let states = [0, 1, 2].map(|index| link(&answers, index).to_string());
     let message = [
@@ -149,7 +149,7 @@ async fn connect_with_a_certificate_of_another_authority_says_so() {
 fn connect_works_without_a_tokio_runtime() {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime for the replicas");
     let config = runtime.block_on(async { cluster([Behavior::Accepts; 4]) });
-    let client = bare_block_on(Client::connect(config)).expect("all welcome us");
+    let client = bare_block_on(Client::connect(config)).expect("all accept the client");
     bare_block_on(client.close());
 }
 

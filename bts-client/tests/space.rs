@@ -58,7 +58,7 @@ async fn space_out_read_take_and_none() {
     client.close().await;
 }
 
-/// Programs that use other integer types find each other's tuples.
+/// Programs that use different integer types find each other's tuples.
 #[tokio::test]
 async fn space_integers_match_by_value() {
     let cluster = Cluster::start();
@@ -90,7 +90,7 @@ async fn space_integers_match_by_value() {
     client.close().await;
 }
 
-/// Closing a client does not wait until QUIC has forgotten the connections. That would take more than three times the 25 ms for
+/// Closing a client does not wait until QUIC has drained the connections. That would take more than three times the 25 ms for
 /// which a peer may delay an acknowledgement.
 #[tokio::test]
 async fn space_client_closes_without_waiting_for_quic() {
@@ -106,7 +106,7 @@ async fn space_client_closes_without_waiting_for_quic() {
         if closing.elapsed() < Duration::from_millis(75) {
             break;
         }
-        assert!(began.elapsed() < TIMEOUT, "it always takes so long");
+        assert!(began.elapsed() < TIMEOUT, "closing is always slow");
     }
 }
 
@@ -396,7 +396,7 @@ async fn space_rd_all_and_tuples_of_any_type() {
     let wrong = things.take(template!["c"].of::<(u64,)>()).await;
     assert!(matches!(wrong, Err(Error::WrongType { tuple, .. }) if tuple.arity() == 1));
     let still = things.inp(template![?String]).await.expect("a quorum");
-    assert_eq!(still, Some(("c".into(),)), "what nobody could read stays");
+    assert_eq!(still, Some(("c".into(),)), "an unreadable tuple stays");
     assert!(matches!(
         things.out((Some(1),)).await,
         Err(Error::NotATuple(_))
@@ -422,7 +422,7 @@ async fn until_waiting(client: &Client, waiters: u64) {
 
 async fn within<F: IntoFuture>(future: F) -> F::Output {
     let done = tokio::time::timeout(TIMEOUT, future).await;
-    done.expect("it does not take so long")
+    done.expect("the step ends in time")
 }
 
 #[allow(

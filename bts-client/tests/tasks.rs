@@ -337,7 +337,7 @@ async fn tasks_stop_with_their_worker() {
     is_started.recv().await.expect("it starts");
     worker.abort();
     let stopped = tokio::time::timeout(5 * HEARTBEAT_TIMEOUT, is_stopped.recv()).await;
-    assert!(stopped.is_ok(), "it goes on");
+    assert!(stopped.is_ok(), "the function still runs");
 }
 
 #[tokio::test]

@@ -50,7 +50,7 @@ class Client:
         timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
             It does not limit the waits for tasks and results.
         ttl: the seconds after which the tuples and keys that this handle writes expire.
-        readers, takers: the only clients that may read or take what this handle writes, as names or public keys.
+        readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
         """
         return Space(self._connected().space(name, timeout, ttl, readers, takers))
 
@@ -85,15 +85,15 @@ class Space:
 
     A field of a tuple is a 64-bit int, a float, bool, str or bytes. Readers accept up to 1 GiB per tuple.
 
-    A template matches the tuples of the same length. In a template,
-    a value matches itself, a type matches any value of it, and ``...`` matches anything.
+    A template matches tuples of the same length. In a template, a value matches itself, a type matches all values of
+    this type, and ``...`` matches anything.
     """
 
     def __init__(self, native: _native.Space) -> None:
         self._native = native
 
     def out(self, *fields: Field) -> None:
-        """Write a tuple. Once this returns, every reader finds it until somebody takes it."""
+        """Write a tuple. Once this returns, every reader finds it until a client takes it."""
         self.out_all([fields])
 
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
@@ -106,11 +106,11 @@ class Space:
         return found(wait(self._native.read(template, True)))
 
     def rdp(self, *template: Pattern) -> Tuple | None:
-        """Return a matching tuple, or None if a quorum has proved that nothing matched at some instant."""
+        """Return a matching tuple, or None if nothing matched at some instant during the call."""
         return _maybe(wait(self._native.read(template, False)))
 
     def take(self, *template: Pattern) -> Tuple:
-        """Wait for a matching tuple, and remove and return it. Nobody else gets it. Linda calls this ``in``."""
+        """Wait for a matching tuple, and remove and return it. No other take gets it. Linda calls this ``in``."""
         return found(wait(self._native.take(template, True)))
 
     def inp(self, *template: Pattern) -> Tuple | None:
@@ -150,7 +150,7 @@ class Space:
         existing: first yield the tuples that already exist.
         taken: also yield removed tuples, with `Tuple.is_taken` set.
 
-        The stream raises `MissedEventsError` if it may have left out tuples.
+        The stream raises `MissedEventsError` if it may have skipped tuples.
         """
         return Stream(lambda: self._native.watch(template, existing, taken), _event)._begin()
 
@@ -206,7 +206,7 @@ class Space:
         return SealingKey(wait(self._native.load_sealing_key(founder)))
 
     def is_sealed(self) -> bool:
-        """Return whether somebody has created a sealing key. A handle without that key still writes plain tuples."""
+        """Return whether a client has created a sealing key. A handle without that key still writes plain tuples."""
         return cast(bool, wait(self._native.is_sealed()))
 
     def sealed(self, key: SealingKey) -> Space:
@@ -302,7 +302,7 @@ class Queue:
         return cast(int, wait(self._native.retry(ids)))
 
     def cancel(self, id: str) -> bool:
-        """Let a task fail as cancelled. Return False if it has finished, or kept changing during the call."""
+        """Cancel a task, which then fails. Return False if the task has finished, or kept changing during the call."""
         return cast(bool, wait(self._native.cancel(id)))
 
     def close(self) -> None:
@@ -331,7 +331,7 @@ class Claim:
         wait(self._native.fail(error))
 
     def abandon(self) -> None:
-        """Stop the heartbeats, so that another worker gets the task after the lease."""
+        """Stop the heartbeats, so that another worker gets the task after `lease` seconds."""
         self._native.abandon()
 
 
@@ -370,7 +370,7 @@ class Key:
         return Stream(lambda: self._keys.watch(self._name), lambda it: Versioned(*it))._begin()
 
     def hold(self, value: Field, *, lease: float = 15) -> Lease:
-        """Wait until the key has no value, and keep this one during ``with``."""
+        """Wait until the key has no value, and keep it set to `value` during ``with``."""
         return Lease(lambda: self._keys.hold_key(self._name, value, lease))
 
 
@@ -390,10 +390,10 @@ class Log:
 
 
 class Lease:
-    """A lock, or something else that this process holds during ``with``. Use each `Lease` in one block at a time.
+    """A lock, permit, leadership, key or tuple that this process holds during ``with``. Use it in one block at a time.
 
-    A background thread renews it. If the process dies, it expires after `lease` seconds, clamped to between 1 and 600.
-    Leaving the block raises `LeaseLostError` if it may have ended early.
+    A background thread renews the lease. If the process dies, the lease expires after `lease` seconds, clamped to between 1 and 600.
+    Leaving the block raises `LeaseLostError` if the lease may have expired meanwhile.
     """
 
     def __init__(self, acquire: Callable[[], _native.Call]) -> None:

@@ -25,7 +25,7 @@ def wait(call: _native.Call) -> Any:
     try:
         return call.wait()
     except BaseException:
-        # Not after a success: `cancel` releases the GIL, and a Ctrl-C in that time would lose the result.
+        # Cancel only after an exception: `cancel` releases the GIL, and a Ctrl-C in that time would lose a result.
         call.cancel()
         raise
 

@@ -26,7 +26,7 @@ _T = TypeVar("_T")
 
 # Polling interval in seconds. Every 50th poll also replaces dead workers.
 _INTERVAL = 0.02
-# Maximum number of calls in the queue. Later ones wait in this process, where they can be cancelled.
+# Maximum number of calls in the queue. Further calls wait in this process, where they can be cancelled.
 _QUEUED_MAX = 256
 
 
@@ -153,7 +153,7 @@ class Executor(concurrent.futures.Executor):
             if turn % 50 == 0:
                 pool.replace_dead()
             if (await asyncio.wait([reading], timeout=_INTERVAL))[0]:
-                raise reading.exception() or RuntimeError("somebody has closed the queue")
+                raise reading.exception() or RuntimeError("another client has closed the queue")
 
     def _next_tasks(self) -> list[str] | None:
         """Return the tasks to push now, or None if the executor can end."""

@@ -15,7 +15,7 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 
 
 class Tasks:
-    """A queue of calls of registered functions. The tasks of a dead worker come back, so a task may run more than once.
+    """A queue of calls of registered functions. The tasks of a dead worker return to the queue, so a task may run more than once.
 
         tasks = bts.Tasks("rebuild", lease=60, retries=3)
 
@@ -70,7 +70,7 @@ class Tasks:
         worker = Worker(config, self.space, self.name, self.lease, self.retries, self._find)
         if processes == 0:
             return worker.run()
-        # Wrong settings raise here, and not again and again in the workers.
+        # Wrong settings raise once here, instead of in each restarted worker.
         with connect(config) as client:
             self.queue(client)
         pool = Pool(worker, processes, mp_context)

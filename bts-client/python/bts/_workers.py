@@ -25,7 +25,7 @@ _log = logging.getLogger("bts")
 _RESTART_PAUSE = 1.0
 # A pool gives up if one of its workers fails to start this often in a row.
 _FAILED_STARTS_MAX = 3
-# A worker stores this instead of its starts when the queue is done. Its exit code proves nothing, because a task can exit.
+# A worker stores this in `Pool._starts` when the queue is done. The exit code cannot show that, because a task may call exit.
 _DONE = -1
 
 
@@ -107,7 +107,7 @@ class Pool:
             self.replace_dead()
 
     def stop(self) -> None:
-        """End the processes. Their tasks return to the queue after the lease."""
+        """End the processes. Their tasks return to the queue after `lease` seconds."""
         for process in self._processes:
             process.terminate()
         for process in self._processes:

@@ -78,7 +78,7 @@ class ForkedError(Error):
 
 
 class MissedEventsError(Error):
-    """A watch fell behind, and may have left out events. You can continue to read the same stream."""
+    """A watch fell behind, and may have skipped events. You can continue to read the same stream."""
 
 
 class TaskError(Error):

@@ -1,8 +1,8 @@
 //! Operations in progress.
 //!
-//! The Python thread that wants a result polls the Rust future itself. No result can be lost in a handoff between threads.
-//! Cancelling
-//! an operation drops its future, which puts back a taken tuple. Rust's threads never enter Python: they only wake the poller.
+//! The Python thread that wants a result polls the Rust future itself. So no result can be lost in a handoff between threads.
+//! Cancelling an operation drops its future, which puts back a taken tuple. Rust's threads never enter Python: they only wake the
+//! poller.
 
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
@@ -24,7 +24,7 @@ use crate::errors::Failure;
 /// Maximum time until a blocked thread notices Ctrl-C.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A result that has yet to become a Python object.
+/// A result that is not yet converted to a Python object.
 pub(crate) struct Output(Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>);
 
 /// The thread that sends heartbeats and runs timers. Each process needs its own, because threads do not survive a fork.
@@ -148,7 +148,8 @@ impl Call {
 }
 
 impl Call {
-    /// Marks a take. If its thread had to wait for the GIL with the tuple in hand, a Ctrl-C in that time would lose the tuple.
+    /// Makes `wait` hold the GIL while it polls. A take needs this: if its thread had to wait for the GIL after it got the tuple,
+    /// a Ctrl-C during this wait would lose the tuple.
     pub(crate) fn holding_gil(self) -> Self {
         Self {
             holds_gil: true,
@@ -175,7 +176,7 @@ impl Call {
 
 #[pymethods]
 impl Stream {
-    /// The result is the next item, or `None` at the end.
+    /// Returns a call for the next item. The result is `None` at the end.
     fn next(&self) -> Call {
         let items = self.items.clone();
         self.runtime

@@ -148,7 +148,7 @@ impl Space {
     fn take(&self, conditions: Vec<Condition>, wait: bool) -> Call {
         let query = template(conditions).with_author();
         call!(self, |client, space| {
-            // If Ctrl-C has arrived meanwhile, this fails, and the client puts the tuple back.
+            // If Ctrl-C has arrived meanwhile, the delivery fails, and the client puts the tuple back.
             let deliver = |taken| {
                 let found = client.found(taken);
                 Python::attach(|py| py.check_signals()).map(|()| found)
@@ -208,7 +208,8 @@ impl Space {
         })
     }
 
-    /// Each item says whether the tuple was taken, and has no tuple if the watch has missed events.
+    /// Each item of the stream is a pair: whether the tuple was taken, and the tuple. The tuple is `None` if the watch has missed
+    /// events.
     fn watch(&self, conditions: Vec<Condition>, existing: bool, taken: bool) -> Call {
         let (query, options) = (
             template(conditions).with_author(),

@@ -1,8 +1,8 @@
 //! The format of a backup: a first line, *blocks*, and the SHA-256 hash of everything before it.
 //!
 //! A block is a length of 8 bytes, little-endian, and that many bytes. The first block is the [`Header`]. A [`Record`] for each
-//! entry follows, and one for the end. Each large value has its own block after the record of its entry. The entries of a space
-//! are adjacent, and the values of a log are in order.
+//! entry follows, and then an end record. Each large value has its own block after the record of its entry. The entries of a
+//! space are adjacent, and the values of a log are in order.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -32,7 +32,7 @@ pub(super) struct Header {
     pub(super) creator: PublicKey,
     /// The names of the clients in the cluster file.
     pub(super) names: BTreeMap<String, PublicKey>,
-    /// When the backup began, in milliseconds since 1970. It gives each backup its own checksum.
+    /// When the backup began, in milliseconds since 1970. This time gives each backup its own checksum.
     pub(super) began_ms: u64,
 }
 
@@ -102,7 +102,7 @@ impl Writer {
     }
 }
 
-/// Reads a backup whose checksum is right.
+/// Reads a backup after verifying its checksum.
 pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<File>,

@@ -41,7 +41,7 @@ pub enum BackupError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// A backup never replaces a file.
+    /// The file exists already. A backup never replaces a file.
     #[error("{} exists: choose another name, or delete the file", .0.display())]
     Exists(PathBuf),
     /// The file is not an intact backup.
@@ -81,13 +81,14 @@ impl Summary {
         let space = name_for_users(space);
         let mut text = format!("space {space:?}: {reason}");
         if self.problems.len() >= REASONS_MAX && !self.problems.contains_key(&text) {
-            text = format!("space {space:?}: data was left out for further reasons");
+            text =
+                format!("space {space:?}: more data was left out, for reasons that are not listed");
         }
         *self.problems.entry(text).or_default() += 1;
     }
 
-    /// Records an error that concerns only one space, so that a malicious client cannot keep other spaces from being handled.
-    /// Returns all other errors.
+    /// Records an error that concerns only one space, so that a malicious client cannot stop the backup or restore of other
+    /// spaces. Returns all other errors.
     pub(super) fn tolerate(
         &mut self,
         client: &Client,
@@ -113,7 +114,7 @@ impl Summary {
     }
 }
 
-/// Returns the name of a space, or of the space whose keys it holds.
+/// Returns the name of a space without the suffix `#keys`, which users never see.
 pub(super) fn name_for_users(space: &SpaceName) -> &str {
     let name = space.as_str();
     name.strip_suffix("#keys").unwrap_or(name)

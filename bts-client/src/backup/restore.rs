@@ -1,8 +1,8 @@
 //! Restores a backup.
 //!
-//! The client writes only the entries that a space lacks, so an interrupted restore can be run again. *Markers* in the cluster say
-//! for which spaces the restore of a backup has begun or is done. They tell the data of an interrupted restore from other data, and
-//! keep a second restore from bringing back tuples that were taken since the first.
+//! The client writes only the entries that a space lacks, so an interrupted restore can be run again. *Marker* tuples in the
+//! cluster record for which spaces the restore of a backup has begun or is done. The markers distinguish the data of an
+//! interrupted restore from other data, and keep a second restore from bringing back tuples that were taken since the first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -112,7 +112,8 @@ struct Restore<'a> {
     clients: BTreeMap<PublicKey, PublicKey>,
     /// The sealed spaces in the backup, each as `NAME#keys`.
     sealed_spaces: BTreeSet<SpaceName>,
-    /// The size of the largest tuple in the backup. The client need not download larger ones to compare them.
+    /// The size of the largest tuple in the backup. Larger tuples in the cluster cannot be copies, so the client does not
+    /// download them.
     largest: u64,
     old_key: Option<OldKey>,
     /// The key that seals the restored tuples.
@@ -264,7 +265,7 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns whether a marker exists. Ignores those of other clients, which could write one to prevent the restore.
+    /// Returns whether a marker exists. Ignores the markers of untrusted clients, which could write one to prevent the restore.
     async fn has_marker(&self, name: &SpaceName, state: &str) -> Result<bool, Error> {
         let ((space, marker), cluster) = (self.marker(name, state), self.client.cluster());
         let operators = &cluster.configuration().policy().operators;
@@ -291,7 +292,8 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Returns a marker and its space. The markers share one space if the rights allow it, because reports list only 1000 spaces.
+    /// Returns a marker and its space. The markers share one space if the rights allow it, because a replica reports at most 1000
+    /// spaces.
     fn marker(&self, name: &SpaceName, state: &str) -> (Entries, Tuple) {
         let (cluster, me) = (self.client.cluster(), self.client.public_key());
         let policy = cluster.configuration().policy();
@@ -306,7 +308,8 @@ impl Restore<'_> {
     }
 }
 
-/// Finds the clients of the old cluster in the new one, by their names. A client that kept its key needs no counterpart.
+/// Maps the public keys of the old cluster's clients to those of the new cluster's clients with the same names. Leaves out
+/// clients that kept their keys.
 fn map_clients_by_name(
     client: &Client,
     header: &Header,

@@ -105,14 +105,15 @@ fn check_counts(
 }
 
 /// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the
-/// key of each sealed tuple.
+/// sealing key of each sealed tuple.
 fn spaces_to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
     let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
     if named.is_empty() {
         spaces.extend(sizes.sizes.keys().cloned());
     }
     if named.is_empty() && sizes.is_partial {
-        // A malicious client can crowd spaces out of the reports, but not out of the cluster file.
+        // A malicious client can create so many spaces that the reports omit others. It cannot remove a space from the cluster
+        // file.
         let (cluster, me) = (client.cluster(), client.public_key());
         let policy = cluster.configuration().policy();
         let known = policy.spaces.keys();

@@ -1,7 +1,7 @@
 //! Reads all entries of one space through quorums, each entry once.
 //!
-//! A listing can miss an entry that is swapped meanwhile, such as a busy counter or a running task. So a watch notes the keys and
-//! tasks that change during the listing, and the client then reads each of them on its own.
+//! A listing can miss an entry that is swapped meanwhile, such as a busy counter or a running task. So a watch records the keys
+//! and tasks that change during the listing, and the client then reads each of them on its own.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::pin::pin;
@@ -29,9 +29,9 @@ use crate::watch::{Observed, Watch, WatchOptions};
 
 /// Number of keys or tasks that the client reads at the same time.
 const CONCURRENT_READS: usize = 64;
-/// How long the watch continues after a listing, because its events arrive later than the pages.
+/// How long the watch continues after a listing, because its events arrive later than the parts of the listing.
 const WATCH_LAG: Duration = Duration::from_millis(50);
-/// Maximum number of changed tasks that the client notes. A malicious client can change any number.
+/// Maximum number of changed tasks that the client records. A malicious client can change any number.
 const CHANGED_TASKS_MAX: usize = 100_000;
 /// Number of fields in the tuple of a key.
 const KEY_FIELDS: usize = 3;
@@ -164,8 +164,8 @@ struct Visitor<'a> {
     size_limit: u64,
     /// The entries that were visited. A listing may return two versions of one entry.
     seen: HashSet<[u8; 16]>,
-    /// The large values that were read: the first and the last author of the tuple, and the author and the name of the pieces.
-    /// The authors keep a malicious client's copy of a reference from displacing the original.
+    /// The large values that were read. Each is identified by the creator and the author of its tuple, and by the author and the
+    /// name of its pieces. The authors keep a malicious client's copy of a reference from displacing the original.
     uploads: HashSet<([PublicKey; 3], [u8; 16])>,
 }
 
@@ -191,7 +191,7 @@ impl Visitor<'_> {
 
     async fn download(
         &mut self,
-        writer: PublicKey,
+        creator: PublicKey,
         entry: &mut Entry,
     ) -> Result<Result<(), String>, Error> {
         let fields = &mut entry.tuple.0;
@@ -202,7 +202,7 @@ impl Visitor<'_> {
         for it in fields.iter().filter_map(Reference::parse) {
             if !self
                 .uploads
-                .insert(([writer, entry.author, it.author], it.upload))
+                .insert(([creator, entry.author, it.author], it.upload))
             {
                 return Ok(Err("it repeats a reference to a large value".into()));
             }

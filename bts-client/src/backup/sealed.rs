@@ -42,7 +42,7 @@ pub enum SealedTuples {
 /// The key of a sealed space in the old cluster.
 pub(super) struct OldKey {
     keyring: Keyring,
-    /// The name of the log with the records.
+    /// The name of the log with the records of the key.
     log: String,
 }
 
@@ -91,7 +91,7 @@ impl OldKey {
         self.keyring.check_member().map_err(|error| {
             BackupError::Sealed(match error {
                 SealingKeyError::NotAMember { .. } => {
-                    "this key was not a member: pass the old private key of a member with --old-key"
+                    "this client key was not a member of the sealed space: pass the old private key of a member with --old-key"
                         .into()
                 }
                 other => other.to_string(),
@@ -109,7 +109,8 @@ impl OldKey {
 
     /// Loads or creates the sealing key in the new cluster. Also returns a note for the user.
     ///
-    /// A new key has no other members. Finding them by name would let the authors of the cluster file choose who can read.
+    /// A new key has no other members. Adding the old members by name would let the authors of the cluster file choose who can
+    /// read.
     pub(super) async fn successor(
         &self,
         client: &Client,
@@ -128,7 +129,7 @@ impl OldKey {
             }
         }
         let key = match space.create_sealing_key(&self.keyring.layout(), &[]).await {
-            // The last two errors concern only the mark of the space, which any client can protect.
+            // The last two errors concern only the key `bts-sealed`, which any client can make read-only.
             Err(
                 Error::SealingKey(SealingKeyError::AlreadyCreated { .. })
                 | Error::Permanent { .. }

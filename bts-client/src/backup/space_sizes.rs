@@ -52,7 +52,7 @@ impl SpaceSizes {
                 claims.entry(space).or_default().push(entries);
             }
         }
-        // A space with an acknowledged entry is in this many reports, as the entry is in this many listings.
+        // An acknowledged entry appears in at least `listed_by` listings, so its space appears in as many reports.
         claims.retain(|_, sizes| sizes.len() >= size.listed_by(reports.len()));
         let certain = |sizes| reached_by(size.weak_quorum(), sizes).unwrap_or(0);
         Self {

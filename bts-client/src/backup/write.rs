@@ -42,7 +42,7 @@ enum Written {
 pub(super) struct Writes<'a> {
     target: Target<'a>,
     running: FuturesUnordered<BoxFuture<'a, Result<Written, Error>>>,
-    /// The hash of the name of the last log in which a value was skipped. Its later values must not be appended.
+    /// The hash of the name of the last log in which a value was skipped. The later values of this log must not be appended.
     broken_log: Option<PublicKey>,
 }
 
@@ -129,7 +129,7 @@ impl Target<'_> {
             large::write_by_swap(&sealed.entries, new, uploads).await?;
             return Ok(Written::New(EntryKind::Tuple));
         }
-        // The same fields go into pieces as before. So a task keeps the room for its notes.
+        // The same fields go into pieces as before. So the notes of a task still fit into its tuple.
         let mut uploads = Vec::new();
         for position in positions {
             let field = &mut new.tuple.0[position];
@@ -161,7 +161,7 @@ impl Target<'_> {
                 let reason = format!("{name:?} has another value in the cluster, and keeps it");
                 return Ok(Written::Skipped(reason));
             }
-            // The write of an interrupted restore may win instead, so the client reads the key again after a loss.
+            // The write of an interrupted restore may win instead, so the client reads the key again if its swap fails.
             let swap = self
                 .raw
                 .compare_and_swap(&current.id, current.hash, new.take());

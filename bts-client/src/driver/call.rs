@@ -87,7 +87,7 @@ impl Commands {
         }
     }
 
-    /// Sends a command to the driver. Returns the command if there is no driver.
+    /// Sends a command to the driver. Returns the command if the driver has ended, or if this is a forked process.
     pub(crate) fn send(&self, command: Command) -> Option<Command> {
         match &self.sender {
             Some(sender) if self.check_process().is_ok() => {
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     impl Commands {
-        /// Makes this handle look as after a fork.
+        /// Simulates a fork of the process.
         pub(crate) fn fork(&mut self) {
             self.created_by = self.created_by.wrapping_add(1);
         }
@@ -263,7 +263,7 @@ mod tests {
     fn call_dropped_before_its_end_is_cancelled() {
         let (call, answer, mut commands) = started(take());
         drop(call);
-        assert!(answer.send(found()).is_err(), "nobody listens");
+        assert!(answer.send(found()).is_err(), "the channel is closed");
         assert!(matches!(
             commands.try_recv(),
             Ok(Command::Cancel(Handle(7)))
@@ -319,7 +319,7 @@ mod tests {
         let begun_after = Call::start(&commands, Handle(2), take(), Timeout::Never, None);
         for call in [begun_before, begun_after] {
             let Ended::Forked(forked) = call.ended().await else {
-                panic!("there is nobody to answer");
+                panic!("a forked process has no driver");
             };
             let message = format!("this client was created by process {}; ", forked.created_by);
             assert!(forked.to_string().starts_with(&message), "{forked}");

@@ -23,9 +23,9 @@ use crate::error::LinkState;
 const EVENTS_MAX: usize = 64;
 /// How long a replica may take to answer the Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
-/// The first pause before another attempt.
+/// The first pause before a reconnect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause. A connection that lasts longer than this resets the backoff.
+/// The longest pause before a reconnect. A connection that lasts longer than this resets the backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Replies are passed to the driver in batches of about this size.
 const BATCH_BYTES: usize = 64 << 10;
@@ -96,7 +96,7 @@ pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<ReplicaDialer>, LinkE
     ReplicaDialer::bind(identity, limits).map(Arc::new)
 }
 
-/// One replica, and what is needed to reach it.
+/// The task that keeps one replica connected.
 struct Connection {
     replica: ReplicaId,
     info: ReplicaInfo,
@@ -238,7 +238,7 @@ impl Connection {
     }
 }
 
-/// Whether all replies that had arrived were taken.
+/// Whether the batch has all replies that had arrived.
 enum Decoded {
     All,
     Partly,

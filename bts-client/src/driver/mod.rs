@@ -1,6 +1,6 @@
 //! The driver, which owns the client's state machine. It passes commands of callers and replies of replicas to the machine, and
-//! executes the outputs. It runs on a thread of the library. So callers can use any async runtime, and a busy program does not
-//! delay the protocol.
+//! executes the outputs. The driver runs on a thread of the library. So callers can use any async runtime, and a busy program
+//! does not delay the protocol.
 
 pub(crate) mod call;
 pub(crate) mod clock;
@@ -36,7 +36,7 @@ use connection::{Connections, Event, bind};
 use replicas::ConnectionTable;
 use spans::Spans;
 
-/// Maximum number of commands, and of events, that are handled before the outputs are sent.
+/// Maximum number of commands, and of events, that the driver handles before it sends the outputs.
 const BATCH_MAX: usize = 64;
 /// How long the background work may take after the client was closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,10 +95,12 @@ pub(crate) struct Driver {
     faults: BTreeMap<ReplicaId, Instant>,
     calls: BTreeMap<Handle, Waiting>,
     deadlines: BTreeSet<(Time, Handle)>,
+    /// The calls of `Client::inspect` in progress.
     inspections: BTreeSet<Handle>,
     quorum_waiters: Vec<(Time, QuorumWaiter)>,
+    /// If the client is closing: the deadline for its background work, and the callers of `close`.
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
-    /// Whether the client has message the replicas that its session ends.
+    /// Whether the client has told the replicas that its session ends.
     ending: bool,
     spans: Option<Spans>,
 }
@@ -138,7 +140,7 @@ impl Driver {
         let mut listening = true;
         let mut timer = pin!(sleep_until(self.next_wakeup()));
         while !self.is_finished() {
-            // Sets the timer again only if it must fire earlier, or has fired. If it fires too early, nothing happens.
+            // Sets the timer again only if it must fire earlier, or has fired. A timer that fires too early is harmless.
             let wakeup = self.next_wakeup();
             if wakeup < timer.deadline() || timer.is_elapsed() {
                 timer.as_mut().reset(wakeup);
@@ -182,7 +184,7 @@ impl Driver {
         match command {
             Command::Invoke(invocation) => self.invoke(invocation),
             Command::Cancel(handle) => {
-                // If the operation has already taken a tuple, this puts the tuple back.
+                // If the operation has already taken a tuple, the delivery fails, and the driver puts the tuple back.
                 self.deliver();
                 self.remove_call(handle, &Ended::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
@@ -227,7 +229,7 @@ impl Driver {
         let identity = self.identity.clone().also_trusting(&next);
         let dialer = match bind(&identity) {
             Ok(dialer) => dialer,
-            // A replica shows the transition again at the next attempt to connect.
+            // A replica sends the transition again at the next attempt to connect.
             Err(error) => {
                 return tracing::warn!("cannot connect to the new configuration: {error}");
             }
@@ -283,7 +285,7 @@ impl Driver {
         self.input(Input::Invoke(handle, op));
     }
 
-    /// Cancels an operation, and returns how it ended. `Closed` means that it ended because of this call.
+    /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended it.
     fn cancel(&mut self, handle: Handle) -> Option<Ended> {
         self.input(Input::Cancel(handle));
         let done = &mut self.outputs.done;
@@ -355,7 +357,7 @@ impl Driver {
         }
     }
 
-    /// Signs the batch with one signature, and sends it.
+    /// Signs the batched requests with one signature, and sends them.
     fn send(&mut self) {
         self.machine.sign(self.now(), &mut self.outputs);
         while !self.outputs.done.is_empty() {
@@ -421,7 +423,8 @@ impl Driver {
         closing.is_some_and(|(until, _)| self.machine.is_idle() || *until <= self.now())
     }
 
-    /// Closes the client after the replicas have received all messages. Each replica then ends its side of the connection.
+    /// Closes the connections gracefully. Dropping a writer ends its stream, and the replica ends its own side when it has
+    /// received all messages.
     async fn disconnect(mut self) {
         let Connections { events, dialer, .. } = &mut self.connections;
         self.table.close();

@@ -51,8 +51,8 @@ impl Threads {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Returns a slot on a new thread, or on the one with the fewest clients if there are enough threads. Half the number of
-    /// processors is enough, because the program needs the others.
+    /// Assigns a client to the thread with the fewest clients. First starts a new thread if there is less than one for every two
+    /// processors. The other processors are left to the program.
     pub(crate) fn slot(&'static self) -> io::Result<ThreadSlot> {
         self.slot_among(available_parallelism().map_or(1, usize::from).div_ceil(2))
     }
@@ -98,9 +98,9 @@ impl Thread {
         let (report, started) = mpsc::sync_channel(1);
         let work = move || match Builder::new_current_thread().enable_all().build() {
             Ok(runtime) => {
-                // This fails only if the caller has left. Then the thread ends as well.
+                // Sending fails only if the caller no longer waits. The thread then ends as well.
                 let _ = report.send(Ok(runtime.handle().clone()));
-                // This ends with an error when the sender is dropped.
+                // Runs the clients until `Thread::_ending` is dropped.
                 let _ = runtime.block_on(ended);
             }
             Err(error) => drop(report.send(Err(error))),

@@ -14,7 +14,7 @@ use super::network::Threads;
 pub(crate) struct Process {
     id: u32,
     pub(crate) threads: Threads,
-    /// Signatures that this process has checked or made.
+    /// A cache of the signatures that this process has verified or made.
     pub(crate) verified: VerifiedRoots,
     /// The process that was forked from this one. Set only in the child's copy of the memory.
     forked: Next,
@@ -65,6 +65,9 @@ mod tests {
         let child = of(2);
         assert!(!std::ptr::eq(parent, child));
         assert!(std::ptr::eq(child, of(2)));
-        assert!(!std::ptr::eq(parent, of(1)), "a number that was used again");
+        assert!(
+            !std::ptr::eq(parent, of(1)),
+            "a reused process id gets new state"
+        );
     }
 }

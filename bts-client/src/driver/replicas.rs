@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
 
-/// A replica counts as refusing after this many refusals in a row. A replica that is starting may refuse once.
+/// Number of refusals in a row after which they count as persistent. A replica that is starting may refuse once.
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
 
 /// The state of all connections.
@@ -49,7 +49,7 @@ impl ConnectionTable {
         Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Forgets the connections to the replicas of the old configuration, except for their traffic.
+    /// Drops the state of the connections to the replicas of the old configuration, but keeps their traffic count.
     pub(crate) fn reconfigure(&self, next: Cluster) {
         let mut links = new_links(&next);
         links[0].earlier_traffic = self.traffic();
@@ -91,7 +91,8 @@ impl ConnectionTable {
             .sum()
     }
 
-    /// Waits until a replica accepts the client. Then others may be reachable again as well, for example after a power cut.
+    /// Waits until a replica accepts the client. Other replicas may then be reachable again as well, for example after a power
+    /// cut.
     pub(crate) async fn any_reconnects(&self) {
         self.reconnected.notified().await;
     }
@@ -100,7 +101,7 @@ impl ConnectionTable {
         self.lock().iter().map(|link| link.state.clone()).collect()
     }
 
-    /// Notes that the client closes. Connections that end from now on are not replaced.
+    /// Records that the client is closing. Connections that end from now on are not replaced.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Relaxed);
         for link in self.lock().iter_mut() {

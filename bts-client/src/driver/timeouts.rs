@@ -38,8 +38,8 @@ impl Driver {
         self.writers.len() >= self.size.quorum()
     }
 
-    /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not
-    /// answer the operation, or could not be reached for the whole timeout.
+    /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not answer the operation,
+    /// or could not be reached for the whole timeout.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();
@@ -58,7 +58,8 @@ impl Driver {
         may_wait
     }
 
-    /// Gives the replicas of a new configuration a whole timeout to answer the operations that wait for a match.
+    /// Restarts the timeouts of the operations that wait for a match, so that the replicas of a new configuration have time to
+    /// answer.
     pub(super) fn restart_timeouts(&mut self) {
         let now = self.now();
         for (handle, waiting) in &mut self.calls {
@@ -73,7 +74,7 @@ impl Driver {
         }
     }
 
-    /// Ends an operation that took too long. If it has a result at this moment, the caller gets the result.
+    /// Ends an operation at once. The caller gets the result if there is one, and otherwise a timeout.
     pub(super) fn end_now(&mut self, handle: Handle) {
         let waiting = self.calls.get(&handle);
         let after = waiting.and_then(|waiting| waiting.timeout.duration());

@@ -33,8 +33,8 @@ impl Election {
         Ok(self.0.get().await?.value)
     }
 
-    /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader may miss leaders,
-    /// but always gets the latest one.
+    /// Returns a stream of the current [`leader`](Self::leader) and of each change. A slow reader may miss leaders, but always
+    /// gets the latest one.
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<Option<T>>, Error> {
         let (Key(keys), mut last) = (self.0.clone(), None);
         let values = self.0.watch::<Field>().await?.map_ok(|change| change.value);

@@ -1,4 +1,5 @@
-//! The keys behind one handle. They share a name and differ in an index, so one watch covers all of them.
+//! The keys that make up one primitive, such as a lock or a log. They share a name and differ in an index, so one watch covers
+//! all of them.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -61,8 +62,8 @@ impl KeyGroup {
         Ok(replaced.await?.is_some())
     }
 
-    /// Acquires a lease on the first of these keys that has no value. Returns `None` if all have values, or if
-    /// other clients were faster.
+    /// Acquires a lease on the first of these keys that has no value. Returns `None` if all have values, or if other clients were
+    /// faster.
     pub(super) async fn try_hold(
         &self,
         indexes: Range<u64>,
@@ -113,7 +114,8 @@ impl KeyGroup {
         }
     }
 
-    /// Begins a write. If earlier writes through this handle met contention, the client first gives others their turn.
+    /// Begins a write. If earlier writes through this handle met contention, the client first pauses, so that other clients can
+    /// write.
     pub(super) async fn backoff(&self) -> Backoff<'_> {
         let began = Instant::now();
         let pause = {
@@ -198,7 +200,7 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Returns when the caller should read the keys again. `is_relevant` gets the index of a key that changed, and whether the key
+    /// Waits until the caller should read the keys again. `is_relevant` gets the index of a key that changed, and whether the key
     /// has a value.
     pub(super) async fn wait(
         &mut self,
@@ -232,10 +234,11 @@ impl Changes {
     }
 }
 
-/// Random pauses between attempts to write a key. Without them, competing clients would split the votes each time.
+/// Random pauses between attempts to write a key. Without these pauses, competing clients would split the replicas' votes in
+/// every attempt.
 ///
-/// Each pause lies within a contention window. The window grows with each lost attempt, and shrinks by an eighth with each write. A
-/// client also pauses after a successful write. If only the losers paused, as in exponential backoff, a client that writes in a
+/// Each pause lies within a contention window. The window grows with each lost attempt, and shrinks by an eighth with each write.
+/// A client also pauses after a successful write. If only the losers paused, as in exponential backoff, a client that writes in a
 /// loop would starve the others.
 pub(super) struct Backoff<'a> {
     keys: &'a KeyGroup,
@@ -244,7 +247,7 @@ pub(super) struct Backoff<'a> {
 }
 
 impl Backoff<'_> {
-    /// Pauses after a lost attempt. Fails if the time for the operation is over.
+    /// Pauses after a lost attempt. Fails if the timeout of the operation has passed.
     pub(super) async fn pause(&mut self) -> Result<(), Error> {
         let entries = &self.keys.entries;
         if let Some(after) = entries

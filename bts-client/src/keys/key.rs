@@ -44,7 +44,7 @@ pub struct KeyChange<T> {
     pub value: Option<T>,
     /// The new version.
     pub version: u64,
-    /// The number of versions that the watch left out just before this one, because it fell behind.
+    /// The number of versions that the watch skipped just before this one, because it fell behind.
     pub missed: u64,
 }
 
@@ -78,7 +78,7 @@ impl Key {
             .await
     }
 
-    /// Sets the value only if the key has this version. Returns whether it did; the key then has the next version.
+    /// Sets the value only if the key has this version. Returns whether the value was set. If so, the key now has `version + 1`.
     pub async fn compare_and_set(
         &self,
         version: u64,
@@ -97,7 +97,8 @@ impl Key {
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
-            // The client makes only its own value permanent, because a permanent value uses its writer's quota forever.
+            // The client never makes the value of another client permanent, because that value would use this client's quota
+            // forever.
             if let Some(first) = current.value().filter(|_| current.is_permanent()) {
                 return Ok((None, first.clone()));
             }
@@ -117,7 +118,7 @@ impl Key {
         .await
     }
 
-    /// Waits until the key has no value. Then sets a value that stays as long as the returned [`Lease`].
+    /// Waits until the key has no value. Then sets a value that stays while the returned [`Lease`] is held.
     pub async fn hold(&self, value: impl Serialize) -> Result<Lease, Error> {
         let value = self.0.encode(&value)?;
         self.0.hold(0..1, &value, &mut self.0.changes()).await
@@ -196,7 +197,7 @@ impl Key {
     }
 }
 
-/// Puts the versions of a key in order. A faulty replica can make a watch confirm them out of order.
+/// Puts the versions of a key in order. A faulty replica can make a watch report them out of order.
 struct Versions {
     key: Key,
     watch: Watch,

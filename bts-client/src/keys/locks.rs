@@ -68,7 +68,7 @@ impl RwLock {
         }
     }
 
-    /// Waits until nobody else holds the lock.
+    /// Waits until no reader or writer holds the lock, and acquires it exclusively.
     pub async fn write(&self) -> Result<Lease, Error> {
         let mut changes = self.0.changes();
         loop {
@@ -97,8 +97,9 @@ impl Semaphore {
     }
 }
 
-/// Waits until one of these keys is free, and holds it. The next client in line holds another key, the *turnstile*, while it waits.
-/// Otherwise a client that releases and locks in a loop would always get the lock first. Safety does not depend on the turnstile.
+/// Waits until one of these keys is free, and holds it. The next client in line holds another key, the *turnstile*, while it
+/// waits. Otherwise a client that releases and locks in a loop would always get the lock first. Safety does not depend on the
+/// turnstile.
 async fn hold_in_turn(
     keys: &KeyGroup,
     indexes: Range<u64>,
@@ -122,7 +123,7 @@ async fn hold_in_turn(
         changes
             .wait(|index, has_value| index == TURNSTILE && !has_value)
             .await?;
-        // All waiting clients wake up together. Without the pause, the same ones would always be first.
+        // All waiting clients wake up together. Without the pause, the same clients would always be first.
         backoff.jitter().await;
     };
     keys.hold(indexes, &holder, changes).await

@@ -21,8 +21,8 @@ const READ_AHEAD: usize = 32;
 /// searched again after each lost index, it would never catch up with them.
 const INDEXES_PER_ATTEMPT: u64 = 4;
 
-/// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps. Nobody can change or
-/// remove a value, and all readers see the same order.
+/// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps.
+/// Nobody can change or remove a value, and all readers see the same order.
 #[derive(Clone, Debug)]
 pub struct Log {
     keys: KeyGroup,
@@ -66,7 +66,8 @@ impl Log {
     /// Returns the index of the next value, which is the length of the log.
     pub async fn next_index(&self) -> Result<u64, Error> {
         let mut len = self.known_len.load(Ordering::Relaxed);
-        // An exponential search. It does not follow appends after it has passed the end, so writers cannot starve it.
+        // An exponential search. The upper bound stays fixed once it is past the end, so concurrent appends cannot starve the
+        // search.
         let mut step = 1;
         while self.has_index(len + step - 1).await? {
             (len, step) = (len + step, step * 2);
@@ -86,7 +87,7 @@ impl Log {
         without_authors(self.read_with_authors(index, false))
     }
 
-    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. It never leaves out a value.
+    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The stream never skips a value.
     pub fn follow<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
         without_authors(self.read_with_authors(index, true))
     }

@@ -1,9 +1,9 @@
 //! Large values. The client stores such a value as signed pieces in the space `NAME#pieces`, and leaves a reference in
 //! the tuple.
 //!
-//! No client has to clean up, because the replicas remove an entry when its parent is gone. The parent of the pieces is an
-//! *anchor*. During the upload, the anchor is a lease, which expires if the writer dies. Afterwards, the parent of the anchor is
-//! the tuple with the reference.
+//! No client has to clean up, because the replicas remove an entry after its *parent* entry is gone. The parent of the pieces is
+//! an *anchor*. During the upload, the anchor is a lease, which expires if the writer dies. Afterwards, the parent of the anchor
+//! is the tuple with the reference.
 
 pub(crate) mod reference;
 
@@ -28,10 +28,11 @@ use reference::{Reference, bytes_of, is_reference, referenced_bytes};
 const PIECE_BYTES: usize = 60 * 1024;
 /// Number of pieces of one value that the client writes or reads at the same time.
 const CONCURRENT: usize = 16;
-/// How long pieces stay after their writer has died or their tuple is gone, unless the handle has its own TTL for leases.
+/// How long the replicas keep pieces after their writer has died or their tuple was removed, unless the handle has its own TTL
+/// for leases.
 const PIECES_TTL: Duration = Duration::from_secs(30);
 
-/// The pieces of a value to which no tuple refers yet. Dropping this removes them.
+/// The pieces of a value to which no tuple refers yet. Dropping the upload removes the pieces.
 #[derive(Debug)]
 pub(crate) struct Upload {
     /// The space of the pieces.
@@ -96,8 +97,8 @@ pub(crate) async fn upload(
     })
 }
 
-/// Replaces the references among these fields by their values. The inner error says why a value cannot be read,
-/// for example because the values exceed `limit` bytes.
+/// Replaces the references among these fields by their values. The inner error says why a value cannot be read, for example
+/// because the values exceed `limit` bytes.
 pub(crate) async fn download(
     entries: &Entries,
     fields: &mut [Field],
@@ -127,8 +128,8 @@ pub(crate) async fn download(
     Ok(Ok(()))
 }
 
-/// Writes a tuple that refers to these uploads. Their pieces stay as long as the entry, because the swaps of a task queue
-/// keep the references.
+/// Writes a tuple that refers to these uploads. The pieces stay until the last version of the entry is removed, because the swaps
+/// of a task queue keep the references.
 pub(crate) async fn write(
     entries: &Entries,
     new: NewTuple,
@@ -137,7 +138,7 @@ pub(crate) async fn write(
     if uploads.is_empty() {
         return Ok(entries.write(new).await?.0);
     }
-    // The anchors need an entry that is certain to disappear if the client dies now.
+    // The anchors need a parent before the tuple exists. A placeholder serves as this parent, and expires if the client dies.
     write_by_swap(entries, new, uploads).await
 }
 
@@ -269,7 +270,7 @@ impl Attached {
     }
 }
 
-/// Returns the position of a field that must be stored in pieces, apart from those that were `moved`. Long fields come first.
+/// Returns the position of the longest field that must still be stored in pieces. Skips the positions in `moved`.
 pub(crate) fn next_field_to_move(tuple: &Tuple, moved: &[usize]) -> Option<usize> {
     let others = tuple
         .fields()

@@ -1,4 +1,4 @@
-//! References, which stand in a tuple for the values that are stored in pieces.
+//! References to large values. A stored tuple has a reference in place of each value that is stored in pieces.
 //!
 //! A reference is text or bytes, like its value, so that templates can match it by type. A caller's field that begins like a
 //! reference is also stored in pieces. So callers can store every value.

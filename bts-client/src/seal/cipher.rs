@@ -7,8 +7,8 @@
 //! | secret | its type |
 //!
 //! One more field follows, the *envelope*: the number of the key, a random nonce, and the XChaCha20-Poly1305 encryption of all
-//! hidden values. It authenticates the space, the author and all other stored fields. So nobody without the key can move a value to
-//! another position, tuple or author.
+//! hidden values. The envelope authenticates the space, the author and all other stored fields. So nobody without the key can
+//! move a value to another position, tuple or author.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, SpaceName};
@@ -204,7 +204,7 @@ fn type_of(field: &Field) -> FieldType {
     }
 }
 
-/// Returns the stored name of a type. All integers have the same one, which hides their signs.
+/// Returns the stored name of a type. All integers have the same name, which hides their signs.
 fn tag(field_type: FieldType) -> Field {
     match field_type {
         FieldType::Uint => type_name(FieldType::Int).into(),

@@ -2,7 +2,7 @@
 //!
 //! The records are in a log. Each one contains a new key, encrypted for each member with HPKE (RFC 9180), and all earlier keys.
 //! A record counts only if it names the previous one, and a member of the previous one has signed it. The founder signs the first.
-//! So neither other clients nor any number of replicas can slip in a key of their own.
+//! So neither other clients nor any number of replicas can inject a key of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,7 +23,7 @@ use crate::error::{Error, SealingKeyError};
 use crate::template::Template;
 use crate::tuple::Tuple;
 
-/// Begins the signed bytes. They differ from everything else that the key of a certificate signs.
+/// The prefix of the signed bytes. It separates records from everything else that the key of a certificate signs.
 const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
 /// The associated data of the earlier keys. The associated data of a tuple has a different prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
@@ -41,7 +41,7 @@ pub(crate) struct Keyring {
 struct State {
     /// The index of the next value of the log.
     next_index: u64,
-    /// The hash of the last valid record. At first, it is that of the cluster, the space and the founder.
+    /// The hash of the last valid record. Before the first record, the hash of the cluster, the space and the founder.
     last_hash: [u8; 32],
     /// The members in the last valid record. Empty before the first one.
     members: BTreeSet<PublicKey>,
@@ -103,7 +103,7 @@ impl Keyring {
         self.state_as_member().map(drop)
     }
 
-    /// Applies the value at an index of the log. Returns whether it was the next one, and a valid record.
+    /// Applies the value at an index of the log. Returns whether the index was the next one and the value is a valid record.
     pub(crate) fn apply(&self, index: u64, value: &[u8]) -> bool {
         let mut state = self.state();
         if index != state.next_index {

@@ -24,8 +24,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Replicas cannot see the sign of a hidden integer. So `?u64` also finds negative ones, and the read then fails: use `?i64` if a
-//! field may be negative. A sealing key can have about 500 members. With fewer than 250, it can be replaced about 1,000 times.
+//! Replicas cannot see the sign of a hidden integer. So `?u64` also finds negative integers, and the read then fails: use `?i64`
+//! if a field may be negative. A sealing key can have about 500 members. With fewer than 250 members, the key can be replaced
+//! about 1,000 times.
 //!
 //! `docs/guide/sealed.md` says what replicas and former members can still learn.
 
@@ -48,12 +49,14 @@ use keyring::Keyring;
 
 /// The name of the key that marks a space as sealed.
 pub(crate) const SEALED_MARKER: &str = "bts-sealed";
-/// Begins the name of the log with the records of a sealing key. The public key of the founder follows.
+/// The prefix of the name of the log with the records of a sealing key. The public key of the founder follows.
 pub(crate) const KEY_LOG: &str = "bts-space-key/";
 
-/// The key that the members of a sealed space share. Cheap to clone. It follows replacements by other members.
+/// The key that the members of a sealed space share. Cheap to clone. If another member replaces the key, this handle switches to
+/// the new key.
 ///
-/// The key is stored in its space, encrypted for the certificate of each member. So members need no files besides their own.
+/// The key is stored in its space, encrypted for the certificate of each member. So a member needs no file besides its
+/// certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct SealingKey {
     entries: Entries,
@@ -115,7 +118,7 @@ impl SealingKey {
         }
     }
 
-    /// Appends records until one is valid. A record is invalid if that of another member comes first.
+    /// Appends records until one is valid. A record is invalid if another member has appended a record first.
     async fn append(
         &self,
         record: impl Fn(&Keyring) -> Result<Vec<u8>, SealingKeyError>,

@@ -19,7 +19,7 @@ use crate::stream::ResultStream;
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
 
-/// Number of tuples that `out_all` writes at the same time. They share signatures and writes to the disks.
+/// Number of tuples that `out_all` writes at the same time. Concurrent writes share signatures and disk syncs.
 const CONCURRENT_WRITES: usize = 128;
 /// Number of tuples that `take_up_to` takes at the same time.
 const CONCURRENT_TAKES: usize = 16;
@@ -54,9 +54,9 @@ impl<M: Mode> Space<M> {
         Ok(ids)
     }
 
-    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant, or
-    /// if a take failed, or if the tuples exceed the [size limit](Self::with_size_limit).
-    /// It returns an error only if it has taken nothing, so no error loses a tuple.
+    /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant,
+    /// if a take failed, or if the tuples exceed the [size limit](Self::with_size_limit). The call fails only if it has taken
+    /// nothing, so an error never loses a tuple.
     ///
     /// Each tuple is taken on its own. If the process crashes during the call, up to `limit` tuples may be lost.
     pub async fn take_up_to<Q: Query>(
@@ -89,7 +89,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
-    /// taken during the call. If a tuple is swapped meanwhile, it may contain the old and the new one, or neither.
+    /// taken during the call. If a tuple is swapped meanwhile, the result may contain both the old and the new tuple, or neither.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         let (mut all, mut found, mut size) =
             (pin!(self.list_and_decode(query.template())), Vec::new(), 0);
@@ -132,7 +132,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, including those that this client cannot convert or decode.
-    /// Faulty replicas cannot change the result, because the client checks each tuple. So the time grows with the count.
+    /// Faulty replicas cannot change the result, because the client checks each tuple. The call therefore takes time in
+    /// proportion to the count.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
         let mut count = 0;
@@ -142,8 +143,8 @@ impl<M: Mode> Space<M> {
         Ok(count)
     }
 
-    /// Removes the matching tuples that cause [`Error::Unreadable`], and returns their number. Leaves tuples that only exceed
-    /// the size limit. This reads all matching tuples.
+    /// Removes the matching tuples that cause [`Error::Unreadable`], and returns their number. Tuples that exceed the size limit
+    /// stay. This reads all matching tuples.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         let (template, mut removed) = (query.template(), 0);
         let mut all = pin!(self.entries.list(self.encode_template(&template)?));
@@ -194,7 +195,7 @@ impl<M: Mode> Space<M> {
                 let shared = Arc::clone(&shared);
                 async move {
                     match shared.0.decode(found, &shared.1).await {
-                        // The tuple does not match after all.
+                        // A hidden or large field does not match the template.
                         Err(Error::BadValue { .. }) => Ok(None),
                         decoded => decoded,
                     }

@@ -1,7 +1,8 @@
 //! Converts the tuples of callers to those that replicas store, and back. A writer first seals a tuple, and then moves its long
 //! fields into pieces. A reader does the opposite.
 //!
-//! The futures of these rare steps are boxed. Otherwise those of all operations would be large, and could overflow the stack.
+//! The futures of these rare steps are boxed. Otherwise the futures of all operations would be large, and could overflow the
+//! stack.
 
 use std::sync::Arc;
 
@@ -21,11 +22,11 @@ use crate::tuple::{Field, Tuple};
 /// How a handle converts the tuples of the caller to those that replicas store.
 #[derive(Clone, Debug)]
 pub(super) enum Encoding {
-    /// It leaves them unchanged.
+    /// Leaves the tuples unchanged.
     Raw,
-    /// It moves long fields into pieces.
+    /// Moves long fields into pieces.
     Plain,
-    /// It seals them, and then moves long fields into pieces.
+    /// Seals the tuples, and then moves long fields into pieces.
     Sealed(Arc<Keyring>),
 }
 
@@ -78,7 +79,7 @@ impl<M: Mode> Space<M> {
             return Ok((new, uploads));
         }
         if let Encoding::Sealed(keyring) = &self.encoding {
-            // A member may have left, and must not be able to read this tuple.
+            // The tuple needs the latest key, so that removed members cannot read it.
             Box::pin(update_keyring(&self.entries, keyring)).await?;
             new.tuple = keyring.seal(&self.entries.name, new.tuple)?;
         }
@@ -161,7 +162,7 @@ impl<M: Mode> Space<M> {
                 .open(&self.entries.name, tuple, author)
                 .map_err(unreadable)?;
         }
-        // Replicas cannot check hidden fields, or those in pieces.
+        // Replicas cannot match hidden fields or large values, so the client does.
         match template.matches(&tuple) {
             true => Ok(Some(tuple)),
             false => Err(Error::BadValue {

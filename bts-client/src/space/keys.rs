@@ -67,7 +67,7 @@ impl Space {
         Barrier::new(&self.entries, name, parties)
     }
 
-    /// Returns a handle to an election. Sends nothing: the election exists once a client uses it.
+    /// Returns the election with this name.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -90,8 +90,8 @@ impl Space {
         space
     }
 
-    /// Writes a tuple that stays as long as the returned [`Lease`], for example to announce that this process is alive.
-    /// Watches see each renewal as a swap.
+    /// Writes a tuple that stays in the space while the returned [`Lease`] is held, for example to announce that this process is
+    /// alive. Watches see each renewal as a swap.
     ///
     /// ```
     /// use bts_client::template;

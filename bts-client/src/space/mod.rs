@@ -57,8 +57,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
 /// Templates then match these fields only by type, and the timeout applies to each piece.
 ///
-/// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still wins a tuple,
-/// the client puts the tuple back. For that it needs the right to insert.
+/// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still removes a
+/// tuple, the client puts the tuple back, which needs the right to insert.
 ///
 /// [`with_timeout`]: Self::with_timeout
 /// [`without_timeout`]: Self::without_timeout
@@ -145,8 +145,8 @@ impl<M: Mode> Space<M> {
         space
     }
 
-    /// Returns the same space with a time to live. Tuples and values of keys that are written through this handle expire after this
-    /// time, unless a client replaces them first. `once`, logs and barriers ignore this TTL. Leases use
+    /// Returns the same space with a time to live. Tuples and values of keys that are written through this handle expire after
+    /// this time, unless a client replaces them first. `once`, logs and barriers ignore this TTL. Leases use
     /// [`with_lease_ttl`](Self::with_lease_ttl) instead.
     #[must_use]
     pub fn with_ttl(&self, ttl: Duration) -> Self {
@@ -155,8 +155,8 @@ impl<M: Mode> Space<M> {
         space
     }
 
-    /// Returns the same space with a limit on the size of the large values in one tuple, task or result of `rd_all`. The default is
-    /// 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
+    /// Returns the same space with a limit on the size of the large values in one tuple, task or result of `rd_all`. The default
+    /// is 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
     #[must_use]
     pub fn with_size_limit(&self, bytes: u64) -> Self {
         Self {
@@ -170,8 +170,8 @@ impl<M: Mode> Space<M> {
         self.size_limit
     }
 
-    /// Returns a handle that sees the tuples as replicas store them: sealed, and with references instead of large values. A
-    /// copy of a reference does not keep its value alive.
+    /// Returns a handle that sees the tuples as replicas store them: sealed, and with references instead of large values. A large
+    /// value disappears with its original tuple, even if another tuple has a copy of the reference.
     pub fn raw(&self) -> Space {
         self.with_encoding(Encoding::Raw)
     }
@@ -190,7 +190,7 @@ impl<M: Mode> Space<M> {
         self.entries.name.as_str()
     }
 
-    /// Writes a tuple, and returns its id. Once this returns, every reader finds the tuple until somebody takes it.
+    /// Writes a tuple, and returns its id. Once this returns, every reader finds the tuple until a client takes it.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -202,8 +202,7 @@ impl<M: Mode> Space<M> {
         self.encode_and_write(new).await
     }
 
-    /// Reads a matching tuple, if there is one. `None` means that at one instant during this
-    /// operation nothing matched.
+    /// Reads a matching tuple, if there is one. `None` means that at one instant during this operation nothing matched.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -224,13 +223,13 @@ impl<M: Mode> Space<M> {
         read::<Q>(waited(self.find_and_decode(query.template(), true).await?))
     }
 
-    /// Takes a matching tuple, if there is one. Nobody else gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
+    /// Takes a matching tuple, if there is one. No other take gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = self.take_one::<Q>(query.template(), false).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
     }
 
-    /// Takes a matching tuple, waiting for one. Nobody else gets this tuple. If the process crashes during the call, one tuple
+    /// Takes a matching tuple, waiting for one. No other take gets this tuple. If the process crashes during the call, one tuple
     /// may be lost.
     ///
     /// ```no_run
@@ -248,9 +247,10 @@ impl<M: Mode> Space<M> {
     /// a worker can mark a task as taken, so that the task stays in the space if the worker crashes.
     ///
     /// The function gets the matching tuple and returns the tuple that replaces it. If another client takes the tuple first, the
-    /// function is called again with another match. It may also be called twice for one tuple.
-    /// It may run on the client's own thread, so it must not block. If it panics or
-    /// returns an invalid tuple, nothing is taken, and the call panics or fails as well.
+    /// function is called again with another match. The function may also be called twice for one tuple. If the function panics
+    /// or returns an invalid tuple, the old tuple stays, and the call panics or fails as well.
+    ///
+    /// The function may run on the client's network thread, so it must not block. [`try_swap`](Self::try_swap) allows blocking.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space, me: String) -> Result<(), bts_client::Error> {
@@ -288,6 +288,7 @@ impl<M: Mode> Space<M> {
     }
 }
 
+/// Unwraps the result of an operation that waits for a match.
 fn waited<T>(found: Option<T>) -> T {
     found.expect("an operation that waits for a match never ends without one")
 }

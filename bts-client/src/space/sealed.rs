@@ -11,8 +11,8 @@ use crate::seal::{Protection, SEALED_MARKER, SealingKey};
 use crate::tuple::Field;
 
 impl Space {
-    /// Creates a sealing key for this space, and shares it with these members. This client is its *founder*, and a
-    /// member too.
+    /// Creates a sealing key for this space, and shares it with these members. This client becomes the *founder* of the key, and
+    /// a member too.
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
     pub async fn create_sealing_key(
@@ -30,9 +30,9 @@ impl Space {
         SealingKey::load(&self.entries, founder).await
     }
 
-    /// Returns whether a client has created a sealing key for this space. Use this to notice a missing call of [`sealed`](Self::sealed).
-    /// It is only a hint: any client that may write can set or delete the mark,
-    /// which is the [`key`](Self::key) `bts-sealed`.
+    /// Returns whether a client has created a sealing key for this space. Use this to notice a missing call of
+    /// [`sealed`](Self::sealed). The result is only a hint: it comes from the [`key`](Self::key) `bts-sealed`, which any client
+    /// that may write can set or delete.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
         Ok(self
             .key(SEALED_MARKER)

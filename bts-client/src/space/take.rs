@@ -1,7 +1,8 @@
 //! Takes and swaps.
 //!
-//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or computes its replacement. The callback
-//! runs on the driver's thread, because asking the caller's task would need a second operation, and so one more round trip.
+//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or computes its replacement. The
+//! callback runs on the driver's thread, because asking the caller's task would need a second operation, and so one more round
+//! trip.
 //!
 //! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the callback declines such a tuple.
 //! The caller's task then decodes the tuple, and takes exactly this version. Either way, an unreadable tuple stays in the space.
@@ -34,15 +35,16 @@ use crate::tuple::to_tuple;
 
 const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing follows them";
 
-/// A tuple that was taken. Dropping it puts the tuple back.
+/// A taken tuple that the program has not received yet. Dropping this value puts the tuple back.
 pub(super) struct Taken<M: Mode> {
     space: Space<M>,
     found: Option<FoundEntry>,
-    /// Makes a closing client wait.
+    /// Makes `Client::close` wait until the tuple is delivered or back in the space.
     undelivered: watch::Receiver<()>,
 }
 
-/// The attempts of one take or swap. The next attempt is needed if another client takes a declined tuple first.
+/// The attempts of one take or swap. Another attempt follows if the callback declines a tuple, and another client takes this
+/// tuple first.
 struct Attempts<'a, M: Mode> {
     space: &'a Space<M>,
     template: Template,
@@ -52,10 +54,11 @@ struct Attempts<'a, M: Mode> {
 }
 
 impl<M: Mode> Space<M> {
-    /// Takes a matching tuple, and passes it to `consume`. If that fails, puts the tuple back, with its access lists and TTL.
-    /// Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
+    /// Takes a matching tuple, and passes it to `consume`. If `consume` fails, the client puts the tuple back, with its access
+    /// lists and TTL. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
     ///
-    /// Putting the tuple back needs the right to insert. Without it, this returns [`Error::Refused`], and the tuple is lost.
+    /// Putting the tuple back needs the right to insert. Without this right, the call returns [`Error::Refused`], and the tuple
+    /// is lost.
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
         query: Q,
@@ -74,9 +77,9 @@ impl<M: Mode> Space<M> {
         Ok(Some(consumed))
     }
 
-    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore block or
-    /// fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a match if `wait` is
-    /// set. Returns the old tuple or the function's error, or `None` if nothing matches.
+    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore
+    /// block or fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a
+    /// match if `wait` is set. Returns the old tuple or the function's error, or `None` if nothing matches.
     pub async fn try_swap<Q: Query, P: Serialize, E>(
         &self,
         query: Q,
@@ -180,7 +183,7 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Replaces one version. Returns `false` if another client was faster.
+    /// Replaces exactly this version of an entry. Returns `false` if another client was faster.
     async fn swap_version(&self, old: &FoundEntry, new: NewTuple) -> Result<bool, Error> {
         let (new, uploads) = self.encode(new).await?;
         large::swap(
@@ -193,8 +196,8 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Takes one version. Returns `None` if another client was faster. If the caller stops waiting and the take still wins, the
-    /// client puts the tuple back.
+    /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the caller stops waiting and the
+    /// take still wins, the client puts the tuple back.
     async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
         // A former member can open an old tuple, but could not put it back.
         self.check_member().await?;
@@ -295,7 +298,7 @@ impl<M: Mode> Taken<M> {
         large_bytes(&self.found().tuple)
     }
 
-    /// Returns the tuple, which then stays taken.
+    /// Returns the tuple for delivery to the program. The client no longer puts it back.
     pub(super) fn keep(mut self) -> FoundEntry {
         self.found.take().expect(PRESENT)
     }

@@ -16,15 +16,15 @@ pub enum Event<T> {
     Written(T),
     /// This tuple was taken or replaced, or has expired. Only watches with [`WatchOptions::taken`] report this.
     Taken(T),
-    /// The watch may have left out events, for example because it fell too far behind. The watch continues.
+    /// The watch may have skipped events, for example because it fell too far behind. The watch continues.
     Missed,
 }
 
 impl<M: Mode> Space<M> {
     /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
     ///
-    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If it may have left something
-    /// out, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
+    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If the stream may have skipped
+    /// events, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
     /// stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the exact guarantees.
     pub async fn watch<Q: Query + 'static>(
         &self,
@@ -60,7 +60,7 @@ impl<M: Mode> Space<M> {
         let Observed::Event(event) = watch.next().await? else {
             return Ok(Event::Missed);
         };
-        // The pieces of a large tuple are gone if the program reads the event late.
+        // If a large tuple was taken long before the program reads the event, the replicas have removed its pieces.
         let Some(tuple) = self
             .decode_tuple(event.tuple, event.author, template)
             .await?

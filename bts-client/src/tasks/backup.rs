@@ -7,10 +7,10 @@ use crate::tuple::{Field, Tuple, from_tuple, to_tuple};
 
 /// Number of fields in the tuple of a task.
 pub(crate) const FIELDS: usize = 10;
-/// Maximum length of the queue's name and the id in [`template_of`]. A malicious client can write much longer ones.
+/// Maximum length of the queue's name and the id in [`template_of`]. A malicious client can write much longer texts.
 const NAMES_BYTES_MAX: usize = 512;
 
-/// Returns the queue, the id and the input, if the tuple is a task. No step changes these fields.
+/// Returns the queue, the id and the input, if the tuple is a task. These fields are the same in all states of the task.
 pub(crate) fn constant_fields(tuple: &Tuple) -> Option<[&Field; 3]> {
     match tuple.fields() {
         [Field::Text(kind), queue, _, _, id, _, _, input, _, _] if KINDS.contains(&&**kind) => {

@@ -1,4 +1,4 @@
-//! Claims tasks one by one, and ends them.
+//! Claims tasks one by one, and records their results or errors.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
@@ -19,8 +19,8 @@ use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::{from_field, to_field};
 
-const TOO_LARGE: &str = "the tuple of the task has no room for a result";
-/// How long a worker waits before it gives back a task that it cannot read.
+const TOO_LARGE: &str = "the result does not fit into the tuple of the task";
+/// How long a worker waits before it returns a task that it cannot read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 /// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICES`, so that workers
 /// seldom compete for one task.
@@ -44,8 +44,8 @@ pub struct Claim<T, R> {
 impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
     /// Claims a task, waiting for one.
     ///
-    /// If the future is dropped just when it claims a task, this task returns to the queue only after the heartbeat timeout. So do
-    /// not call this with short timeouts.
+    /// If the future is dropped just when it claims a task, this task returns to the queue only after the heartbeat timeout. So
+    /// do not wrap this call in a short timeout.
     pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
         let holder = self.new_holder();
         let claimer = Claimer::new(self.queue.clone(), State::Waiting, holder, self.order);
@@ -75,7 +75,7 @@ impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
                 }
                 Err(reason) => {
                     let error = format!("the worker cannot read the task: {reason}");
-                    // Another worker may be able to read the task. The pause keeps this one from using up all attempts.
+                    // Another worker may be able to read the task. The pause keeps this worker from using up all attempts.
                     tokio::time::sleep(UNREADABLE_PAUSE).await;
                     let failed = held.end(|tuple| Some(tuple.failed(&error, self.attempts)));
                     ignore_lost(failed.await)?;
@@ -111,7 +111,7 @@ impl<T, R: Serialize> Claim<T, R> {
         }
     }
 
-    /// Reports that the task could not be done. It is tried again, unless it has failed too often.
+    /// Reports that the task could not be done. Workers try the task again, unless this was its last attempt.
     pub async fn fail(self, error: &str) -> Result<(), TaskError> {
         self.completion.end(Err(error.into())).await.map(drop)
     }
@@ -120,7 +120,7 @@ impl<T, R: Serialize> Claim<T, R> {
         self.completion.held.channels()
     }
 
-    /// Returns the task, and what is needed to end it.
+    /// Splits the claim into the task and the handle that records its outcome.
     pub(super) fn into_parts(self) -> (T, Completion) {
         (self.task, self.completion)
     }
@@ -256,7 +256,7 @@ impl Claimer {
         if oldest.is_empty() {
             let template = find::in_state(self.state, &self.queue.name);
             let mut waiting = self.queue.list(template).await?;
-            // Ids begin with the time at which they were made.
+            // Ids begin with their creation time.
             waiting.sort_unstable_by(|one, other| one.id.cmp(&other.id));
             waiting.truncate(REMEMBERED_MAX);
             *oldest = waiting.into();

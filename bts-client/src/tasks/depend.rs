@@ -1,7 +1,7 @@
 //! Tasks that wait for other tasks.
 //!
-//! A blocked task names one unfinished task for which it waits. The process that ends a task looks for the tasks
-//! that wait for it. A task's tuple exists until a reader confirms the result, so a task without a tuple has finished.
+//! A blocked task names one unfinished task for which it waits. The process that ends a task looks for the tasks that wait for
+//! it. A task's tuple exists until a reader confirms the result, so a task without a tuple has finished.
 
 use super::find;
 use super::queue::Queue;
@@ -50,7 +50,7 @@ impl Queue {
             while let Some(blocked) = self.read(waiting.clone()).await? {
                 match self.unblock_one(blocked).await? {
                     Some(released) => finished.push(released),
-                    // Somebody has changed one of the two tasks meanwhile. A reaper tries again later.
+                    // Another process has changed one of the two tasks meanwhile. A reaper tries again later.
                     None => break,
                 }
             }

@@ -14,7 +14,7 @@ pub enum TaskError {
     /// The queue is closed, and accepts no more tasks.
     #[error("queue {queue:?} is closed and accepts no new tasks")]
     Closed { queue: String },
-    /// Nothing was delivered: the worker or reader sent no heartbeat in time, or somebody cancelled the task.
+    /// Nothing was delivered: the worker or reader sent no heartbeat in time, or a client cancelled the task.
     #[error("the claim on task {id} is lost: the task was cancelled, or given to another worker")]
     ClaimLost { id: String },
     /// A dependency is not a valid task id. No task was added.

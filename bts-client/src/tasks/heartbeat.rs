@@ -88,7 +88,8 @@ impl HeldTask {
         self.queue.store_result(&task, result).await
     }
 
-    /// Replaces the task by what `step` returns, or removes it, and ends the claim. Fails if the claim is already lost.
+    /// Replaces the task by the result of `step`, or removes the task if the result is `None`. Ends the claim. Fails if the claim
+    /// is already lost.
     pub(crate) async fn end(
         self,
         step: impl FnOnce(TaskTuple) -> Option<TaskTuple>,
@@ -157,7 +158,7 @@ async fn send_heartbeats(
     }
 }
 
-/// A reaper in the background, for a program that claims tasks one by one. It begins with the first claim, and ends
+/// A reaper in the background, for a program that claims tasks one by one. It starts with the first claim, and ends
 /// when the last handle of the queue is dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LazyReaper(Arc<OnceLock<JoinSet<()>>>);
@@ -199,7 +200,7 @@ impl Reaper {
         loop {
             for _ in 0..SCANS_IN_A_ROW {
                 if let Err(error) = self.scan().await {
-                    tracing::warn!(queue = &*self.queue.name, %error, "cannot look for lost tasks");
+                    tracing::warn!(queue = &*self.queue.name, %error, "cannot scan for tasks without heartbeats");
                 }
                 tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.2))).await;
             }
@@ -231,10 +232,12 @@ impl Reaper {
                 }
                 Ok(false) => {}
                 // Continues with the other tasks if this one cannot be stored.
-                Err(error) => tracing::warn!(task = id, %error, "cannot return a lost task"),
+                Err(error) => {
+                    tracing::warn!(task = id, %error, "cannot return a task without heartbeats to the queue")
+                }
             }
         }
-        // Also unblocks tasks, because the worker that should have done that may have crashed.
+        // Also unblocks tasks, because the worker that finished their dependency may have crashed before it unblocked them.
         let blocked = find::in_state(State::Blocked, &self.queue.name);
         let blocked = self.queue.list(blocked).await?;
         let mut by_blocker: HashMap<String, Vec<TaskTuple>> = HashMap::new();

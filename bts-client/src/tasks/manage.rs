@@ -46,7 +46,7 @@ pub enum TaskState {
         worker: String,
         /// When the attempt began, by the clock of the worker.
         since: SystemTime,
-        /// When the worker sent its last heartbeat, by its own clock. It sends four of them within each heartbeat timeout.
+        /// When the worker sent its last heartbeat, by its own clock. A worker sends four heartbeats per heartbeat timeout.
         heartbeat: SystemTime,
         progress: String,
     },
@@ -98,7 +98,7 @@ impl TaskInfo {
     }
 }
 
-/// Returns the time that a worker has written into a task. A malicious one can write any number.
+/// Returns the time that a worker has written into a task. A malicious worker can write any number.
 fn time(unix_ms: u64) -> SystemTime {
     UNIX_EPOCH
         .checked_add(Duration::from_millis(unix_ms))
@@ -121,7 +121,7 @@ impl<T, R> Tasks<T, R> {
                 tasks.insert(id, tuple);
             }
         }
-        // Ids begin with the time at which they were made.
+        // Ids begin with their creation time.
         Ok(tasks.into_values().map(TaskInfo::new).collect())
     }
 
@@ -139,8 +139,8 @@ impl<T, R> Tasks<T, R> {
         Ok(tasks)
     }
 
-    /// Returns failed tasks to the queue: those in `ids`, or all if `ids` is empty. Returns their number. Readers
-    /// do not get a failure that is retried before they have read it.
+    /// Returns failed tasks to the queue: those in `ids`, or all if `ids` is empty. Returns their number. If a task is retried
+    /// before a reader has read its failure, no reader gets this failure.
     pub async fn retry(&self, ids: &[String]) -> Result<usize, TaskError> {
         let mut failed = Vec::new();
         for kind in [RESULT, FAILED] {
@@ -160,8 +160,8 @@ impl<T, R> Tasks<T, R> {
         Ok(retried)
     }
 
-    /// Cancels an unfinished task. The task fails with the error "cancelled", and its worker learns that with the next heartbeat.
-    /// Returns false if the task has already finished, or if it changed during each attempt to cancel it.
+    /// Cancels an unfinished task. The task fails with the error "cancelled", and its worker notices the cancellation at the next
+    /// heartbeat. Returns false if the task has already finished, or if it changed during each attempt to cancel it.
     pub async fn cancel(&self, id: &str) -> Result<bool, TaskError> {
         for _ in 0..CANCEL_TRIES {
             let found = self
@@ -206,7 +206,7 @@ impl Queue {
         let next = self.resolve(failed.clone().retried()).await?;
         let is_retried = self.replace(&failed, Some(&next)).await?;
         if is_retried && next.state == State::Blocked {
-            // The other task may have finished before this one was in the space.
+            // The dependency may have finished before this task was in the space.
             self.unblock(next).await?;
         }
         Ok(is_retried)

@@ -1,4 +1,4 @@
-//! Task queues that lose no task if workers crash or some replicas are malicious.
+//! Task queues that lose no task if workers crash or some replicas are malicious. Their methods need a tokio runtime.
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -37,22 +37,22 @@
 //!
 //! - Each task has exactly one result, but may run more than once: make its side effects idempotent.
 //! - If a worker process stops responding, its task returns to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
-//!   Other workers notice that; no master is needed. Clocks need not agree, but should run at about the same speed. A task that
+//!   Other workers detect the timeout, so no coordinator is needed. Clocks need not agree, but should run at about the same speed. A task that
 //!   never returns stays claimed: give long tasks a time limit of their own.
 //! - A worker that has lost its claim cannot deliver a result ([`TaskError::ClaimLost`]).
 //! - Each result is delivered to one reader. If that reader crashes before it confirms the result, the result
 //!   is delivered again, with the same id.
 //!
-//! All clients that may write to the space must be trusted. A malicious one can add and remove tasks, close the queue, and
+//! All clients that may write to the space must be trusted. A malicious client can add and remove tasks, close the queue, and
 //! deliver wrong results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each
 //! space. To check workers against each other, give each worker its own space, push the task to all of them, and compare the
 //! results.
 //!
 //! # Tuples
 //!
-//! A task is one tuple until a reader confirms its result. The first fields are `"task"`, the queue, and
-//! `"blocked"`, `"waiting"` or `"running"`; or `"result"`, the queue, and `"finished"` or `"reading"`.
-//! After a reader has confirmed a failure, they are `"failed task"`, the queue, and `"failed"`.
+//! A task is one tuple until a reader confirms its result. The first fields are `"task"`, the queue, and `"blocked"`, `"waiting"`
+//! or `"running"`; or `"result"`, the queue, and `"finished"` or `"reading"`. After a reader has confirmed a failure, they are
+//! `"failed task"`, the queue, and `"failed"`.
 
 pub(crate) mod backup;
 mod claim;
@@ -96,7 +96,7 @@ const ATTEMPTS: u32 = 3;
 /// Text, numbers and bytes are stored as such, everything else as JSON. Tasks and results may have any size.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
-    /// The queue for workers and readers. It has no timeout, because a claim may still take effect after a timeout.
+    /// The handle for workers and readers. It has no timeout, because a claim that timed out could still take effect.
     queue: Queue,
     space: Space,
     heartbeat_timeout: Duration,
@@ -137,9 +137,9 @@ impl Space {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Others get the
-    /// task after one to about two timeouts, or after up to twelve if most workers of a large queue stop at once. Workers send
-    /// heartbeats while a task runs, so long tasks need no long timeout.
+    /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Another worker
+    /// gets the task after one to about two timeouts. This can take up to twelve timeouts if most workers of a large queue stop
+    /// at once. Workers send heartbeats while a task runs, so long tasks need no long timeout.
     #[must_use]
     pub fn heartbeat_timeout(mut self, timeout: Duration) -> Self {
         self.heartbeat_timeout = timeout;
@@ -160,8 +160,8 @@ impl<T, R> Tasks<T, R> {
         Self { order, ..self }
     }
 
-    /// Lets workers of this handle remove finished tasks, for queues whose results nobody reads. Failed tasks
-    /// stay.
+    /// Makes the workers of this handle remove finished tasks instead of storing results. Use this if no program reads the
+    /// results. Failed tasks stay.
     #[must_use]
     pub fn without_results(self) -> Self {
         Self {

@@ -1,4 +1,4 @@
-//! Adding tasks.
+//! Adds tasks to a queue.
 
 use serde::Serialize;
 use tokio::task::{JoinError, JoinSet};
@@ -46,8 +46,8 @@ impl Push {
         Self { priority, ..self }
     }
 
-    /// Lets the task wait until these tasks of the same queue have finished. If one of them fails permanently, this one
-    /// fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished, because
+    /// Lets the task wait until these tasks of the same queue have finished. If one of these dependencies fails permanently, the
+    /// new task fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished, because
     /// finished tasks leave the queue. A text that cannot be an id causes [`TaskError::InvalidId`].
     #[must_use]
     pub fn after<I: Into<String>>(mut self, ids: impl IntoIterator<Item = I>) -> Self {
@@ -116,7 +116,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         }
         self.queue_with_timeout().withdraw_if_closed(&ids).await?;
         for tuple in blocked {
-            // The other task may have finished before this one was in the space.
+            // The dependency may have finished before this task was in the space.
             self.queue_with_timeout().unblock(tuple).await?;
         }
         Ok(ids)
@@ -134,7 +134,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         tuple.notes.after = options.after;
         if !tuple.fits_with_notes() {
             return Err(refused(
-                "it waits for too many tasks: about 1400 ids fit".into(),
+                "it depends on too many tasks: the limit is about 1400".into(),
             ));
         }
         tuple.input = input;

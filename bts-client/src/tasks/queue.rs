@@ -30,7 +30,7 @@ impl Queue {
         }
     }
 
-    /// Replaces this version of a task. Returns whether it was still there.
+    /// Replaces this version of a task. Returns false if another process has replaced or removed the version.
     pub(crate) async fn replace(
         &self,
         old: &TaskTuple,
@@ -81,7 +81,7 @@ impl Queue {
     }
 
     /// Returns whether the queue has no unfinished tasks. With `including_results`, unconfirmed results also count. A closed
-    /// queue stays empty, unless somebody retries a failed task.
+    /// queue stays empty, unless a client retries a failed task.
     pub(crate) async fn is_empty(&self, including_results: bool) -> Result<bool, Error> {
         let has = async |kind| {
             let template = find::of_kind(kind, &self.name);
@@ -130,7 +130,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Removes everything that the queue has left in the space.
+    /// Removes all tuples of the queue. Returns the number of removed tasks.
     pub(crate) async fn clear(&self) -> Result<usize, Error> {
         let mut removed = 0;
         for kind in KINDS {
@@ -158,8 +158,8 @@ impl Queue {
         self.replace(&task, Some(&next)).await
     }
 
-    /// Removes the unclaimed ones among these tasks if the queue was closed while they were written, because all workers may have
-    /// ended already.
+    /// Removes these new tasks if the queue was closed while the client wrote them, because all workers may have ended already.
+    /// Claimed tasks stay.
     pub(crate) async fn withdraw_if_closed(&self, new: &[String]) -> Result<(), TaskError> {
         // A worker ends only after it has seen first that the queue is closed, and then that it is empty. So a task that a worker
         // missed was written after the queue was closed, and this check detects that.

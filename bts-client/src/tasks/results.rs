@@ -1,4 +1,4 @@
-//! Reading and confirming results.
+//! Reads and confirms the results of tasks.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::from_field;
 
-/// Number of results that a reader claims at the same time.
+/// Number of results that a reader claims before the caller asks for them.
 const PREFETCH: usize = 8;
 const UNREADABLE: &str = "a reader cannot read the task";
 
@@ -72,8 +72,8 @@ struct Claimed {
 type Consumed = (HeldTask, Result<(), String>);
 
 impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
-    /// Returns the results of all tasks in the queue, in no order. Several readers share them: each result goes
-    /// to one reader, which need not be the program that pushed the task. Call this within a tokio runtime.
+    /// Returns the results of all tasks in the queue, in no order. Several readers share them: each result goes to one reader,
+    /// which need not be the program that pushed the task. Call this within a tokio runtime.
     pub fn results(&self) -> Results<T, R> {
         let (claims, claimed) = mpsc::channel(1);
         let (consumed, confirmations) = mpsc::unbounded_channel();
@@ -252,7 +252,7 @@ impl Reader {
                 Some(ended) = claiming.join_next() => match ended {
                     Ok(Err(error)) => break Err(error.into()),
                     Ok(Ok(never)) => match never {},
-                    Err(_) => break Ok(()), // The runtime ends.
+                    Err(_) => break Ok(()), // The runtime is shutting down.
                 },
                 done = &mut done => break done,
             }

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM, which let a worker give its tasks back.
+//! Ctrl-C and SIGTERM, on which a worker returns its tasks to the queue.
 //!
 //! A signal handler permanently replaces the default action, which is to end the process. So this module exits the process if a
 //! signal arrives while no worker is running.

@@ -1,8 +1,8 @@
 //! The tuple that represents a task in the space, from the push until a reader confirms the result.
 //!
-//! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version
-//! that it replaces. If two processes replace the same version, only one succeeds (optimistic concurrency control). So a
-//! task is never lost, and never has two results.
+//! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version that it replaces.
+//! If two processes replace the same version, only one succeeds (optimistic concurrency control). So a task is never lost, and
+//! never has two results.
 //!
 //! This file contains the steps as functions without I/O.
 
@@ -35,11 +35,11 @@ pub(crate) enum State {
     Blocked,
     /// Waits for a worker.
     Waiting,
-    /// The worker `holder` works on it.
+    /// Is being executed by the worker `holder`.
     Running,
     /// Has a result, which waits for a reader.
     Finished,
-    /// The reader `holder` uses the result.
+    /// Has a result, which the reader `holder` is processing.
     Reading,
     /// Has failed permanently, and a reader has confirmed the failure.
     Failed,
@@ -66,7 +66,8 @@ impl State {
         }
     }
 
-    /// Returns the first field of the tuple. All unfinished tasks have the same one, so one read can prove that none is left.
+    /// Returns the first field of the tuple. All unfinished tasks have the same first field, so one read can prove that none is
+    /// left.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::Blocked | Self::Waiting | Self::Running => TASK,
@@ -173,7 +174,7 @@ impl TaskTuple {
         self.bytes() + NOTES_BYTES <= TUPLE_BYTES_MAX
     }
 
-    /// Returns whether this result fits into the tuple, and leaves room for the notes of readers.
+    /// Returns whether this result fits into the tuple, together with the notes that readers add.
     pub(crate) fn fits_with_result(&self, result: &Field) -> bool {
         self.bytes() + codec::encoded_len(result) + NOTES_BYTES / 2 <= TUPLE_BYTES_MAX
     }
@@ -243,7 +244,7 @@ impl TaskTuple {
         next
     }
 
-    /// Gives the task back, so that it can be claimed again.
+    /// Returns the task to the queue, so that it can be claimed again.
     pub(crate) fn returned(self) -> Self {
         let state = match self.state {
             State::Reading => State::Finished,
@@ -285,7 +286,7 @@ impl TaskTuple {
         self.next(State::Finished, "")
     }
 
-    /// Notes a failed attempt. The task is tried again, unless this was the last of its attempts.
+    /// Records a failed attempt. The task is tried again, unless this was the last of its attempts.
     pub(crate) fn failed(mut self, error: &str, attempts: u32) -> Self {
         self.notes.failures = self.notes.failures.saturating_add(1);
         match self.notes.failures >= attempts {
@@ -311,7 +312,7 @@ impl TaskTuple {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }
 
-    /// Sets aside a task whose result a reader cannot decode.
+    /// Marks a task as failed because a reader cannot decode its result.
     pub(crate) fn unreadable(mut self, error: &str) -> Self {
         self.add_error(error);
         self.notes.has_failed = true;
@@ -360,8 +361,8 @@ impl TaskTuple {
     }
 
     /// Returns the task if it fits into a tuple. Otherwise returns a failed task without its input, so that no worker claims it
-    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) leaves room for
-    /// notes.
+    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) reserves bytes
+    /// for the notes.
     fn fail_if_too_large(self) -> Self {
         if self.bytes() <= TUPLE_BYTES_MAX {
             return self;
@@ -464,7 +465,7 @@ mod tests {
         assert_eq!(reading.expired().state, State::Finished);
     }
 
-    /// A task without room for notes fails, and does not stop the worker that claims it.
+    /// A task whose notes do not fit into its tuple fails, and does not stop the worker that claims it.
     #[test]
     fn task_tuple_too_large_for_notes_fails() {
         let large =

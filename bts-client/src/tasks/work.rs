@@ -24,7 +24,7 @@ use super::task_tuple::State;
 use crate::tuple::Field;
 use crate::value::to_field;
 
-/// How long a worker that stops may take to return its tasks. The remaining ones return after the heartbeat timeout.
+/// How long a worker that stops may take to return its tasks. The remaining tasks return after the heartbeat timeout.
 const REQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a worker waits before it reports a failure. The time doubles with each further failure in a row.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
@@ -54,13 +54,13 @@ impl<R, E: Display> TaskOutput<R> for Result<R, E> {
 /// The numbers of tasks that a worker has ended, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Worked {
-    /// Tasks whose results it delivered.
+    /// Tasks whose results the worker delivered.
     pub finished: u64,
     /// Attempts that failed.
     pub failed: u64,
-    /// Tasks that were cancelled, or given to others because this worker was silent for too long.
+    /// Tasks that were cancelled, or given to another worker after a heartbeat timeout.
     pub lost: u64,
-    /// Whether it ended because of Ctrl-C or SIGTERM, and not because the queue was closed and empty.
+    /// Whether the worker ended because of Ctrl-C or SIGTERM, and not because the queue was closed and empty.
     pub is_interrupted: bool,
 }
 
@@ -98,8 +98,8 @@ impl Progress {
         self.0.progress.send_replace(text.into());
     }
 
-    /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because
-    /// its result is not wanted.
+    /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because its result is
+    /// not wanted.
     pub fn is_lost(&self) -> bool {
         *self.0.is_lost.borrow()
     }
@@ -110,14 +110,14 @@ where
     T: DeserializeOwned + Send + 'static,
     R: Serialize + 'static,
 {
-    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is left. On Ctrl-C or
-    /// SIGTERM, it returns its unfinished tasks to the queue and ends.
+    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is left. On Ctrl-C or SIGTERM, it returns
+    /// its unfinished tasks to the queue and ends.
     ///
-    /// The first call installs a process-wide signal handler. It exits the process on these signals if no worker is
+    /// The first call installs a process-wide signal handler. The handler exits the process on these signals if no worker is
     /// running, even if the program handles them itself.
     ///
-    /// The function gets a task and returns a future of its result, or of a `Result`. Each task runs on a thread of
-    /// its own, so the function may compute for as long as necessary.
+    /// The function gets a task and returns a future of its result, or of a `Result`. Each task runs on a thread of its own, so
+    /// the function may compute for as long as necessary.
     ///
     /// Call this within a tokio runtime.
     pub async fn work<F, Fut>(&self, at_once: usize, run: F) -> Result<Worked, TaskError>
@@ -136,8 +136,8 @@ where
     {
         let (run, counts) = (Arc::new(run), Arc::new(Counts::default()));
         let mut is_interrupted = false;
-        // A push can race with `close`. If a slot claims that task just before the slot stops, the pusher cannot withdraw the
-        // task. So the worker checks the queue again.
+        // A push can race with `close`. If a slot claims that task just before the slot stops, the pushing client cannot withdraw
+        // the task. So the worker checks the queue again.
         while !is_interrupted && !self.is_done().await? {
             is_interrupted = self.work_until_done(at_once, &run, &counts).await?;
         }
@@ -216,7 +216,7 @@ pub(super) async fn until_done(queue: &Queue, including_results: bool) -> Result
     Ok(())
 }
 
-/// Executes one task after the other.
+/// Runs one of the worker's concurrent *slots*, which executes one task after the other.
 async fn slot<T, R, F, Fut>(
     tasks: Tasks<T, R>,
     claimer: Arc<Claimer>,

@@ -1,8 +1,8 @@
-//! Escapes for output that people read on a terminal. Tuples and messages of others may contain characters that erase, hide or
-//! reorder the text beside them.
+//! Escapes for output that people read on a terminal. Tuples and messages from other processes may contain characters that erase,
+//! hide or reorder the text beside them.
 
-/// Escapes control and format characters as `\u{202e}`. Format characters include those that change
-/// the direction of text. Line feeds stay.
+/// Escapes control and format characters as `\u{202e}`. Format characters include those that change the direction of text. Line
+/// feeds stay.
 pub fn escape(text: &str) -> String {
     escape_with(text, |c| c.escape_unicode().collect())
 }
@@ -27,8 +27,7 @@ fn escape_with(text: &str, escaped: impl Fn(char) -> String) -> String {
     shown
 }
 
-/// Returns whether Unicode calls this a format character, or a separator of lines or paragraphs
-/// (categories Cf, Zl and Zp).
+/// Returns whether Unicode calls this a format character, or a separator of lines or paragraphs (categories Cf, Zl and Zp).
 fn is_format(c: char) -> bool {
     matches!(
         u32::from(c),

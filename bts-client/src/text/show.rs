@@ -1,4 +1,5 @@
-//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples may come from others.
+//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples may come from malicious
+//! clients.
 
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple, type_name};

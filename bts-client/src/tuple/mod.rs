@@ -7,7 +7,7 @@
 //! | int | `i8` `i16` `i32` `i64` `isize` `i128`, `u8` `u16` `u32` `u64` `usize` `u128` |
 //! | float | `f32` `f64` |
 //! | bool | `bool` |
-//! | string | `String`, `&str`, `char`, an enum's variant without data, what serde writes as text |
+//! | string | `String`, `&str`, `char`, an enum's variant without data, any type that serde writes as text |
 //! | bytes | `Vec<u8>`, `&[u8]`, `[u8; N]`, `serde_bytes` |
 //!
 //! A newtype is treated like the value in it. A [`Field`] can hold a field of any type. Integers are stored by value, from

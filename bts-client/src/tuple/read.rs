@@ -28,9 +28,9 @@ pub enum FromTupleError {
     #[error("field {index} is {found}, {expected} was expected")]
     Type {
         index: usize,
-        /// The Rust type, and the type of field that it needs.
+        /// The field type that the Rust type needs, such as `int (u8)`.
         expected: &'static str,
-        /// The type of the field, by [`type_name`].
+        /// The actual type of the field, as [`type_name`] returns it.
         found: &'static str,
     },
     /// A field has the right type, but its value does not fit.

@@ -20,18 +20,18 @@ pub fn to_tuple<T: Serialize + ?Sized>(value: &T) -> Result<Tuple, ToTupleError>
     Ok(tuple)
 }
 
-/// Why a value cannot become a tuple. Fields are counted from 0.
+/// Why a value cannot be converted to a tuple. Fields are counted from 0.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ToTupleError {
-    /// A single value outside of any tuple.
+    /// The value is a single field instead of a tuple.
     #[error("a single value is not a tuple; write (value,) for a tuple of one field")]
     Bare,
-    /// Something that is neither a sequence of fields nor a struct.
+    /// The value is neither a sequence of fields nor a struct.
     #[error("{what} is not a tuple; use a tuple, an array or a struct")]
     NotATuple { what: &'static str },
-    /// A field of a kind that tuples do not have.
+    /// A field has a type that tuples do not support.
     #[error("field {index} is {what}: {advice}")]
     Field {
         index: usize,
@@ -55,10 +55,10 @@ impl ser::Error for ToTupleError {
     }
 }
 
-const FLAT: &str =
+const NESTED_ADVICE: &str =
     "a field cannot contain several values; use one field for each, or encode them as bytes";
-const PRESENT: &str = "a field always has a value; use a tuple without this field instead";
-const NARROW: &str = "integers range from i64::MIN to u64::MAX; use bytes";
+const ABSENT_ADVICE: &str = "a field always has a value; use a tuple without this field instead";
+const RANGE_ADVICE: &str = "integers range from i64::MIN to u64::MAX; use bytes";
 
 enum Written {
     /// A `u8`, which becomes a field or a byte of a field.
@@ -95,7 +95,7 @@ impl Writer {
                 what,
                 bytes: Vec::new(),
             }),
-            Self::Byte(_) => self.refuse("nested", FLAT),
+            Self::Byte(_) => self.refuse("nested", NESTED_ADVICE),
         }
     }
 }
@@ -139,7 +139,7 @@ impl Serializer for Writer {
     fn serialize_i128(self, value: i128) -> Result<Written, ToTupleError> {
         match Int::try_from(value) {
             Ok(value) => Ok(Written::Field(Field::Int(value))),
-            Err(_) => self.refuse("an integer out of range", NARROW),
+            Err(_) => self.refuse("an integer out of range", RANGE_ADVICE),
         }
     }
 
@@ -149,17 +149,17 @@ impl Serializer for Writer {
     }
 
     fn serialize_none(self) -> Result<Written, ToTupleError> {
-        self.refuse("an Option", PRESENT)
+        self.refuse("an Option", ABSENT_ADVICE)
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, _: &T) -> Result<Written, ToTupleError> {
-        self.refuse("an Option", PRESENT)
+        self.refuse("an Option", ABSENT_ADVICE)
     }
 
     fn serialize_unit(self) -> Result<Written, ToTupleError> {
         match self {
             Self::Top => Ok(Written::Tuple(Vec::new())),
-            Self::Field(_) | Self::Byte(_) => self.refuse("a unit", PRESENT),
+            Self::Field(_) | Self::Byte(_) => self.refuse("a unit", ABSENT_ADVICE),
         }
     }
 
@@ -192,7 +192,7 @@ impl Serializer for Writer {
         value: &T,
     ) -> Result<Written, ToTupleError> {
         if name != FIELD || !FIELD_VARIANTS.contains(&variant) {
-            return self.refuse("an enum's variant with data", FLAT);
+            return self.refuse("an enum's variant with data", NESTED_ADVICE);
         }
         match value.serialize(self)? {
             Written::Field(Field::Int(bits)) if variant == "Float" => {
@@ -219,7 +219,7 @@ impl Serializer for Writer {
     fn serialize_struct(self, _: &'static str, _: usize) -> Result<Collector, ToTupleError> {
         match self {
             Self::Top => self.collect("a struct"),
-            Self::Field(_) | Self::Byte(_) => self.refuse("a struct", FLAT),
+            Self::Field(_) | Self::Byte(_) => self.refuse("a struct", NESTED_ADVICE),
         }
     }
 
@@ -230,11 +230,11 @@ impl Serializer for Writer {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeTupleVariant, ToTupleError> {
-        self.refuse("an enum's variant with data", FLAT)
+        self.refuse("an enum's variant with data", NESTED_ADVICE)
     }
 
     fn serialize_map(self, _: Option<usize>) -> Result<Self::SerializeMap, ToTupleError> {
-        self.refuse("a map", FLAT)
+        self.refuse("a map", NESTED_ADVICE)
     }
 
     fn serialize_struct_variant(
@@ -244,7 +244,7 @@ impl Serializer for Writer {
         _: &'static str,
         _: usize,
     ) -> Result<Self::SerializeStructVariant, ToTupleError> {
-        self.refuse("an enum's variant with data", FLAT)
+        self.refuse("an enum's variant with data", NESTED_ADVICE)
     }
 }
 
@@ -266,14 +266,14 @@ impl Collector {
                 fields.push(match value.serialize(writer)? {
                     Written::Byte(byte) => byte.into(),
                     Written::Field(field) => field,
-                    Written::Tuple(_) => return writer.refuse("nested", FLAT),
+                    Written::Tuple(_) => return writer.refuse("nested", NESTED_ADVICE),
                 });
             }
             Self::Bytes { index, what, bytes } => {
                 let writer = Writer::Byte(*index);
                 match value.serialize(writer) {
                     Ok(Written::Byte(byte)) => bytes.push(byte),
-                    Ok(_) | Err(_) => return writer.refuse(what, FLAT),
+                    Ok(_) | Err(_) => return writer.refuse(what, NESTED_ADVICE),
                 }
             }
         }

@@ -10,7 +10,7 @@ pub(crate) struct Cluster(bts_examples::cluster::Cluster);
 impl Cluster {
     pub(crate) fn start() -> Self {
         let cluster = bts_examples::cluster::Cluster::start(4, &["alice", "bob"]);
-        Self(cluster.expect("the system has ports and room"))
+        Self(cluster.expect("free ports and disk space"))
     }
 
     pub(crate) fn config_path(&self, name: &str) -> PathBuf {
@@ -23,7 +23,7 @@ impl Cluster {
     }
 
     pub(crate) fn config(&self, name: &str) -> Config {
-        Config::load(self.config_path(name)).expect("written to be read")
+        Config::load(self.config_path(name)).expect("valid settings")
     }
 
     pub(crate) async fn client(&self, name: &str) -> Client {
