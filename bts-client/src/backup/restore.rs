@@ -1,8 +1,8 @@
 //! Restores a backup.
 //!
-//! The client writes only the entries that a space lacks, so an interrupted restore can be run again. *Markers* in the cluster say
-//! for which spaces the restore of a backup has begun or is done. They tell the data of an interrupted restore from other data, and
-//! keep a second restore from bringing back tuples that were taken since the first.
+//! The client writes only the entries that a space lacks, so an interrupted restore can be run again. *Marker* tuples in the
+//! cluster record for which spaces the restore of a backup has begun or is done. The markers distinguish the data of an
+//! interrupted restore from other data, and keep a second restore from bringing back tuples that were taken since the first.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;
@@ -17,24 +17,25 @@ use super::entry::{Entry, Fingerprint};
 use super::file::{Header, Reader};
 use super::outcome::{BackupError, Summary, name_for_users};
 use super::scan::{Scanned, scan};
-use super::sealed::{OldKey, SealedTuples, is_record, is_sealed_flag, looks_sealed};
+use super::sealed::{OldKey, SealedTuples, is_key_record, is_sealed_marker, looks_sealed};
 use super::write::{Target, Writes, cancel_earlier_writes};
 use crate::client::Client;
 use crate::entries::Entries;
 use crate::error::Error;
-use crate::space::{SIZE_LIMIT, Sealed, Space};
+use crate::seal::SealingKey;
+use crate::space::{SIZE_LIMIT, Space};
 use crate::tuple::{Field, Tuple};
 
 /// The space of the markers. Backups leave it out, like all spaces with this suffix.
-const MARKERS: &str = "bts-restore#pieces";
+const MARKER_SPACE: &str = "bts-restore#pieces";
 const BEGUN: &str = "begun";
 const DONE: &str = "done";
 
-const VERSIONS: &str =
+const VERSIONS_NOTE: &str =
     "versions of keys and fencing tokens start again: reset the resources that check them";
-const INCOMPLETE: &str = "the backup had reported problems, so it may lack data";
-const SEALED: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
-const UNREADABLE: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
+const INCOMPLETE_NOTE: &str = "the backup had reported problems, so it may lack data";
+const SEALED_PROBLEM: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
+const UNREADABLE_PROBLEM: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
 
 /// The options of [`restore`].
 #[derive(Clone, Debug, Default)]
@@ -69,16 +70,16 @@ pub async fn restore(
         client,
         options,
         checksum: file.checksum,
-        clients: counterparts(client, &header, &mut summary),
+        clients: map_clients_by_name(client, &header, &mut summary),
         sealed_spaces: BTreeSet::new(),
         largest: 0,
         old_key,
-        sealed: None,
+        new_key: None,
     };
-    let mut open = Vec::new();
-    for (name, position) in restore.survey(&mut file, &mut summary)? {
+    let mut pending = Vec::new();
+    for (name, position) in restore.find_spaces(&mut file, &mut summary)? {
         match restore.needs_restore(&name).await {
-            Ok(true) => open.push((name, position)),
+            Ok(true) => pending.push((name, position)),
             Ok(false) => summary.notes.push(format!(
                 "skipped {:?}, which was restored from this backup before",
                 name.as_str()
@@ -87,15 +88,15 @@ pub async fn restore(
         }
     }
     if let Some(old_key) = &restore.old_key {
-        let (space, note) = old_key.renew(client, &header).await?;
-        restore.sealed = Some(space);
+        let (new_key, note) = old_key.successor(client, &header).await?;
+        restore.new_key = Some(new_key);
         summary.notes.push(note);
-    } else if !open.is_empty() && options.sealed == SealedTuples::Report {
-        summary.notes.push(VERSIONS.into());
+    } else if !pending.is_empty() && options.sealed == SealedTuples::Report {
+        summary.notes.push(VERSIONS_NOTE.into());
     }
-    for (name, position) in open {
+    for (name, position) in pending {
         file.seek(position)?;
-        if let Err(error) = restore.space(&name, &mut file, &mut summary).await {
+        if let Err(error) = restore.restore_space(&name, &mut file, &mut summary).await {
             summary.tolerate(client, &name, error)?;
         }
     }
@@ -111,16 +112,17 @@ struct Restore<'a> {
     clients: BTreeMap<PublicKey, PublicKey>,
     /// The sealed spaces in the backup, each as `NAME#keys`.
     sealed_spaces: BTreeSet<SpaceName>,
-    /// The size of the largest tuple in the backup. The client need not download larger ones to compare them.
+    /// The size of the largest tuple in the backup. Larger tuples in the cluster cannot be copies, so the client does not
+    /// download them.
     largest: u64,
     old_key: Option<OldKey>,
-    /// The handle that seals tuples with the new key.
-    sealed: Option<Space<Sealed>>,
+    /// The key that seals the restored tuples.
+    new_key: Option<SealingKey>,
 }
 
 impl Restore<'_> {
     /// Reads the whole file. Returns the spaces to restore, and where each begins in the file.
-    fn survey(
+    fn find_spaces(
         &mut self,
         file: &mut Reader,
         summary: &mut Summary,
@@ -131,7 +133,7 @@ impl Restore<'_> {
             if !named.is_empty() && !named.iter().any(|it| belongs(&entry.space, it)) {
                 continue;
             }
-            if is_record(&entry) {
+            if is_key_record(&entry) {
                 self.sealed_spaces.insert(entry.space.clone());
                 self.old_key.iter().for_each(|key| key.apply(&entry));
             }
@@ -144,11 +146,11 @@ impl Restore<'_> {
         }
         self.old_key.as_ref().map_or(Ok(()), OldKey::check_member)?;
         if !file.is_complete {
-            summary.notes.push(INCOMPLETE.into());
+            summary.notes.push(INCOMPLETE_NOTE.into());
         }
         if self.options.sealed == SealedTuples::Report {
             for space in &self.sealed_spaces {
-                summary.problem(space, SEALED);
+                summary.problem(space, SEALED_PROBLEM);
             }
         } else {
             positions.retain(|it, _| !it.holds_keys() && self.sealed_spaces.contains(&it.keys()));
@@ -166,7 +168,7 @@ impl Restore<'_> {
         }
         if !self.has_marker(name, BEGUN).await? {
             let refuse = |scanned: Scanned| match scanned {
-                Ok(it) if it.is_held || is_sealed_flag(&it) || !self.is_wanted(&it) => Ok(()),
+                Ok(it) if it.is_held || is_sealed_marker(&it) || !self.is_wanted(&it) => Ok(()),
                 _ => Err(BackupError::NotEmpty(name_for_users(name).into())),
             };
             scan(&Entries::new(self.client, name.clone()), SIZE_LIMIT, refuse).await?;
@@ -175,17 +177,19 @@ impl Restore<'_> {
     }
 
     /// Restores the space whose entries come next in the file.
-    async fn space(
+    async fn restore_space(
         &self,
         name: &SpaceName,
         file: &mut Reader,
         summary: &mut Summary,
     ) -> Result<(), BackupError> {
         self.set_marker(name, BEGUN).await?;
-        let (raw, sealed) = (
-            &Entries::new(self.client, name.clone()),
-            self.sealed.as_ref(),
-        );
+        let raw = &Entries::new(self.client, name.clone());
+        let sealed = self
+            .new_key
+            .as_ref()
+            .map(|key| Space::new(raw.clone()).sealed(key));
+        let sealed = sealed.as_ref();
         let mut existing = self.existing_tuples(raw).await?;
         let (mut writes, mut expired) = (Writes::new(Target { raw, sealed }), 0);
         while let Some(entry) = file.next()?.filter(|it| it.space == *name) {
@@ -222,8 +226,8 @@ impl Restore<'_> {
         cancel_earlier_writes(raw).await?;
         let count = |scanned: Scanned| {
             let opened = scanned.and_then(|mut entry| {
-                if let Some(keyring) = self.sealed.as_ref().and_then(Space::keyring) {
-                    entry.tuple = keyring.open(&raw.name, entry.tuple, entry.author)?;
+                if let Some(key) = &self.new_key {
+                    entry.tuple = key.keyring.open(&raw.name, entry.tuple, entry.author)?;
                 }
                 Ok(entry)
             });
@@ -240,7 +244,7 @@ impl Restore<'_> {
     fn is_wanted(&self, entry: &Entry) -> bool {
         let is_sealed = looks_sealed(entry) && self.sealed_spaces.contains(&entry.space.keys());
         match self.options.sealed {
-            SealedTuples::Report => !is_sealed && !is_record(entry),
+            SealedTuples::Report => !is_sealed && !is_key_record(entry),
             SealedTuples::Reseal { .. } | SealedTuples::Raw => is_sealed,
         }
     }
@@ -253,7 +257,7 @@ impl Restore<'_> {
         // The client could not see such a tuple after an interruption, and would write it twice.
         let me = self.client.public_key();
         if entry.read.as_ref().is_some_and(|it| !it.contains(&me)) {
-            return Err(UNREADABLE.into());
+            return Err(UNREADABLE_PROBLEM.into());
         }
         match &self.old_key {
             Some(key) => key.open(entry),
@@ -261,7 +265,7 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns whether a marker exists. Ignores those of other clients, which could write one to prevent the restore.
+    /// Returns whether a marker exists. Ignores the markers of untrusted clients, which could write one to prevent the restore.
     async fn has_marker(&self, name: &SpaceName, state: &str) -> Result<bool, Error> {
         let ((space, marker), cluster) = (self.marker(name, state), self.client.cluster());
         let operators = &cluster.configuration().policy().operators;
@@ -288,11 +292,12 @@ impl Restore<'_> {
         Ok(())
     }
 
-    /// Returns a marker and its space. The markers share one space if the rights allow it, because reports list only 1000 spaces.
+    /// Returns a marker and its space. The markers share one space if the rights allow it, because a replica reports at most 1000
+    /// spaces.
     fn marker(&self, name: &SpaceName, state: &str) -> (Entries, Tuple) {
         let (cluster, me) = (self.client.cluster(), self.client.public_key());
         let policy = cluster.configuration().policy();
-        let mut space = SpaceName::new(MARKERS).expect("a valid name");
+        let mut space = SpaceName::new(MARKER_SPACE).expect("a valid name");
         if !policy.may_insert(&me, &space) || !policy.may_read(&me, &space, None) {
             space = name.pieces();
         }
@@ -303,8 +308,9 @@ impl Restore<'_> {
     }
 }
 
-/// Finds the clients of the old cluster in the new one, by their names. A client that kept its key needs no counterpart.
-fn counterparts(
+/// Maps the public keys of the old cluster's clients to those of the new cluster's clients with the same names. Leaves out
+/// clients that kept their keys.
+fn map_clients_by_name(
     client: &Client,
     header: &Header,
     summary: &mut Summary,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
 use bts_core::ids::ReplicaId;
-use bts_core::message::Refused;
+use bts_core::message::{FoundEntry, Refused};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Timeout;
@@ -23,7 +23,7 @@ pub(crate) enum Command {
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
     /// Puts a tuple back, because the caller dropped the future before it received the tuple.
-    PutBack(Op),
+    PutBack(FoundEntry),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
     /// Closes the client. The driver answers when this is done.
@@ -50,7 +50,7 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 )]
 pub(crate) enum Ended {
     Outcome(Outcome),
-    Expired {
+    TimedOut {
         after: Duration,
         effect: Effect,
         answered: BTreeMap<ReplicaId, Option<Refused>>,
@@ -87,7 +87,7 @@ impl Commands {
         }
     }
 
-    /// Sends a command to the driver. Returns the command if there is no driver.
+    /// Sends a command to the driver. Returns the command if the driver has ended, or if this is a forked process.
     pub(crate) fn send(&self, command: Command) -> Option<Command> {
         match &self.sender {
             Some(sender) if self.check_process().is_ok() => {
@@ -188,7 +188,7 @@ impl Drop for Call {
         // Closing the channel makes later answers fail in the driver. An earlier answer may still be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
-            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(Op::put_back(found)),
+            Ok(Ended::Outcome(Outcome::Taken(found))) => Command::PutBack(found),
             Ok(_) => return,
             Err(_) => Command::Cancel(self.handle),
         };
@@ -201,7 +201,6 @@ mod tests {
     use bts_core::client::TakeCallback;
     use bts_core::content::Attributes;
     use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
-    use bts_core::message::FoundEntry;
     use bts_core::template::Template;
     use bts_core::tuple::Tuple;
     use tokio::sync::mpsc::error::TryRecvError;
@@ -209,7 +208,7 @@ mod tests {
     use super::*;
 
     impl Commands {
-        /// Makes this handle look as after a fork.
+        /// Simulates a fork of the process.
         pub(crate) fn fork(&mut self) {
             self.created_by = self.created_by.wrapping_add(1);
         }
@@ -264,7 +263,7 @@ mod tests {
     fn call_dropped_before_its_end_is_cancelled() {
         let (call, answer, mut commands) = started(take());
         drop(call);
-        assert!(answer.send(found()).is_err(), "nobody listens");
+        assert!(answer.send(found()).is_err(), "the channel is closed");
         assert!(matches!(
             commands.try_recv(),
             Ok(Command::Cancel(Handle(7)))
@@ -277,10 +276,13 @@ mod tests {
         assert!(answer.send(found()).is_ok());
         drop(call);
         match commands.try_recv() {
-            Ok(Command::PutBack(Op::Out { space, new })) => {
-                assert_eq!((space.as_str(), new.tuple.arity()), ("jobs", 1));
+            Ok(Command::PutBack(taken)) => {
                 assert_eq!(
-                    new.attributes,
+                    (taken.id.space().as_str(), taken.tuple.arity()),
+                    ("jobs", 1)
+                );
+                assert_eq!(
+                    taken.attributes,
                     Some(attributes()),
                     "the access lists are unchanged"
                 );
@@ -317,10 +319,10 @@ mod tests {
         let begun_after = Call::start(&commands, Handle(2), take(), Timeout::Never, None);
         for call in [begun_before, begun_after] {
             let Ended::Forked(forked) = call.ended().await else {
-                panic!("there is nobody to answer");
+                panic!("a forked process has no driver");
             };
-            let told = format!("this client was created by process {}; ", forked.created_by);
-            assert!(forked.to_string().starts_with(&told), "{forked}");
+            let message = format!("this client was created by process {}; ", forked.created_by);
+            assert!(forked.to_string().starts_with(&message), "{forked}");
         }
         drop(Call::start(
             &commands,

@@ -1,6 +1,6 @@
 //! The driver, which owns the client's state machine. It passes commands of callers and replies of replicas to the machine, and
-//! executes the outputs. It runs on a thread of the library. So callers can use any async runtime, and a busy program does not
-//! delay the protocol.
+//! executes the outputs. The driver runs on a thread of the library. So callers can use any async runtime, and a busy program
+//! does not delay the protocol.
 
 pub(crate) mod call;
 pub(crate) mod clock;
@@ -19,7 +19,7 @@ use std::time::Duration;
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
 use bts_core::ids::{ReplicaId, Session};
-use bts_core::message::ClientRequest;
+use bts_core::message::{ClientRequest, FoundEntry};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -36,18 +36,18 @@ use connection::{Connections, Event, bind};
 use replicas::ConnectionTable;
 use spans::Spans;
 
-/// Maximum number of commands, and of events, that are handled before the outputs are sent.
+/// Maximum number of commands, and of events, that the driver handles before it sends the outputs.
 const BATCH_MAX: usize = 64;
 /// How long the background work may take after the client was closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
-const FAULTS_PAUSE: Duration = Duration::from_secs(10);
+const FAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the replicas may take to end the session.
-const END_TIMEOUT: Duration = Duration::from_secs(1);
+const END_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the replicas may take to end their side of the connections.
-const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reason that the client sends when it closes a connection.
-const GOODBYE: &str = "the client was closed";
+const CLOSE_REASON: &str = "the client was closed";
 
 /// An operation whose caller waits.
 struct Waiting {
@@ -83,8 +83,8 @@ pub(crate) struct Driver {
     identity: LocalIdentity,
     session: Session,
     size: ClusterSize,
-    links: Connections,
-    pub(crate) connections: Arc<ConnectionTable>,
+    connections: Connections,
+    table: Arc<ConnectionTable>,
     machine: Client,
     outputs: Outputs,
     clock: Clock,
@@ -95,8 +95,10 @@ pub(crate) struct Driver {
     faults: BTreeMap<ReplicaId, Instant>,
     calls: BTreeMap<Handle, Waiting>,
     deadlines: BTreeSet<(Time, Handle)>,
+    /// The calls of `Client::inspect` in progress.
     inspections: BTreeSet<Handle>,
     quorum_waiters: Vec<(Time, QuorumWaiter)>,
+    /// If the client is closing: the deadline for its background work, and the callers of `close`.
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
     /// Whether the client has told the replicas that its session ends.
     ending: bool,
@@ -108,16 +110,16 @@ impl Driver {
     pub(crate) fn new(
         identity: LocalIdentity,
         session: Session,
-        connections: Arc<ConnectionTable>,
+        table: Arc<ConnectionTable>,
         machine: Client,
     ) -> Result<Self, LinkError> {
         Ok(Self {
-            links: Connections::open(bind(&identity)?, &connections, session),
-            size: connections.cluster().configuration().size(),
+            connections: Connections::open(bind(&identity)?, &table, session),
+            size: table.cluster().configuration().size(),
             spans: Spans::from_env(identity.identity(), session),
             identity,
             session,
-            connections,
+            table,
             machine,
             outputs: Outputs::default(),
             clock: Clock::start(),
@@ -136,12 +138,12 @@ impl Driver {
     /// Runs until the client is closed, or until its last handle is dropped. Then finishes the background work.
     pub(crate) async fn run(mut self, mut commands: mpsc::UnboundedReceiver<Command>) {
         let mut listening = true;
-        let mut timer = pin!(sleep_until(self.wake()));
+        let mut timer = pin!(sleep_until(self.next_wakeup()));
         while !self.is_finished() {
-            // Sets the timer again only if it must fire earlier, or has fired. If it fires too early, nothing happens.
-            let wake = self.wake();
-            if wake < timer.deadline() || timer.is_elapsed() {
-                timer.as_mut().reset(wake);
+            // Sets the timer again only if it must fire earlier, or has fired. A timer that fires too early is harmless.
+            let wakeup = self.next_wakeup();
+            if wakeup < timer.deadline() || timer.is_elapsed() {
+                timer.as_mut().reset(wakeup);
             }
             tokio::select! {
                 command = commands.recv(), if listening => match command {
@@ -151,11 +153,11 @@ impl Driver {
                         self.close(None);
                     }
                 },
-                Some(event) = self.links.events.recv() => self.on_event(event),
-                () = &mut timer => self.on_time(),
+                Some(event) = self.connections.events.recv() => self.on_event(event),
+                () = &mut timer => self.on_timer(),
             }
             for _ in 0..BATCH_MAX {
-                match (commands.try_recv(), self.links.events.try_recv()) {
+                match (commands.try_recv(), self.connections.events.try_recv()) {
                     (Err(_), Err(_)) => break,
                     (command, event) => {
                         command
@@ -175,20 +177,20 @@ impl Driver {
             self.on_command(command);
         }
         self.send();
-        self.leave().await;
+        self.disconnect().await;
     }
 
     fn on_command(&mut self, command: Command) {
         match command {
             Command::Invoke(invocation) => self.invoke(invocation),
             Command::Cancel(handle) => {
-                // If the operation has already taken a tuple, this puts the tuple back.
+                // If the operation has already taken a tuple, the delivery fails, and the driver puts the tuple back.
                 self.deliver();
-                self.forget(handle, &Ended::Closed(Effect::Possible));
+                self.remove_call(handle, &Ended::Closed(Effect::Possible));
                 self.input(Input::Cancel(handle));
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
-            Command::PutBack(out) => self.input(Input::Background(out)),
+            Command::PutBack(taken) => self.put_back(taken),
             Command::Ready(within, waiter) => {
                 self.quorum_waiters
                     .push((self.deadline_after(within), waiter));
@@ -227,7 +229,7 @@ impl Driver {
         let identity = self.identity.clone().also_trusting(&next);
         let dialer = match bind(&identity) {
             Ok(dialer) => dialer,
-            // A replica shows the transition again at the next attempt to connect.
+            // A replica sends the transition again at the next attempt to connect.
             Err(error) => {
                 return tracing::warn!("cannot connect to the new configuration: {error}");
             }
@@ -237,13 +239,13 @@ impl Driver {
             number = configuration.number(),
             "the cluster has a new configuration"
         );
-        self.links.dialer.close("the configuration has ended");
-        self.connections.reconfigure(next);
-        self.links = Connections::open(dialer, &self.connections, self.session);
+        self.connections.dialer.close("the configuration has ended");
+        self.table.reconfigure(next);
+        self.connections = Connections::open(dialer, &self.table, self.session);
         (self.identity, self.size) = (identity, configuration.size());
         self.writers.clear();
         self.track_quorum();
-        self.renew_waiting();
+        self.restart_timeouts();
         self.input(Input::Reconfigured(configuration));
     }
 
@@ -283,7 +285,7 @@ impl Driver {
         self.input(Input::Invoke(handle, op));
     }
 
-    /// Cancels an operation, and returns how it ended. `Closed` means that it ended because of this call.
+    /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended it.
     fn cancel(&mut self, handle: Handle) -> Option<Ended> {
         self.input(Input::Cancel(handle));
         let done = &mut self.outputs.done;
@@ -316,7 +318,7 @@ impl Driver {
         if !is_wanted || !self.machine.is_idle() || !self.has_quorum() {
             return;
         }
-        let at_most = self.deadline_after(END_TIMEOUT);
+        let at_most = self.deadline_after(END_SESSION_TIMEOUT);
         let Some((until, _)) = self.closing.as_mut().filter(|(until, _)| *until > now) else {
             return;
         };
@@ -355,7 +357,7 @@ impl Driver {
         }
     }
 
-    /// Signs the batch with one signature, and sends it.
+    /// Signs the batched requests with one signature, and sends them.
     fn send(&mut self) {
         self.machine.sign(self.now(), &mut self.outputs);
         while !self.outputs.done.is_empty() {
@@ -381,7 +383,7 @@ impl Driver {
         }
         for (replica, fault) in self.outputs.events.drain(..) {
             let now = Instant::now();
-            let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULTS_PAUSE;
+            let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULT_LOG_INTERVAL;
             if self.faults.get(&replica).is_none_or(is_quiet) {
                 self.faults.insert(replica, now);
                 tracing::warn!(%replica, "faulty replica: {fault}");
@@ -390,15 +392,21 @@ impl Driver {
     }
 
     fn answer(&mut self, handle: Handle, ended: Ended) {
-        let Some(waiting) = self.forget(handle, &ended) else {
+        let Some(waiting) = self.remove_call(handle, &ended) else {
             return;
         };
-        if let Err(Ended::Outcome(Outcome::Taken(found))) = waiting.answer.send(ended) {
-            self.input(Input::Background(Op::put_back(found)));
+        if let Err(Ended::Outcome(Outcome::Taken(taken))) = waiting.answer.send(ended) {
+            self.put_back(taken);
         }
     }
 
-    fn forget(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
+    /// Writes a taken tuple again, because its caller dropped the future before it received the tuple. `space/take.rs` lists
+    /// the other cases in which a tuple goes back.
+    fn put_back(&mut self, taken: FoundEntry) {
+        self.input(Input::Background(Op::put_back(taken)));
+    }
+
+    fn remove_call(&mut self, handle: Handle, ended: &Ended) -> Option<Waiting> {
         let waiting = self.calls.remove(&handle)?;
         if let Some(spans) = &mut self.spans {
             spans.end(handle, ended);
@@ -415,14 +423,15 @@ impl Driver {
         closing.is_some_and(|(until, _)| self.machine.is_idle() || *until <= self.now())
     }
 
-    /// Closes the client after the replicas have received all messages. Each replica then ends its side of the connection.
-    async fn leave(mut self) {
-        let Connections { events, dialer, .. } = &mut self.links;
-        self.connections.leave();
+    /// Closes the connections gracefully. Dropping a writer ends its stream, and the replica ends its own side when it has
+    /// received all messages.
+    async fn disconnect(mut self) {
+        let Connections { events, dialer, .. } = &mut self.connections;
+        self.table.close();
         let mut open = std::mem::take(&mut self.writers)
             .into_keys()
             .collect::<BTreeSet<_>>();
-        let until = Instant::now() + GOODBYE_TIMEOUT;
+        let until = Instant::now() + DISCONNECT_TIMEOUT;
         while !open.is_empty() {
             match timeout_at(until, events.recv()).await {
                 Ok(Some(Event::Disconnected(replica))) => open.remove(&replica),
@@ -430,7 +439,7 @@ impl Driver {
                 Ok(None) | Err(_) => break,
             };
         }
-        dialer.close(GOODBYE);
+        dialer.close(CLOSE_REASON);
         // Yields to the tasks that send the last packets. They are queued before this one on the same thread.
         yield_now().await;
         if let Some(spans) = self.spans {
@@ -440,7 +449,7 @@ impl Driver {
             let _ = closed.send(());
         }
         // QUIC keeps a closed connection for three timeouts, to answer late packets. The caller need not wait for that.
-        dialer.shutdown(GOODBYE).await;
+        dialer.shutdown(CLOSE_REASON).await;
     }
 
     fn now(&self) -> Time {

@@ -1,8 +1,19 @@
 //! Takes and swaps.
 //!
-//! The driver takes a small plain tuple in one operation. A sealed or large tuple needs further requests, which the driver's
-//! callback cannot make. So the callback declines such a tuple. The client then decodes the tuple, and takes exactly this version.
-//! Either way, a tuple that the caller cannot read stays in the space.
+//! Before the driver takes a tuple, a callback checks that the caller can read the tuple, or computes its replacement. The
+//! callback runs on the driver's thread, because asking the caller's task would need a second operation, and so one more round
+//! trip.
+//!
+//! Decoding a sealed or large tuple needs further requests, which a callback cannot make. So the callback declines such a tuple.
+//! The caller's task then decodes the tuple, and takes exactly this version. Either way, an unreadable tuple stays in the space.
+//!
+//! If the caller drops its future, the current owner of the taken tuple puts it back:
+//!
+//! | state of the take | owner of the tuple | function |
+//! |---|---|---|
+//! | not decided yet | the state machine, if the take wins | `Op::put_back` |
+//! | won, but the caller's task has not received the tuple | the driver | `Driver::put_back` |
+//! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,7 +24,7 @@ use bts_core::message::FoundEntry;
 use serde::Serialize;
 use tokio::sync::watch;
 
-use super::convert::{Declined, read_tuple};
+use super::convert::{CallbackFailure, read_tuple};
 use super::{Mode, Space};
 use crate::config::Timeout;
 use crate::entries::TakeOutcome;
@@ -24,15 +35,16 @@ use crate::tuple::to_tuple;
 
 const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing follows them";
 
-/// A tuple that was taken. Dropping it puts the tuple back.
+/// A taken tuple that the program has not received yet. Dropping this value puts the tuple back.
 pub(super) struct Taken<M: Mode> {
     space: Space<M>,
     found: Option<FoundEntry>,
-    /// Makes a closing client wait.
+    /// Makes `Client::close` wait until the tuple is delivered or back in the space.
     undelivered: watch::Receiver<()>,
 }
 
-/// The attempts of one take or swap. The next attempt is needed if another client takes a declined tuple first.
+/// The attempts of one take or swap. Another attempt follows if the callback declines a tuple, and another client takes this
+/// tuple first.
 struct Attempts<'a, M: Mode> {
     space: &'a Space<M>,
     template: Template,
@@ -42,10 +54,11 @@ struct Attempts<'a, M: Mode> {
 }
 
 impl<M: Mode> Space<M> {
-    /// Takes a matching tuple, and passes it to `consume`. If that fails, puts the tuple back, with its access lists and TTL.
-    /// Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
+    /// Takes a matching tuple, and passes it to `consume`. If `consume` fails, the client puts the tuple back, with its access
+    /// lists and TTL. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
     ///
-    /// Putting the tuple back needs the right to insert. Without it, this returns [`Error::Refused`], and the tuple is lost.
+    /// Putting the tuple back needs the right to insert. Without this right, the call returns [`Error::Refused`], and the tuple
+    /// is lost.
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
         query: Q,
@@ -64,9 +77,9 @@ impl<M: Mode> Space<M> {
         Ok(Some(consumed))
     }
 
-    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore block or
-    /// fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a match if `wait` is
-    /// set. Returns the old tuple or the function's error, or `None` if nothing matches.
+    /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore
+    /// block or fail. For a small tuple, this costs one more round trip. If the function fails, the tuple stays. Waits for a
+    /// match if `wait` is set. Returns the old tuple or the function's error, or `None` if nothing matches.
     pub async fn try_swap<Q: Query, P: Serialize, E>(
         &self,
         query: Q,
@@ -93,14 +106,14 @@ impl<M: Mode> Space<M> {
         template: Template,
         wait: bool,
     ) -> Result<Option<Taken<M>>, Error> {
-        let callback = |declined: Declined| {
+        let callback = |failure: CallbackFailure| {
             let encoding = self.encoding.clone();
             TakeCallback::Check(Box::new(move |found| {
                 let check = || match encoding.leaves_unchanged(&found.tuple) {
                     true => read_tuple::<Q>(&found.tuple, found.author).map(|_| Some(())),
                     false => Ok(None),
                 };
-                declined.guard(check).is_some()
+                failure.catch(check).is_some()
             }))
         };
         let mut attempts = self.attempts(template, wait);
@@ -137,10 +150,10 @@ impl<M: Mode> Space<M> {
             let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(options.apply(to_tuple(&with(old))?))
         };
-        let callback = |declined: Declined| {
+        let callback = |failure: CallbackFailure| {
             let (encoding, replace) = (self.encoding.clone(), replace.clone());
             TakeCallback::Swap(Box::new(move |found| {
-                declined.guard(|| {
+                failure.catch(|| {
                     let is_plain = encoding.leaves_unchanged(&found.tuple);
                     let new = is_plain.then(|| replace(found)).transpose()?;
                     Ok(new.filter(|new| encoding.leaves_unchanged(&new.tuple)))
@@ -170,7 +183,7 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Replaces one version. Returns `false` if another client was faster.
+    /// Replaces exactly this version of an entry. Returns `false` if another client was faster.
     async fn swap_version(&self, old: &FoundEntry, new: NewTuple) -> Result<bool, Error> {
         let (new, uploads) = self.encode(new).await?;
         large::swap(
@@ -183,8 +196,8 @@ impl<M: Mode> Space<M> {
         .await
     }
 
-    /// Takes one version. Returns `None` if another client was faster. If the caller stops waiting and the take still wins, the
-    /// client puts the tuple back.
+    /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the caller stops waiting and the
+    /// take still wins, the client puts the tuple back.
     async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
         // A former member can open an old tuple, but could not put it back.
         self.check_member().await?;
@@ -228,20 +241,20 @@ impl<M: Mode> Attempts<'_, M> {
     /// Runs one take or swap in the driver. If the callback declines a tuple, returns its decoded form.
     async fn next(
         &mut self,
-        callback: impl Fn(Declined) -> TakeCallback,
+        callback: impl Fn(CallbackFailure) -> TakeCallback,
     ) -> Result<TakeOutcome, Error> {
         loop {
             self.check_timeout()?;
-            let (space, declined) = (self.space, Declined::default());
+            let (space, failure) = (self.space, CallbackFailure::default());
             let stored = space.encode_template(&self.template)?;
-            let with = callback(declined.clone());
+            let with = callback(failure.clone());
             let outcome = space.entries.take(stored, self.wait, with).await;
-            declined.check_panic();
+            failure.resume_panic();
             let found = match outcome? {
                 TakeOutcome::Declined(found) => found,
                 done => return Ok(done),
             };
-            declined.check()?;
+            failure.check()?;
             if let Some(found) = Box::pin(space.decode(found, &self.template)).await? {
                 return Ok(TakeOutcome::Declined(found));
             }
@@ -285,7 +298,7 @@ impl<M: Mode> Taken<M> {
         large_bytes(&self.found().tuple)
     }
 
-    /// Returns the tuple, which then stays taken.
+    /// Returns the tuple for delivery to the program. The client no longer puts it back.
     pub(super) fn keep(mut self) -> FoundEntry {
         self.found.take().expect(PRESENT)
     }

@@ -44,7 +44,7 @@ pub(crate) struct HeldTask {
     queue: Queue,
     tuple: Arc<Mutex<TaskTuple>>,
     channels: TaskChannels,
-    _beating: JoinSet<()>,
+    _heartbeats: JoinSet<()>,
 }
 
 /// The channels between the function that executes a task and the heartbeats of the task.
@@ -63,8 +63,8 @@ impl HeldTask {
         };
         let heartbeat_timeout = tuple.heartbeat_timeout();
         let tuple = Arc::new(Mutex::new(tuple));
-        let mut beating = JoinSet::new();
-        beating.spawn(send_heartbeats(
+        let mut heartbeats = JoinSet::new();
+        heartbeats.spawn(send_heartbeats(
             queue.clone(),
             Arc::clone(&tuple),
             channels.clone(),
@@ -74,7 +74,7 @@ impl HeldTask {
             queue: queue.clone(),
             tuple,
             channels,
-            _beating: beating,
+            _heartbeats: heartbeats,
         }
     }
 
@@ -88,7 +88,8 @@ impl HeldTask {
         self.queue.store_result(&task, result).await
     }
 
-    /// Replaces the task by what `step` returns, or removes it, and ends the claim. Fails if the claim is already lost.
+    /// Replaces the task by the result of `step`, or removes the task if the result is `None`. Ends the claim. Fails if the claim
+    /// is already lost.
     pub(crate) async fn end(
         self,
         step: impl FnOnce(TaskTuple) -> Option<TaskTuple>,
@@ -157,7 +158,7 @@ async fn send_heartbeats(
     }
 }
 
-/// A reaper in the background, for a program that claims tasks one by one. It begins with the first claim, and ends
+/// A reaper in the background, for a program that claims tasks one by one. It starts with the first claim, and ends
 /// when the last handle of the queue is dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LazyReaper(Arc<OnceLock<JoinSet<()>>>);
@@ -199,15 +200,15 @@ impl Reaper {
         loop {
             for _ in 0..SCANS_IN_A_ROW {
                 if let Err(error) = self.scan().await {
-                    tracing::warn!(queue = &*self.queue.name, %error, "cannot look for lost tasks");
+                    tracing::warn!(queue = &*self.queue.name, %error, "cannot scan for tasks without heartbeats");
                 }
                 tokio::time::sleep(pause.mul_f64(rand::random_range(1.0..1.2))).await;
             }
-            let turns = u32::try_from(self.alive).unwrap_or(u32::MAX) / CONCURRENT_SCANNERS;
-            let rest = SCANS_IN_A_ROW
-                .saturating_mul(turns.saturating_sub(1))
+            let groups = u32::try_from(self.alive).unwrap_or(u32::MAX) / CONCURRENT_SCANNERS;
+            let skipped = SCANS_IN_A_ROW
+                .saturating_mul(groups.saturating_sub(1))
                 .min(PAUSE_SCANS_MAX);
-            tokio::time::sleep(pause.saturating_mul(rest)).await;
+            tokio::time::sleep(pause.saturating_mul(skipped)).await;
         }
     }
 
@@ -217,10 +218,10 @@ impl Reaper {
             let template = find::in_state(state, &self.queue.name);
             held.extend(self.queue.list(template).await?);
         }
-        for silent in self.silent(held, Instant::now()) {
-            let id = silent.id.clone();
-            let (state, holder) = (silent.state.name(), silent.holder.clone());
-            match self.queue.expire(silent).await {
+        for timed_out in self.timed_out(held, Instant::now()) {
+            let id = timed_out.id.clone();
+            let (state, holder) = (timed_out.state.name(), timed_out.holder.clone());
+            match self.queue.expire(timed_out).await {
                 Ok(true) => {
                     tracing::warn!(
                         task = id,
@@ -231,10 +232,12 @@ impl Reaper {
                 }
                 Ok(false) => {}
                 // Continues with the other tasks if this one cannot be stored.
-                Err(error) => tracing::warn!(task = id, %error, "cannot return a lost task"),
+                Err(error) => {
+                    tracing::warn!(task = id, %error, "cannot return a task without heartbeats to the queue")
+                }
             }
         }
-        // Also unblocks tasks, because the worker that should have done that may have crashed.
+        // Also unblocks tasks, because the worker that finished their dependency may have crashed before it unblocked them.
         let blocked = find::in_state(State::Blocked, &self.queue.name);
         let blocked = self.queue.list(blocked).await?;
         let mut by_blocker: HashMap<String, Vec<TaskTuple>> = HashMap::new();
@@ -254,9 +257,9 @@ impl Reaper {
     }
 
     /// Returns the tasks whose version has not changed for a whole heartbeat timeout.
-    fn silent(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
+    fn timed_out(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
         let mut seen = HashMap::new();
-        let (mut silent, mut alive) = (Vec::new(), HashSet::new());
+        let (mut timed_out, mut alive) = (Vec::new(), HashSet::new());
         for tuple in held {
             let since = match self.seen.get(&tuple.id) {
                 Some((version, since)) if *version == tuple.version => *since,
@@ -267,11 +270,11 @@ impl Reaper {
             };
             seen.insert(tuple.id.clone(), (tuple.version, since));
             if now.duration_since(since) >= tuple.heartbeat_timeout() {
-                silent.push(tuple);
+                timed_out.push(tuple);
             }
         }
         self.seen = seen;
         self.alive = alive.len();
-        silent
+        timed_out
     }
 }

@@ -1,8 +1,8 @@
 //! The tuple that represents a task in the space, from the push until a reader confirms the result.
 //!
-//! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version
-//! that it replaces. If two processes replace the same version, only one succeeds (optimistic concurrency control). So a
-//! task is never lost, and never has two results.
+//! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version that it replaces.
+//! If two processes replace the same version, only one succeeds (optimistic concurrency control). So a task is never lost, and
+//! never has two results.
 //!
 //! This file contains the steps as functions without I/O.
 
@@ -35,11 +35,11 @@ pub(crate) enum State {
     Blocked,
     /// Waits for a worker.
     Waiting,
-    /// The worker `holder` works on it.
+    /// Is being executed by the worker `holder`.
     Running,
     /// Has a result, which waits for a reader.
     Finished,
-    /// The reader `holder` uses the result.
+    /// Has a result, which the reader `holder` is processing.
     Reading,
     /// Has failed permanently, and a reader has confirmed the failure.
     Failed,
@@ -66,7 +66,8 @@ impl State {
         }
     }
 
-    /// Returns the first field of the tuple. All unfinished tasks have the same one, so one read can prove that none is left.
+    /// Returns the first field of the tuple. All unfinished tasks have the same first field, so one read can prove that none is
+    /// left.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::Blocked | Self::Waiting | Self::Running => TASK,
@@ -169,12 +170,12 @@ impl TaskTuple {
     }
 
     /// Returns whether a worker can add its notes to the task.
-    pub(crate) fn has_room_for_notes(&self) -> bool {
+    pub(crate) fn fits_with_notes(&self) -> bool {
         self.bytes() + NOTES_BYTES <= TUPLE_BYTES_MAX
     }
 
-    /// Returns whether this result fits into the tuple, and leaves room for the notes of readers.
-    pub(crate) fn has_room_for(&self, result: &Field) -> bool {
+    /// Returns whether this result fits into the tuple, together with the notes that readers add.
+    pub(crate) fn fits_with_result(&self, result: &Field) -> bool {
         self.bytes() + codec::encoded_len(result) + NOTES_BYTES / 2 <= TUPLE_BYTES_MAX
     }
 
@@ -231,7 +232,7 @@ impl TaskTuple {
         let timeout_ms = u64::try_from(holder.heartbeat_timeout.as_millis());
         next.notes.heartbeat_timeout_ms = timeout_ms.unwrap_or(u64::MAX);
         next.notes.since_ms = now_ms;
-        next.fitted()
+        next.fail_if_too_large()
     }
 
     /// Renews the claim: the new version is a heartbeat.
@@ -243,7 +244,7 @@ impl TaskTuple {
         next
     }
 
-    /// Gives the task back, so that it can be claimed again.
+    /// Returns the task to the queue, so that it can be claimed again.
     pub(crate) fn returned(self) -> Self {
         let state = match self.state {
             State::Reading => State::Finished,
@@ -267,7 +268,7 @@ impl TaskTuple {
             true => self.failed_permanently(&format!(
                 "{lost} workers stopped responding while they worked on this task"
             )),
-            false => self.returned().fitted(),
+            false => self.returned().fail_if_too_large(),
         }
     }
 
@@ -285,14 +286,14 @@ impl TaskTuple {
         self.next(State::Finished, "")
     }
 
-    /// Notes a failed attempt. The task is tried again, unless this was the last of its attempts.
+    /// Records a failed attempt. The task is tried again, unless this was the last of its attempts.
     pub(crate) fn failed(mut self, error: &str, attempts: u32) -> Self {
         self.notes.failures = self.notes.failures.saturating_add(1);
         match self.notes.failures >= attempts {
             true => self.failed_permanently(error),
             false => {
                 self.add_error(error);
-                self.returned().fitted()
+                self.returned().fail_if_too_large()
             }
         }
     }
@@ -303,19 +304,19 @@ impl TaskTuple {
         let mut next = self.returned();
         next.state = State::Finished;
         next.notes.has_failed = true;
-        next.fitted()
+        next.fail_if_too_large()
     }
 
     /// Removes a task whose result was confirmed. A failed task stays, so that it can be retried.
-    pub(crate) fn used(self) -> Option<Self> {
+    pub(crate) fn confirmed(self) -> Option<Self> {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }
 
-    /// Sets aside a task whose result a reader cannot decode.
+    /// Marks a task as failed because a reader cannot decode its result.
     pub(crate) fn unreadable(mut self, error: &str) -> Self {
         self.add_error(error);
         self.notes.has_failed = true;
-        self.next(State::Failed, "").fitted()
+        self.next(State::Failed, "").fail_if_too_large()
     }
 
     /// Lets workers try a failed task again.
@@ -360,9 +361,9 @@ impl TaskTuple {
     }
 
     /// Returns the task if it fits into a tuple. Otherwise returns a failed task without its input, so that no worker claims it
-    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) leaves room for
-    /// notes.
-    fn fitted(self) -> Self {
+    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) reserves bytes
+    /// for the notes.
+    fn fail_if_too_large(self) -> Self {
         if self.bytes() <= TUPLE_BYTES_MAX {
             return self;
         }
@@ -458,18 +459,18 @@ mod tests {
 
         let reading = again(failed);
         assert_eq!(reading.state, State::Reading);
-        let told = reading.clone().used().expect("it can be tried again");
-        assert_eq!(told.state, State::Failed);
-        assert_eq!(told.retried().notes, Notes::default());
+        let kept = reading.clone().confirmed().expect("it can be tried again");
+        assert_eq!(kept.state, State::Failed);
+        assert_eq!(kept.retried().notes, Notes::default());
         assert_eq!(reading.expired().state, State::Finished);
     }
 
-    /// A task without room for notes fails, and does not stop the worker that claims it.
+    /// A task whose notes do not fit into its tuple fails, and does not stop the worker that claims it.
     #[test]
-    fn task_tuple_without_room_for_notes_fails() {
+    fn task_tuple_too_large_for_notes_fails() {
         let large =
             |bytes| TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; bytes]));
-        assert!(large(56_000).has_room_for_notes() && !large(60_000).has_room_for_notes());
+        assert!(large(56_000).fits_with_notes() && !large(60_000).fits_with_notes());
         let mut full = large(TUPLE_BYTES_MAX - 70);
         full.notes.errors = vec!["x".into(); 3];
         let mut with_long_id = task();
@@ -482,9 +483,9 @@ mod tests {
 
     /// Errors do not displace the task, even if they are longer as JSON than as text.
     #[test]
-    fn task_tuple_of_the_largest_task_has_room_for_all_its_errors() {
+    fn task_tuple_of_the_largest_task_fits_with_all_its_errors() {
         let mut task = TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; 57_000]));
-        while !task.has_room_for_notes() {
+        while !task.fits_with_notes() {
             task.input = Field::Bytes(vec![0; task.bytes() - NOTES_BYTES - 1_000]);
         }
         let input = task.input.clone();

@@ -1,4 +1,5 @@
-//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples may come from others.
+//! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples may come from malicious
+//! clients.
 
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple, type_name};
@@ -25,8 +26,8 @@ pub(super) fn show_special_float(float: f64) -> Option<String> {
     (!float.is_finite()).then(|| float.to_string().to_lowercase())
 }
 
-fn in_parentheses(places: impl Iterator<Item = String>) -> String {
-    format!("({})", places.collect::<Vec<_>>().join(", "))
+fn in_parentheses(fields: impl Iterator<Item = String>) -> String {
+    format!("({})", fields.collect::<Vec<_>>().join(", "))
 }
 
 fn field(field: &Field) -> String {
