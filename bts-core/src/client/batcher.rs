@@ -20,9 +20,9 @@ const DELAY_MAX: Span = Span::from_millis(20);
 pub(super) struct Batcher {
     unsigned: Vec<(OperationId, Kind, Vec<u8>)>,
     /// Operations with messages to be signed or sent.
-    of: BTreeSet<OperationId>,
+    operations: BTreeSet<OperationId>,
     /// The new requests among these messages.
-    asked: Vec<RequestId>,
+    new_requests: Vec<RequestId>,
     /// When the first message of the batch was added.
     since: Time,
     /// The number of operations that were recently in progress. It estimates how many operations may add messages soon.
@@ -30,29 +30,36 @@ pub(super) struct Batcher {
 }
 
 impl Batcher {
-    pub(super) fn on_sent(&mut self, key: OperationId, now: Time) {
-        if self.of.is_empty() {
+    /// Notes that the batch contains a message of this operation.
+    pub(super) fn add(&mut self, op_id: OperationId, now: Time) {
+        if self.operations.is_empty() {
             self.since = now;
         }
-        self.of.insert(key);
+        self.operations.insert(op_id);
     }
 
     /// Notes a new request. Its RTT is measured from the time at which the batch is sent.
-    pub(super) fn on_asked(&mut self, request: RequestId) {
-        self.asked.push(request);
+    pub(super) fn add_new_request(&mut self, request: RequestId) {
+        self.new_requests.push(request);
     }
 
-    pub(super) fn take_asked(&mut self) -> Vec<RequestId> {
-        std::mem::take(&mut self.asked)
+    pub(super) fn take_new_requests(&mut self) -> Vec<RequestId> {
+        std::mem::take(&mut self.new_requests)
     }
 
-    pub(super) fn sign(&mut self, key: OperationId, now: Time, kind: Kind, payload: Vec<u8>) {
-        self.on_sent(key, now);
-        self.unsigned.push((key, kind, payload));
+    pub(super) fn add_unsigned(
+        &mut self,
+        op_id: OperationId,
+        now: Time,
+        kind: Kind,
+        payload: Vec<u8>,
+    ) {
+        self.add(op_id, now);
+        self.unsigned.push((op_id, kind, payload));
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.of.is_empty()
+        self.operations.is_empty()
     }
 
     pub(super) fn has_unsigned(&self) -> bool {
@@ -66,14 +73,14 @@ impl Batcher {
     /// Clears the batch, and records the number of operations in progress. The recorded number falls by at most half with each
     /// batch, because callers often begin a new operation when one ends.
     pub(super) fn clear(&mut self, busy: usize) {
-        self.of.clear();
+        self.operations.clear();
         self.busy = busy.max(usize::midpoint(self.busy, busy));
     }
 
     /// Returns the time until which the batch waits for more messages, or `None` if it is due now. `queueing` is the time that
     /// requests wait in the replicas' queues.
     pub(super) fn until(&self, queueing: Span) -> Option<Time> {
-        let is_worth_it = !self.of.is_empty() && self.of.len() < self.busy;
+        let is_worth_it = !self.operations.is_empty() && self.operations.len() < self.busy;
         delay(queueing)
             .filter(|_| is_worth_it)
             .map(|delay| self.since + delay)
@@ -101,27 +108,27 @@ mod tests {
         let mut batcher = Batcher::default();
         batcher.clear(3);
         assert_eq!(batcher.until(LONG), None, "it is empty");
-        batcher.on_sent(OperationId(1), at(100));
-        batcher.sign(OperationId(1), at(200), Kind::Take, Vec::new());
-        batcher.on_sent(OperationId(2), at(300));
+        batcher.add(OperationId(1), at(100));
+        batcher.add_unsigned(OperationId(1), at(200), Kind::Take, Vec::new());
+        batcher.add(OperationId(2), at(300));
         assert_eq!(batcher.until(LONG), Some(at(4_100)));
         assert_eq!(batcher.until(Span::from_millis(500)), Some(at(20_100)));
         assert_eq!(batcher.until(Span::from_micros(1_900)), None, "too short");
         batcher.clear(3);
         assert_eq!(batcher.until(LONG), None, "it was sent");
-        batcher.on_sent(OperationId(3), at(5_000));
+        batcher.add(OperationId(3), at(5_000));
         assert_eq!(batcher.until(LONG), Some(at(9_000)));
     }
 
     #[test]
     fn batcher_delay_ends_when_all_operations_have_messages() {
         let mut batcher = Batcher::default();
-        batcher.on_sent(OperationId(1), at(100));
+        batcher.add(OperationId(1), at(100));
         assert_eq!(batcher.until(LONG), None, "a lone operation does not wait");
         batcher.clear(2);
-        batcher.on_sent(OperationId(1), at(200));
+        batcher.add(OperationId(1), at(200));
         assert_eq!(batcher.until(LONG), Some(at(4_200)));
-        batcher.on_sent(OperationId(2), at(300));
+        batcher.add(OperationId(2), at(300));
         assert_eq!(batcher.until(LONG), None, "all have messages");
     }
 
@@ -132,7 +139,7 @@ mod tests {
         batcher.clear(1);
         let mut rounds = 0;
         loop {
-            batcher.on_sent(OperationId(1), at(0));
+            batcher.add(OperationId(1), at(0));
             if batcher.until(LONG).is_none() {
                 break;
             }

@@ -224,10 +224,6 @@ impl Candidates {
         })
     }
 
-    pub(super) fn view(&mut self, id: &VersionId) -> Option<&mut EntryView> {
-        self.views.get_mut(id)
-    }
-
     /// Drops an entry that was removed, and tells the replicas that still report it (E5).
     pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {

@@ -69,7 +69,7 @@ impl Fetch {
     ) {
         let open = self.open.iter().filter(|open| open.wanted == hash);
         let is_first = open.clone().next().is_none();
-        let open = open.filter(|open| !step.shared.requests.is_complete(open.request));
+        let open = open.filter(|open| step.shared.requests.unanswered(open.request) > 0);
         let expected: Vec<_> = open.flat_map(|open| open.to.iter().copied()).collect();
         holders.retain(|holder| !expected.contains(holder));
         if holders.is_empty() {

@@ -222,7 +222,7 @@ impl Client {
 
     /// Returns whether the session has sent a take request. If so, replicas may keep decisions for the session until it ends.
     pub fn has_sent_take(&self) -> bool {
-        self.shared.takes.any_drawn()
+        self.shared.takes.any_allocated()
     }
 
     /// Returns whether no operation runs in the background.

@@ -11,47 +11,13 @@ use crate::quorum::ClusterSize;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Answer {
     /// Whether the answer may change: the replica reported an entry, or could not tell whether there is one.
-    pub(super) is_open: bool,
+    pub(super) may_change: bool,
     /// The absence check that began with the answer, if nothing matches.
     pub(super) empty: Option<AbsenceCheckId>,
 }
 
 /// The newest answer of each replica.
-#[derive(Debug, Default)]
-pub(super) struct Replies {
-    newest: BTreeMap<ReplicaId, Answer>,
-}
-
-impl Replies {
-    /// Records an answer, which replaces the replica's earlier one.
-    pub(super) fn record(&mut self, from: ReplicaId, answer: Answer) {
-        self.newest.insert(from, answer);
-    }
-
-    pub(super) fn forget(&mut self, replica: ReplicaId) {
-        self.newest.remove(&replica);
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.newest.clear();
-    }
-
-    /// Returns whether a quorum has answered.
-    pub(super) fn are_enough(&self, size: ClusterSize) -> bool {
-        self.newest.len() >= size.quorum()
-    }
-
-    pub(super) fn all(&self) -> &BTreeMap<ReplicaId, Answer> {
-        &self.newest
-    }
-
-    /// Notes that a replica has reported a new match.
-    pub(super) fn on_new_match(&mut self, from: ReplicaId) {
-        if let Some(answer) = self.newest.get_mut(&from) {
-            answer.is_open = true;
-        }
-    }
-}
+pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 
 /// The replicas that refuse an operation permanently. Temporary refusals do not count, because the client repeats the request.
 #[derive(Debug, Default)]

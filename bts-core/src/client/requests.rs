@@ -21,9 +21,9 @@ pub(super) type Addressed = (ReplicaId, RequestId, Arc<ClientBody>);
 
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    drawn: u64,
+    last_id: u64,
     operation_of: BTreeMap<RequestId, OperationId>,
-    open: BTreeMap<(OperationId, RequestId), Exchange>,
+    open: BTreeMap<(OperationId, RequestId), OpenRequest>,
 }
 
 /// The time at which a replica was asked, and the kind of the request.
@@ -31,12 +31,12 @@ pub(super) struct Requests {
 pub(super) struct Asked {
     pub(super) at: Time,
     /// Whether the replica may have had to log something before it could answer.
-    pub(super) is_logged: bool,
+    pub(super) may_sync: bool,
 }
 
 /// An open request.
 #[derive(Debug)]
-struct Exchange {
+struct OpenRequest {
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
     /// Whether this is a blocked `rd` or `in`. Replicas drop it when the connection ends. So the client sends it again on the next
@@ -49,13 +49,13 @@ struct Exchange {
     asked_later: Vec<ReplicaId>,
     /// When to repeat it, and the shortest time between repetitions.
     repeat: Backoff,
-    every: Span,
+    interval: Span,
 }
 
 impl Requests {
-    pub(super) fn draw(&mut self) -> RequestId {
-        self.drawn += 1;
-        RequestId(self.drawn)
+    pub(super) fn new_id(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
     }
 
     /// Opens a request. Returns the messages to send.
@@ -64,22 +64,22 @@ impl Requests {
         operation: OperationId,
         request: RequestId,
         bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
-        every: Span,
+        interval: Span,
         now: Time,
     ) -> Vec<Addressed> {
         let messages = messages(request, &bodies, |_| true);
         let stays_registered = bodies.values().any(|body| body.stays_registered());
-        let exchange = Exchange {
+        let open = OpenRequest {
             bodies,
             answered: ReplicaSet::default(),
             stays_registered,
             sent_at: Some(now),
             asked_later: Vec::new(),
-            repeat: repeat_after(every, now),
-            every,
+            repeat: repeat_after(interval, now),
+            interval,
         };
         self.operation_of.insert(request, operation);
-        self.open.insert((operation, request), exchange);
+        self.open.insert((operation, request), open);
         messages
     }
 
@@ -90,13 +90,13 @@ impl Requests {
         replica: ReplicaId,
         now: Time,
     ) -> Option<Addressed> {
-        let exchange = self.exchange(request)?;
-        let body = Arc::clone(exchange.bodies.get(&replica)?);
-        exchange.sent_at = None;
-        if exchange.is_complete() {
-            exchange.repeat = repeat_after(exchange.every, now);
+        let open = self.get_mut(request)?;
+        let body = Arc::clone(open.bodies.get(&replica)?);
+        open.sent_at = None;
+        if open.is_complete() {
+            open.repeat = repeat_after(open.interval, now);
         }
-        exchange.answered.remove(replica);
+        open.answered.remove(replica);
         Some((replica, request, body))
     }
 
@@ -107,20 +107,20 @@ impl Requests {
         replicas: &[ReplicaId],
         now: Time,
     ) -> Vec<Addressed> {
-        let Some(exchange) = self.exchange(request) else {
+        let Some(open) = self.get_mut(request) else {
             return Vec::new();
         };
-        let Some(body) = exchange.bodies.values().next().cloned() else {
+        let Some(body) = open.bodies.values().next().cloned() else {
             return Vec::new();
         };
-        if exchange.is_complete() {
-            exchange.repeat = repeat_after(exchange.every, now);
+        if open.is_complete() {
+            open.repeat = repeat_after(open.interval, now);
         }
-        exchange.asked_later.extend(replicas);
+        open.asked_later.extend(replicas);
         let message = |replica: &ReplicaId| (*replica, request, Arc::clone(&body));
         let messages: Vec<_> = replicas.iter().map(message).collect();
         let bodies = replicas.iter().map(|replica| (*replica, Arc::clone(&body)));
-        exchange.bodies.extend(bodies);
+        open.bodies.extend(bodies);
         messages
     }
 
@@ -137,7 +137,7 @@ impl Requests {
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
         let waiting =
-            newest.filter(|(_, asked)| !asked.stays_registered && asked.answered.len() < quorum);
+            newest.filter(|(_, open)| !open.stays_registered && open.answered.len() < quorum);
         let mut operations: Vec<OperationId> =
             waiting.map(|((operation, _), _)| *operation).collect();
         operations.dedup();
@@ -146,25 +146,21 @@ impl Requests {
 
     /// Notes that a new request waited in a batch until now.
     pub(super) fn on_sent(&mut self, request: RequestId, now: Time) {
-        if let Some(exchange) = self.exchange(request) {
-            exchange.sent_at = exchange.sent_at.map(|_| now);
+        if let Some(open) = self.get_mut(request) {
+            open.sent_at = open.sent_at.map(|_| now);
         }
     }
 
-    /// Replaces the body of a request for one replica, and sends it. Returns `None` if the body is the same.
-    pub(super) fn ask_instead(
-        &mut self,
-        request: RequestId,
-        replica: ReplicaId,
-        body: ClientBody,
-        now: Time,
-    ) -> Option<Addressed> {
-        let asked = self.exchange(request)?.bodies.get_mut(&replica)?;
-        if **asked == body {
-            return None;
-        }
-        *asked = Arc::new(body);
-        self.ask_again(request, replica, now)
+    /// Replaces the body of a request for one replica. Returns whether the body has changed.
+    pub(super) fn set_body(&mut self, request: RequestId, to: ReplicaId, body: ClientBody) -> bool {
+        let old = self
+            .get_mut(request)
+            .and_then(|open| open.bodies.get_mut(&to));
+        let Some(old) = old.filter(|old| ***old != body) else {
+            return false;
+        };
+        *old = Arc::new(body);
+        true
     }
 
     /// Records a reply. Returns the operation that sent the request. If the RTT can be measured, also returns when the replica was
@@ -174,34 +170,20 @@ impl Requests {
         replica: ReplicaId,
         reply: &Reply,
     ) -> Option<(OperationId, Option<Asked>)> {
-        let operation = self.operation_of.get(&reply.request).copied()?;
-        let exchange = self.exchange(reply.request)?;
-        if !exchange.bodies.contains_key(&replica) {
-            return None;
-        }
-        let is_first = is_final(&reply.body) && exchange.answered.insert(replica);
-        let tells = is_first && !exchange.asked_later.contains(&replica);
-        let is_logged = exchange
-            .bodies
-            .get(&replica)
-            .is_some_and(|body| body.mutates());
-        let asked = |at| Asked { at, is_logged };
-        Some((operation, exchange.sent_at.filter(|_| tells).map(asked)))
-    }
-
-    /// Returns whether all replicas that were asked have answered, or the request is not open.
-    pub(super) fn is_complete(&self, request: RequestId) -> bool {
-        self.unanswered(request) == 0
+        let operation = self.operation_of(reply.request)?;
+        let open = self.get_mut(reply.request)?;
+        let may_sync = open.bodies.get(&replica)?.mutates();
+        let is_first = is_answer(&reply.body) && open.answered.insert(replica);
+        let is_measured = is_first && !open.asked_later.contains(&replica);
+        let sent_at = open.sent_at.filter(|_| is_measured);
+        Some((operation, sent_at.map(|at| Asked { at, may_sync })))
     }
 
     /// Returns how many of the replicas that were asked have not answered, or 0 if the request is not open.
     pub(super) fn unanswered(&self, request: RequestId) -> usize {
-        self.open_exchange(request).map_or(0, Exchange::unanswered)
-    }
-
-    fn open_exchange(&self, request: RequestId) -> Option<&Exchange> {
-        let operation = self.operation_of.get(&request)?;
-        self.open.get(&(*operation, request))
+        let operation = self.operation_of(request);
+        let open = operation.and_then(|operation| self.open.get(&(operation, request)));
+        open.map_or(0, OpenRequest::unanswered)
     }
 
     pub(super) fn close(&mut self, request: RequestId) {
@@ -213,7 +195,7 @@ impl Requests {
     /// Returns an empty set of requests whose ids continue after those of `old`.
     pub(super) fn after(old: &Self) -> Self {
         Self {
-            drawn: old.drawn,
+            last_id: old.last_id,
             ..Self::default()
         }
     }
@@ -226,15 +208,15 @@ impl Requests {
     /// Returns the messages to send to a replica that has just connected.
     pub(super) fn on_connected(&mut self, replica: ReplicaId) -> Vec<Addressed> {
         let mut messages = Vec::new();
-        for ((_, request), exchange) in &mut self.open {
-            let Some(body) = exchange.bodies.get(&replica) else {
+        for ((_, request), open) in &mut self.open {
+            let Some(body) = open.bodies.get(&replica) else {
                 continue;
             };
-            if exchange.stays_registered {
-                exchange.answered.remove(replica);
+            if open.stays_registered {
+                open.answered.remove(replica);
             }
-            if !exchange.answered.contains(replica) {
-                exchange.sent_at = None;
+            if !open.answered.contains(replica) {
+                open.sent_at = None;
                 messages.push((replica, *request, Arc::clone(body)));
             }
         }
@@ -245,38 +227,36 @@ impl Requests {
     pub(super) fn repeat(&mut self, operation: OperationId, now: Time) -> Vec<Addressed> {
         let mut repeated = Vec::new();
         let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
-        for ((_, request), exchange) in self.open.range_mut(all) {
-            if exchange.is_complete() || !exchange.repeat.fires(now, exchange.every) {
+        for ((_, request), open) in self.open.range_mut(all) {
+            if open.is_complete() || !open.repeat.fires(now, open.interval) {
                 continue;
             }
-            let unanswered = |replica| !exchange.answered.contains(replica);
-            repeated.extend(messages(*request, &exchange.bodies, unanswered));
+            let unanswered = |replica| !open.answered.contains(replica);
+            repeated.extend(messages(*request, &open.bodies, unanswered));
         }
         repeated
     }
 
     /// Returns when an operation must next repeat a message.
     pub(super) fn repeat_at(&self, operation: OperationId) -> Option<Time> {
-        let waiting = self
-            .of(operation)
-            .filter(|(_, exchange)| !exchange.is_complete());
-        waiting.map(|(_, exchange)| exchange.repeat.due_at()).min()
+        let waiting = self.of(operation).filter(|(_, open)| !open.is_complete());
+        waiting.map(|(_, open)| open.repeat.due_at()).min()
     }
 
-    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &Exchange)> {
+    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &OpenRequest)> {
         let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
         self.open
             .range(all)
-            .map(|((_, request), exchange)| (*request, exchange))
+            .map(|((_, request), open)| (*request, open))
     }
 
-    fn exchange(&mut self, request: RequestId) -> Option<&mut Exchange> {
+    fn get_mut(&mut self, request: RequestId) -> Option<&mut OpenRequest> {
         let operation = *self.operation_of.get(&request)?;
         self.open.get_mut(&(operation, request))
     }
 }
 
-impl Exchange {
+impl OpenRequest {
     fn is_complete(&self) -> bool {
         self.unanswered() == 0
     }
@@ -297,13 +277,13 @@ fn messages(
         .collect()
 }
 
-/// Returns a timer that is due after `every`, then after twice this time, and so on.
-fn repeat_after(every: Span, now: Time) -> Backoff {
-    Backoff::starting(now + every, every.doubled(1))
+/// Returns a timer that is due after `interval`, then after twice this time, and so on.
+fn repeat_after(interval: Span, now: Time) -> Backoff {
+    Backoff::starting(now + interval, interval.doubled(1))
 }
 
 /// Returns whether a reply answers the request. Temporary refusals do not, and a new match may arrive before the answer.
-fn is_final(body: &ReplyBody) -> bool {
+fn is_answer(body: &ReplyBody) -> bool {
     match body {
         ReplyBody::NewMatch(_) | ReplyBody::NewEvents => false,
         ReplyBody::Refused(refused) => !refused.is_temporary(),

@@ -93,7 +93,7 @@ impl RttEstimates {
         // A longer RTT is no sign of a queue: the replica was disconnected, or had to prepare the answer.
         if took < TIMEOUT_MAX {
             let [at_once, stored] = &mut answering.kinds;
-            let kind = if asked.is_logged { stored } else { at_once };
+            let kind = if asked.may_sync { stored } else { at_once };
             kind.rtt.note(took);
             kind.min_rtt.note(took, now, MIN_RTT_LASTS);
             answering.queueing = kind.rtt.mean().less(kind.min_rtt.get());

@@ -1,6 +1,8 @@
 //! The context of an operation: the time, the outputs, and the state that all operations of a client share.
+//!
+//! An operation sends a request with [`Step::ask`]. The request is then *open*: the client repeats it to the replicas that have not
+//! answered, and passes all replies to the operation, until [`Step::close`] or the end of the operation.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -86,12 +88,6 @@ impl Shared {
         self.requests = Requests::after(&old.requests);
     }
 
-    /// Returns the time within which a quorum usually answers.
-    pub(super) fn timeout(&self) -> Span {
-        let quorum = self.options.configuration.size().quorum();
-        self.rtt.timeout(quorum)
-    }
-
     /// Returns how long a request waits in the queues until a quorum has answered.
     pub(super) fn queueing(&self) -> Span {
         let quorum = self.options.configuration.size().quorum();
@@ -102,7 +98,7 @@ impl Shared {
         if self.batcher.is_empty() {
             return;
         }
-        for request in self.batcher.take_asked() {
+        for request in self.batcher.take_new_requests() {
             self.requests.on_sent(request, now);
         }
         let queues = batcher::delay(self.queueing()).is_some();
@@ -136,20 +132,17 @@ impl Shared {
     /// Adds messages to the outputs. Repeated messages also contain the current `settled_below`.
     pub(super) fn post(&self, messages: Vec<Addressed>, out: &mut Outputs) {
         let settled_below = self.takes.settled_below();
-        let mut messages = messages.into_iter().peekable();
-        while let Some((first, request, body)) = messages.next() {
-            let is_same =
-                |(_, other, same): &Addressed| *other == request && Arc::ptr_eq(same, &body);
-            let mut to = vec![first];
-            while let Some((next, _, _)) = messages.next_if(is_same) {
-                to.push(next);
-            }
+        let is_same = |(_, one, body): &Addressed, (_, other, other_body): &Addressed| {
+            one == other && Arc::ptr_eq(body, other_body)
+        };
+        for same in messages.chunk_by(is_same) {
+            let (_, request, body) = &same[0];
             let request = Arc::new(ClientRequest {
-                request,
+                request: *request,
                 settled_below,
-                body: Arc::unwrap_or_clone(body),
+                body: ClientBody::clone(body),
             });
-            let all = to.into_iter().map(|to| (to, Arc::clone(&request)));
+            let all = same.iter().map(|(to, ..)| (*to, Arc::clone(&request)));
             out.send.extend(all);
         }
     }
@@ -168,104 +161,74 @@ impl Step<'_> {
         self.shared.options.configuration.size()
     }
 
+    /// Returns the time within which a quorum usually answers.
     pub(super) fn timeout(&self) -> Span {
-        self.shared.timeout()
+        self.shared.rtt.timeout(self.size().quorum())
     }
 
     pub(super) fn everyone(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         self.shared.options.configuration.replicas()
     }
 
-    pub(super) fn ask_all(&mut self, body: ClientBody) -> RequestId {
-        self.ask(self.everyone(), body)
-    }
-
+    /// Opens a request, and sends it to these replicas.
     pub(super) fn ask(
         &mut self,
         to: impl IntoIterator<Item = ReplicaId>,
         body: ClientBody,
     ) -> RequestId {
-        let request = self.shared.requests.draw();
-        self.ask_as(request, to, body);
+        let (request, body) = (self.new_request_id(), Arc::new(body));
+        self.ask_each(request, to.into_iter().map(|to| (to, Arc::clone(&body))));
         request
     }
 
-    /// Sends a request with an id that was allocated before.
-    pub(super) fn ask_as(
+    /// The general form of [`Step::ask`]: each replica has its own body, and the caller gets the id from [`Step::new_request_id`].
+    pub(super) fn ask_each(
+        &mut self,
+        request: RequestId,
+        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
+    ) {
+        let interval = self.shared.options.resend.max(self.timeout());
+        let (requests, bodies) = (&mut self.shared.requests, bodies.into_iter().collect());
+        let messages = requests.open(self.op_id, request, bodies, interval, self.now);
+        self.shared.batcher.add_new_request(request);
+        self.post(messages);
+    }
+
+    /// Sends an open request again to replicas that were asked before, and expects new answers from them.
+    pub(super) fn ask_again(
         &mut self,
         request: RequestId,
         to: impl IntoIterator<Item = ReplicaId>,
-        body: ClientBody,
     ) {
-        let body = Arc::new(body);
-        let bodies = to.into_iter().map(|to| (to, Arc::clone(&body))).collect();
-        self.open(request, bodies);
-    }
-
-    /// Sends a request with a body for each replica.
-    pub(super) fn ask_each(
-        &mut self,
-        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
-    ) -> RequestId {
-        let request = self.shared.requests.draw();
-        self.ask_each_as(request, bodies);
-        request
-    }
-
-    /// Sends a request with a body for each replica, and with an id that was allocated before.
-    pub(super) fn ask_each_as(
-        &mut self,
-        request: RequestId,
-        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
-    ) {
-        self.open(request, bodies.into_iter().collect());
-    }
-
-    pub(super) fn ask_again(&mut self, request: RequestId, replica: ReplicaId) {
-        let messages = self
-            .shared
-            .requests
-            .ask_again(request, replica, self.now)
-            .into_iter()
-            .collect();
+        let (requests, now) = (&mut self.shared.requests, self.now);
+        let message = |to| requests.ask_again(request, to, now);
+        let messages = to.into_iter().filter_map(message).collect();
         self.post(messages);
     }
 
-    /// Sends an open request to further replicas.
-    pub(super) fn ask_also(&mut self, request: RequestId, replicas: &[ReplicaId]) {
-        let requests = &mut self.shared.requests;
-        let messages = requests.ask_also(request, replicas, self.now);
+    /// Sends an open request to replicas that were not asked yet.
+    pub(super) fn ask_also(&mut self, request: RequestId, to: &[ReplicaId]) {
+        let messages = self.shared.requests.ask_also(request, to, self.now);
         self.post(messages);
     }
 
-    /// Replaces the body of a request for one replica, and sends it. Returns false if the body is the same.
-    pub(super) fn ask_instead(
-        &mut self,
-        request: RequestId,
-        replica: ReplicaId,
-        body: ClientBody,
-    ) -> bool {
-        let requests = &mut self.shared.requests;
-        let message = requests.ask_instead(request, replica, body, self.now);
-        let is_new = message.is_some();
-        self.post(message.into_iter().collect());
-        is_new
+    /// Replaces the body of an open request for one replica, without sending it. Returns whether the body has changed.
+    pub(super) fn set_body(&mut self, request: RequestId, to: ReplicaId, body: ClientBody) -> bool {
+        self.shared.requests.set_body(request, to, body)
     }
 
-    pub(super) fn ask_all_again(&mut self, request: RequestId) {
-        for replica in self.everyone() {
-            self.ask_again(request, replica);
-        }
+    pub(super) fn new_request_id(&mut self) -> RequestId {
+        self.shared.requests.new_id()
     }
 
-    /// Sends a message that has no reply.
+    /// Sends a message that has no reply, and is not repeated.
     pub(super) fn tell(&mut self, to: impl IntoIterator<Item = ReplicaId>, body: ClientBody) {
-        let request = self.shared.requests.draw();
-        let body = Arc::new(body);
+        let (request, body) = (self.new_request_id(), Arc::new(body));
         let messages = to.into_iter().map(|to| (to, request, Arc::clone(&body)));
         self.post(messages.collect());
     }
 
+    /// Stops repeating a request, and ignores further replies to it.
     pub(super) fn close(&mut self, request: RequestId) {
         self.shared.requests.close(request);
     }
@@ -316,7 +279,7 @@ impl Step<'_> {
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<TakePayload, Malformed> {
-        let (me, number) = (self.shared.me, self.shared.takes.draw());
+        let (me, number) = (self.shared.me, self.shared.takes.allocate());
         let take = TakePayload {
             client: me.key,
             session: me.session,
@@ -358,30 +321,14 @@ impl Step<'_> {
     fn sign(&mut self, kind: Kind, payload: Vec<u8>) {
         self.shared
             .batcher
-            .sign(self.op_id, self.now, kind, payload);
-    }
-
-    /// Returns the replicas that are not among these.
-    pub(super) fn others<V>(&self, known: &BTreeMap<ReplicaId, V>) -> Vec<ReplicaId> {
-        let missing = self.everyone().filter(|r| !known.contains_key(r));
-        missing.collect()
+            .add_unsigned(self.op_id, self.now, kind, payload);
     }
 
     fn post(&mut self, messages: Vec<Addressed>) {
         if messages.is_empty() {
             return;
         }
-        self.shared.batcher.on_sent(self.op_id, self.now);
+        self.shared.batcher.add(self.op_id, self.now);
         self.shared.post(messages, self.out);
-    }
-
-    fn open(&mut self, request: RequestId, bodies: BTreeMap<ReplicaId, Arc<ClientBody>>) {
-        let every = self.shared.options.resend.max(self.timeout());
-        let messages = self
-            .shared
-            .requests
-            .open(self.op_id, request, bodies, every, self.now);
-        self.shared.batcher.on_asked(request);
-        self.post(messages);
     }
 }

@@ -8,20 +8,20 @@ use crate::ids::TakeNumber;
 /// The take requests whose outcome the client does not know yet.
 #[derive(Debug, Default)]
 pub(super) struct TakeNumbers {
-    drawn: u64,
+    allocated: u64,
     unsettled: BTreeSet<u64>,
 }
 
 impl TakeNumbers {
-    pub(super) fn draw(&mut self) -> TakeNumber {
-        let number = self.drawn;
-        self.drawn += 1;
+    pub(super) fn allocate(&mut self) -> TakeNumber {
+        let number = self.allocated;
+        self.allocated += 1;
         self.unsettled.insert(number);
         TakeNumber(number)
     }
 
-    pub(super) fn any_drawn(&self) -> bool {
-        self.drawn > 0
+    pub(super) fn any_allocated(&self) -> bool {
+        self.allocated > 0
     }
 
     /// Notes that the outcome of a take request is known.
@@ -31,7 +31,7 @@ impl TakeNumbers {
 
     /// Returns the number below which all take requests are settled.
     pub(super) fn settled_below(&self) -> TakeNumber {
-        TakeNumber(self.unsettled.first().copied().unwrap_or(self.drawn))
+        TakeNumber(self.unsettled.first().copied().unwrap_or(self.allocated))
     }
 }
 
@@ -44,7 +44,7 @@ mod tests {
     fn takes_e4_lowest_unsettled_counts() {
         let mut takes = TakeNumbers::default();
         assert_eq!(takes.settled_below(), TakeNumber(0));
-        let [one, two, three] = [takes.draw(), takes.draw(), takes.draw()];
+        let [one, two, three] = [takes.allocate(), takes.allocate(), takes.allocate()];
         takes.settle(two);
         assert_eq!(takes.settled_below(), one, "one may still be decided");
         takes.settle(one);

@@ -1,7 +1,7 @@
 //! Thrifty quorums, as in EPaxos (R-4.2e). A client with many open requests sends an `rdp` to only `q` replicas first, and to the
 //! others if these do not suffice. Several reads use the same quorum, so that their requests can be batched.
 
-use super::replies::Replies;
+use super::replies::Answers;
 use super::rtt::LeftOut;
 use super::step::Step;
 use crate::ids::ReplicaId;
@@ -47,10 +47,11 @@ impl ThriftyQuorum {
     }
 
     /// Returns the replicas that were asked and have not answered.
-    pub(super) fn missing(&self, step: &Step<'_>, replies: &Replies) -> Vec<ReplicaId> {
-        let mut missing = step.others(replies.all());
-        missing.retain(|replica| self.contains(*replica));
-        missing
+    pub(super) fn missing(&self, step: &Step<'_>, answers: &Answers) -> Vec<ReplicaId> {
+        let asked = step.everyone().filter(|replica| self.contains(*replica));
+        asked
+            .filter(|replica| !answers.contains_key(replica))
+            .collect()
     }
 
     /// Returns when to ask the other replicas, if there are any.

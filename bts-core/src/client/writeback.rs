@@ -63,9 +63,7 @@ impl WriteBack {
             if !is_for_all || silent == 0 {
                 return true;
             }
-            for replica in lacking.iter() {
-                step.ask_again(request, replica);
-            }
+            step.ask_again(request, lacking.iter());
         }
         wake.at(self.again.due_at());
         false

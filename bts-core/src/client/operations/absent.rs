@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::client::replies::Replies;
+use crate::client::replies::Answers;
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
 use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId};
@@ -45,14 +45,14 @@ impl Absence {
     pub(super) fn advance(
         &mut self,
         step: &mut Step<'_>,
-        replies: &Replies,
+        answers: &Answers,
         wake: &mut Wake,
     ) -> bool {
         let enough = step.size().quorum();
         if self.is_proven(enough) {
             return true;
         }
-        let empty = replies.all().iter();
+        let empty = answers.iter();
         let empty = empty.filter_map(|(replica, answer)| Some((*replica, answer.empty?)));
         let empty: BTreeMap<_, _> = empty.collect();
         if empty.len() < enough || !self.has_new_check(&empty) {
@@ -125,13 +125,13 @@ impl Absence {
     }
 
     fn send(&mut self, step: &mut Step<'_>, asked: BTreeMap<ReplicaId, AbsenceCheckId>) {
-        let request = step.shared.requests.draw();
+        let request = step.new_request_id();
         let nonce = request.0;
         let body = |(replica, check): (&ReplicaId, &AbsenceCheckId)| {
             let check = *check;
             (*replica, Arc::new(ClientBody::StillEmpty { check, nonce }))
         };
-        step.ask_each_as(request, asked.iter().map(body));
+        step.ask_each(request, asked.iter().map(body));
         self.rounds.push(Round2 {
             nonce,
             request,

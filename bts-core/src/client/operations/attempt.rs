@@ -9,7 +9,8 @@ use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
 use crate::content::{Content, HeldContent, TakePayload};
-use crate::ids::{ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId};
+use crate::crypto::sign::{Kind, SignedBytes};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::limits::SESSION_LINGERS_MS;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
@@ -26,7 +27,7 @@ const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 #[derive(Debug)]
-pub(in crate::client) struct Attempt {
+pub(super) struct Attempt {
     content: Option<UnverifiedContent>,
     take: Verified<TakePayload>,
     began: Time,
@@ -56,8 +57,21 @@ pub(super) enum AttemptOutcome {
 }
 
 impl Attempt {
-    /// Sends the take request to all replicas, and the content to those that are not known to hold it.
+    /// Sends a take request of [`Step::begin_take`] to all replicas, once the client has signed it. Replicas that are not among the
+    /// `holders` also get the content.
     pub(super) fn begin(
+        step: &mut Step<'_>,
+        take: TakePayload,
+        signed: SignedBytes,
+        content: Option<UnverifiedContent>,
+        holders: &[ReplicaId],
+    ) -> Self {
+        let verifier = &step.shared.verifier;
+        let take = verifier.assume_verified_own(Kind::Take, take, signed);
+        Self::send(step, content, take, holders)
+    }
+
+    fn send(
         step: &mut Step<'_>,
         mut content: Option<UnverifiedContent>,
         take: Verified<TakePayload>,
@@ -77,8 +91,10 @@ impl Attempt {
             true => (to, Arc::clone(&bare)),
             false => (to, Arc::clone(&whole)),
         };
+        let request = step.new_request_id();
+        step.ask_each(request, step.everyone().map(body));
         Self {
-            request: step.ask_each(step.everyone().map(body)),
+            request,
             content,
             take,
             began: step.now,
@@ -103,7 +119,7 @@ impl Attempt {
         let holders: Vec<_> = step.everyone().collect();
         *self = Self {
             began: self.began,
-            ..Self::begin(step, content, self.take.clone(), &holders)
+            ..Self::send(step, content, self.take.clone(), &holders)
         };
     }
 
@@ -111,8 +127,23 @@ impl Attempt {
         request == self.request
     }
 
-    /// Counts a reply. Returns the result when it is certain.
+    /// Counts a reply. Once the outcome is certain, settles the take request and returns the outcome.
     pub(super) fn on_reply(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        body: ReplyBody,
+    ) -> Option<AttemptOutcome> {
+        let outcome = self.count(step, from, body)?;
+        step.close(self.request);
+        step.end_take(&self.take);
+        if matches!(outcome, AttemptOutcome::Won { .. }) {
+            step.shared.taken_entries.on_taken(&self.take.id);
+        }
+        Some(outcome)
+    }
+
+    fn count(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -189,7 +220,7 @@ impl Attempt {
                 }
             }
             self.is_repeated = true;
-            step.ask_all_again(self.request);
+            step.ask_again(self.request, step.everyone());
         }
         wake.at(self.retry.due_at());
     }
@@ -223,22 +254,18 @@ impl Attempt {
             .collect()
     }
 
-    pub(super) fn close(&mut self, step: &mut Step<'_>) {
-        step.close(self.request);
-    }
-
     /// Sends the content to a replica that lacks it. A replica that reported the entry may have lost it in a crash, because replies
     /// to the `Read` of a take do not wait for the disk.
     fn supply(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let content = verified(step, &mut self.content, &self.take.id);
-        if let Some(content) = content {
-            let request = request_of(&self.take, Some(content));
-            step.ask_instead(self.request, to, request);
+        if content.is_some() && step.set_body(self.request, to, request_of(&self.take, content)) {
+            step.ask_again(self.request, [to]);
         }
     }
 
-    pub(super) fn hash(&self) -> TakeHash {
-        self.take.hash()
+    /// Returns the hash that the replacement has if this request is a swap and wins.
+    pub(super) fn replacement_hash(&self) -> ContentHash {
+        ContentHash(self.take.hash().0)
     }
 
     pub(super) fn take(&self) -> &TakePayload {

@@ -1,12 +1,11 @@
 //! Replaces or removes one known version of an entry, with a single take request. All writes of keys use this operation.
 
-use super::attempt::AttemptOutcome;
-use super::pending_take::PendingTake;
+use super::attempt::{Attempt, AttemptOutcome};
 use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::NewTuple;
+use crate::content::{NewTuple, TakePayload};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ContentHash, ReplicaId, VersionId};
 use crate::message::Reply;
@@ -15,23 +14,27 @@ use crate::message::Reply;
 pub(super) enum CompareAndSwap {
     /// The operation waits while another operation of this client tries to take the same version.
     Waiting(VersionId, ContentHash, Option<NewTuple>),
-    Taking(PendingTake),
+    /// The take request waits to be signed.
+    Signing(Box<TakePayload>),
+    /// The take request was sent, so it may win.
+    Taking(Box<Attempt>),
 }
 
 impl Operation for CompareAndSwap {
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        if let Self::Taking(take) = self {
+        if let Self::Signing(take) = self {
             // Replicas that lack the version fetch it from their peers.
-            take.send(step, signed, None, &[]);
+            let attempt = Attempt::begin(step, TakePayload::clone(take), signed, None, &[]);
+            *self = Self::Taking(Box::new(attempt));
         }
     }
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
-        let Self::Taking(take) = self else {
+        let Self::Taking(attempt) = self else {
             return None;
         };
-        Some(match take.on_reply(step, from, reply.body)? {
-            AttemptOutcome::Won { .. } => Outcome::Replaced(ContentHash(take.attempt()?.hash().0)),
+        Some(match attempt.on_reply(step, from, reply.body)? {
+            AttemptOutcome::Won { .. } => Outcome::Replaced(attempt.replacement_hash()),
             AttemptOutcome::Lost => Outcome::None,
             AttemptOutcome::Refused(refused) => Outcome::Refused(refused),
         })
@@ -47,26 +50,28 @@ impl Operation for CompareAndSwap {
                     return None;
                 }
                 match step.begin_take(id.clone(), *hash, replacement.take()) {
-                    Ok(payload) => *self = Self::Taking(PendingTake::new(payload)),
+                    Ok(take) => *self = Self::Signing(Box::new(take)),
                     Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
                 }
             }
-            Self::Taking(take) => take.advance(step, wake),
+            Self::Signing(_) => {}
+            Self::Taking(attempt) => attempt.advance(step, wake),
         }
         None
     }
 
     fn restart(&mut self, step: &mut Step<'_>) {
-        if let Self::Taking(take) = self {
-            take.restart(step);
+        if let Self::Taking(attempt) = self {
+            attempt.restart(step);
         }
     }
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
-        let was_sent = match self {
-            Self::Waiting(..) => false,
-            Self::Taking(take) => take.cancel(step),
-        };
-        Cancelled::of_take(was_sent)
+        match self {
+            Self::Waiting(..) => {}
+            Self::Signing(take) => step.end_take(take),
+            Self::Taking(_) => return Cancelled::Detached(Outcome::Unknown),
+        }
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }

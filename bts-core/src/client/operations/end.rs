@@ -42,7 +42,7 @@ impl EndSessions {
         }
         Self {
             own,
-            query: Some(step.ask_all(ClientBody::Sessions)),
+            query: Some(step.ask(step.everyone(), ClientBody::Sessions)),
             reports: BTreeMap::new(),
             unsigned: usize::from(own),
             sent: BTreeMap::new(),
@@ -83,7 +83,7 @@ impl EndSessions {
 impl Operation for EndSessions {
     fn on_signed(&mut self, step: &mut Step<'_>, end: SignedBytes) {
         self.unsigned -= 1;
-        let request = step.ask_all(ClientBody::EndSession(end));
+        let request = step.ask(step.everyone(), ClientBody::EndSession(end));
         self.sent.insert(request, ReplicaSet::default());
     }
 

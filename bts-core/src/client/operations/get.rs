@@ -23,7 +23,7 @@ pub(super) struct Get {
 
 impl Get {
     pub(super) fn begin(step: &mut Step<'_>, id: VersionId) -> Self {
-        step.ask_all(ClientBody::Get { id: id.clone() });
+        step.ask(step.everyone(), ClientBody::Get { id: id.clone() });
         Self {
             id,
             answered: ReplicaSet::default(),

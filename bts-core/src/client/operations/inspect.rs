@@ -17,7 +17,7 @@ pub(super) struct Inspect {
 
 impl Inspect {
     pub(super) fn begin(step: &mut Step<'_>) -> Self {
-        step.ask_all(ClientBody::Inspect);
+        step.ask(step.everyone(), ClientBody::Inspect);
         Self {
             began: step.now,
             reports: BTreeMap::new(),

@@ -16,14 +16,12 @@ use crate::client::timer::Wake;
 use crate::hash::Digest;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName};
 use crate::limits::PAGE_ENTRIES_MAX;
-use crate::message::{Candidate, ClientBody, Refused, Reply, ReplyBody};
+use crate::message::{Candidate, ClientBody, Reply, ReplyBody};
 use crate::template::Template;
 use crate::time::Time;
 
 #[derive(Debug)]
 pub(super) struct List {
-    space: SpaceName,
-    template: Template,
     /// Where the previous part ended.
     after: Option<Digest>,
     /// Where this part ends. `None` until `q` replicas have sent their first page.
@@ -73,9 +71,7 @@ impl List {
         after: Option<Digest>,
     ) -> Self {
         let mut list = Self {
-            candidates: Candidates::new(space.clone(), template.clone(), false),
-            space,
-            template,
+            candidates: Candidates::new(space, template, false),
             after,
             end: None,
             pages: BTreeMap::new(),
@@ -121,8 +117,8 @@ impl List {
 
     fn ask(&mut self, step: &mut Step<'_>, replica: ReplicaId, after: Option<Digest>) {
         let body = ClientBody::List {
-            space: self.space.clone(),
-            template: self.template.clone(),
+            space: self.candidates.space.clone(),
+            template: self.candidates.template.clone(),
             after,
         };
         let request = step.ask([replica], body);
@@ -169,16 +165,6 @@ impl List {
             self.ask(step, replica, sent.hash());
         }
     }
-
-    fn on_refused(
-        &mut self,
-        step: &Step<'_>,
-        from: ReplicaId,
-        refused: Refused,
-    ) -> Option<Outcome> {
-        let fact = self.refusals.count(from, refused, step.size());
-        fact.map(Outcome::Refused)
-    }
 }
 
 impl Operation for List {
@@ -192,7 +178,10 @@ impl Operation for List {
             (ReplyBody::Page { candidates, next }, Some(after)) => {
                 self.on_page(step, from, candidates, after, next);
             }
-            (ReplyBody::Refused(refused), Some(_)) => return self.on_refused(step, from, refused),
+            (ReplyBody::Refused(refused), Some(_)) => {
+                let reason = self.refusals.count(from, refused, step.size());
+                return reason.map(Outcome::Refused);
+            }
             (body, _) => self
                 .candidates
                 .on_reply(step, from, Reply { request, body }),
@@ -222,7 +211,8 @@ impl Operation for List {
     }
 
     fn restart(&mut self, step: &mut Step<'_>) {
-        *self = Self::begin(step, self.space.clone(), self.template.clone(), self.after);
+        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        *self = Self::begin(step, space.clone(), template.clone(), self.after);
     }
 
     fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {

@@ -8,7 +8,6 @@ mod get;
 mod inspect;
 mod list;
 mod out;
-mod pending_take;
 mod read;
 mod take;
 mod take_prefetch;
@@ -69,15 +68,6 @@ pub(super) enum Cancelled {
     Ended(Outcome),
     /// The operation continues in the background.
     Detached(Outcome),
-}
-
-impl Cancelled {
-    fn of_take(was_sent: bool) -> Self {
-        match was_sent {
-            true => Self::Detached(Outcome::Unknown),
-            false => Self::Ended(Outcome::Cancelled),
-        }
-    }
 }
 
 /// Begins an operation. Fails before anything is sent if a tuple or template is malformed.

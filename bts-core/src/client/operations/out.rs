@@ -41,7 +41,7 @@ impl Operation for Out {
         let context = step.shared.options.configuration.signing_context();
         let hash = ContentHash(context.leaf(Kind::Entry, &entry.signer, &entry.payload));
         self.signed = Some((entry.clone(), hash));
-        step.ask_all(ClientBody::Out { entry });
+        step.ask(step.everyone(), ClientBody::Out { entry });
     }
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {

@@ -1,11 +1,13 @@
 //! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it
 //! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas report later matches to `rd` and `in`.
 
+use std::sync::Arc;
+
 use super::absent::Absence;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
-use crate::client::replies::{Answer, Refusals, Replies};
+use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::rtt::straggler_wait;
 use crate::client::step::Step;
 use crate::client::thrifty::ThriftyQuorum;
@@ -26,7 +28,7 @@ pub(super) struct Reading {
     mode: ReadMode,
     /// Maximum number of entries that each replica reports.
     count: usize,
-    replies: Replies,
+    answers: Answers,
     absence: Absence,
     refusals: Refusals,
     refused: Option<Refused>,
@@ -92,12 +94,12 @@ impl Reading {
     ) -> Self {
         Self {
             candidates,
-            request: step.shared.requests.draw(),
+            request: step.new_request_id(),
             is_asked: false,
             thrifty: ThriftyQuorum::default(),
             mode,
             count: usize::from(step.shared.options.candidates),
-            replies: Replies::default(),
+            answers: Answers::new(),
             absence: Absence::new(),
             refusals: Refusals::default(),
             refused: None,
@@ -129,7 +131,9 @@ impl Reading {
             candidates: self.count.min(CANDIDATES_MAX) as u8,
             full: full.unwrap_or_default(),
         });
-        step.ask_as(self.request, asked, body);
+        let body = Arc::new(body);
+        let bodies = asked.into_iter().map(|to| (to, Arc::clone(&body)));
+        step.ask_each(self.request, bodies);
     }
 
     /// Asks the other replicas if the thrifty quorum is too slow, or reports an entry that the client cannot return yet (R-4.2e).
@@ -137,13 +141,13 @@ impl Reading {
         let Some(due_at) = self.thrifty.due_at() else {
             return;
         };
-        let is_open = self.replies.all().values().any(|answer| answer.is_open);
-        let falls_short = self.stragglers.is_some() && is_open;
+        let may_change = self.answers.values().any(|answer| answer.may_change);
+        let falls_short = self.stragglers.is_some() && may_change;
         if !falls_short && step.now < due_at {
             return wake.at(due_at);
         }
         if self.stragglers.is_none() {
-            for late in self.thrifty.missing(step, &self.replies) {
+            for late in self.thrifty.missing(step, &self.answers) {
                 step.shared.rtt.on_late(late, step.now);
             }
         }
@@ -171,7 +175,7 @@ impl Reading {
     }
 
     pub(super) fn is_answered(&self, step: &Step<'_>) -> bool {
-        step.others(self.replies.all()).is_empty()
+        self.answers.len() == step.size().replicas()
     }
 
     /// Returns whether this read has sent the request: in round 1, in round 2, or about a candidate.
@@ -199,8 +203,8 @@ impl Reading {
                 since,
             } => {
                 if self.absence.on_empty_since(from, nonce, check, since) {
-                    self.replies.forget(from);
-                    step.ask_again(self.request, from);
+                    self.answers.remove(&from);
+                    step.ask_again(self.request, [from]);
                 }
             }
             body => self
@@ -218,7 +222,7 @@ impl Reading {
         if let Some(refused) = &self.refused {
             return Verdict::Refused(refused.clone());
         }
-        if !self.mode.waits() && self.absence.advance(step, &self.replies, wake) {
+        if !self.mode.waits() && self.absence.advance(step, &self.answers, wake) {
             return Verdict::Absent;
         }
         self.extend_quorum(step, wake);
@@ -231,7 +235,7 @@ impl Reading {
 
     /// Starts the read again, without the earlier reports.
     pub(super) fn renew(&mut self, step: &mut Step<'_>) {
-        self.replies.clear();
+        self.answers.clear();
         self.candidates.clear(step);
         self.absence.close(step);
         self.absence = Absence::new();
@@ -239,7 +243,7 @@ impl Reading {
         self.began = step.now;
         match self.is_asked {
             // Only the read of a take starts again, and it always asks all replicas.
-            true => step.ask_all_again(self.request),
+            true => step.ask_again(self.request, step.everyone()),
             false => self.ask(step),
         }
     }
@@ -279,13 +283,13 @@ impl Reading {
             return;
         }
         let answer = Answer {
-            is_open: has_named || (empty.is_none() && !self.mode.waits()),
+            may_change: has_named || (empty.is_none() && !self.mode.waits()),
             empty,
         };
         if self.stragglers.as_ref().is_none_or(|s| !s.is_wait_over) {
             step.shared.rtt.on_time(from);
         }
-        self.replies.record(from, answer);
+        self.answers.insert(from, answer);
         self.on_quorum(step);
     }
 
@@ -301,13 +305,13 @@ impl Reading {
         let added = self
             .candidates
             .on_more(step, from, vec![candidate], resolve_at);
-        if added.is_some() {
-            self.replies.on_new_match(from);
+        if let Some(answer) = added.and(self.answers.get_mut(&from)) {
+            answer.may_change = true;
         }
     }
 
     fn on_quorum(&mut self, step: &Step<'_>) {
-        if self.stragglers.is_some() || !self.replies.are_enough(step.size()) {
+        if self.stragglers.is_some() || self.answers.len() < step.size().quorum() {
             return;
         }
         let took = step.now.since(self.began);
@@ -336,7 +340,7 @@ impl Reading {
         if stragglers.is_wait_over {
             return true;
         }
-        let missing = self.thrifty.missing(step, &self.replies);
+        let missing = self.thrifty.missing(step, &self.answers);
         let rtt = &mut step.shared.rtt;
         let are_late = step.now >= stragglers.wait_until;
         if are_late {
@@ -354,9 +358,9 @@ impl Reading {
         let Some(stragglers) = &mut self.stragglers else {
             return;
         };
-        let open = self.replies.all().iter().filter(|(_, a)| a.is_open);
-        let open: Vec<_> = open.map(|(replica, _)| *replica).collect();
-        if open.is_empty() {
+        let changing = self.answers.iter().filter(|(_, answer)| answer.may_change);
+        let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
+        if changing.is_empty() {
             return;
         }
         let due = match self.candidates.is_empty() {
@@ -364,9 +368,7 @@ impl Reading {
             false => &mut stragglers.again,
         };
         if due.fires(step.now, step.timeout()) {
-            for replica in open {
-                step.ask_again(self.request, replica);
-            }
+            step.ask_again(self.request, changing);
         }
         wake.at(due.due_at());
     }

@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use super::attempt::{Attempt, AttemptOutcome};
-use super::pending_take::PendingTake;
 use super::read::{Reading, Verdict};
 use super::take_prefetch::TakePrefetch;
 use super::{Cancelled, Operation};
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::NewTuple;
+use crate::content::TakePayload;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::message::{FoundEntry, ReadMode, Refused, Reply};
@@ -33,8 +32,10 @@ pub(super) struct Take {
 enum Stage {
     /// The client looks for an entry.
     Choosing,
-    /// The client tries to take this entry.
-    Taking(PendingTake, Box<FoundEntry>),
+    /// The take request for this entry waits to be signed.
+    Signing(Box<TakePayload>, Box<FoundEntry>),
+    /// The take request for this entry was sent, so it may win.
+    Taking(Box<Attempt>, Box<FoundEntry>),
     /// The callback declined the tuple. The operation checks that the tuple was present.
     Declining(Box<Reading>),
 }
@@ -72,10 +73,6 @@ impl Take {
         matches!(self.with, TakeCallback::Swap(_))
     }
 
-    fn choose(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<FoundEntry> {
-        self.reading.candidates.choose(step, &self.refused, wake)
-    }
-
     /// Continues the read, because there is no candidate that the client could take.
     fn look_further(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let outcome = match self.reading.advance(step, wake) {
@@ -95,26 +92,14 @@ impl Take {
             TakeCallback::Check(accepts) => accepts(&choice).then_some(None),
             TakeCallback::Swap(swap) => swap(&choice).map(Some),
         };
-        match accepted {
-            Some(replacement) => self.begin_take(step, choice, replacement),
-            None => {
-                self.decline(step, &choice);
-                None
-            }
-        }
-    }
-
-    fn begin_take(
-        &mut self,
-        step: &mut Step<'_>,
-        choice: FoundEntry,
-        replacement: Option<NewTuple>,
-    ) -> Option<Outcome> {
-        let payload = match step.begin_take(choice.id.clone(), choice.hash, replacement) {
-            Ok(payload) => payload,
-            Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
+        let Some(replacement) = accepted else {
+            self.decline(step, &choice);
+            return None;
         };
-        self.stage = Stage::Taking(PendingTake::new(payload), Box::new(choice));
+        match step.begin_take(choice.id.clone(), choice.hash, replacement) {
+            Ok(take) => self.stage = Stage::Signing(Box::new(take), Box::new(choice)),
+            Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
+        }
         None
     }
 
@@ -128,7 +113,7 @@ impl Take {
     }
 
     fn on_end(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
-        let Stage::Taking(take, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
+        let Stage::Taking(attempt, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
         else {
             return None;
         };
@@ -138,7 +123,7 @@ impl Take {
         }
         match end {
             AttemptOutcome::Won { at_once } => {
-                return self.on_won(step, take.attempt()?, &choice, at_once);
+                return self.on_won(step, &attempt, *choice, at_once);
             }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
             AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_cancelled => {
@@ -159,7 +144,7 @@ impl Take {
         &mut self,
         step: &mut Step<'_>,
         attempt: &Attempt,
-        choice: &FoundEntry,
+        choice: FoundEntry,
         at_once: bool,
     ) -> Option<Outcome> {
         if !self.is_cancelled {
@@ -167,14 +152,13 @@ impl Take {
             self.prefetch.on_won(step, rest, attempt, at_once);
         }
         if self.is_swap() {
-            return self.finish(step, Outcome::Swapped(choice.clone()));
+            return self.finish(step, Outcome::Swapped(choice));
         }
         if self.is_cancelled {
             let out = Op::put_back(choice.clone());
             step.shared.background.push(out);
         }
-        let taken = Outcome::Taken(choice.clone());
-        self.finish(step, taken)
+        self.finish(step, Outcome::Taken(choice))
     }
 
     fn finish(&mut self, step: &mut Step<'_>, outcome: Outcome) -> Option<Outcome> {
@@ -188,17 +172,17 @@ impl Take {
 impl Operation for Take {
     /// Sends the signed take request, unless the entry has been removed meanwhile.
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        let Stage::Taking(take, choice) = &mut self.stage else {
+        let Stage::Signing(take, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
+        else {
             return;
         };
-        let Some(view) = self.reading.candidates.view(&choice.id) else {
-            take.cancel(step);
-            self.stage = Stage::Choosing;
-            return;
+        let Some(view) = self.reading.candidates.views.get(&choice.id) else {
+            return step.end_take(&take);
         };
         let holders: Vec<_> = view.holders(choice.hash).collect();
         let content = view.contents.get(&choice.hash).cloned();
-        take.send(step, signed, content, &holders);
+        let attempt = Attempt::begin(step, *take, signed, content, &holders);
+        self.stage = Stage::Taking(Box::new(attempt), choice);
         self.prefetch.on_sent(step);
     }
 
@@ -208,14 +192,14 @@ impl Operation for Take {
             return None;
         }
         match &mut self.stage {
-            Stage::Taking(take, _) if take.attempt().is_some_and(|it| it.owns(reply.request)) => {
-                let end = take.on_reply(step, from, reply.body)?;
+            Stage::Taking(attempt, _) if attempt.owns(reply.request) => {
+                let end = attempt.on_reply(step, from, reply.body)?;
                 return self.on_end(step, end);
             }
             Stage::Declining(reading) if reading.owns(reply.request) => {
                 reading.on_reply(step, from, reply);
             }
-            Stage::Choosing | Stage::Taking(..) | Stage::Declining(_) => {
+            Stage::Choosing | Stage::Signing(..) | Stage::Taking(..) | Stage::Declining(_) => {
                 self.reading.on_reply(step, from, reply);
             }
         }
@@ -225,8 +209,9 @@ impl Operation for Take {
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         loop {
             match &mut self.stage {
-                Stage::Taking(take, _) => {
-                    take.advance(step, wake);
+                Stage::Signing(..) => return None,
+                Stage::Taking(attempt, _) => {
+                    attempt.advance(step, wake);
                     return None;
                 }
                 Stage::Declining(reading) => {
@@ -244,14 +229,15 @@ impl Operation for Take {
                     self.stage = Stage::Choosing;
                     self.reading.renew(step);
                 }
-                Stage::Choosing => match self.choose(step, wake) {
-                    Some(choice) => {
-                        if let Some(outcome) = self.try_take(step, choice) {
-                            return self.finish(step, outcome);
-                        }
+                Stage::Choosing => {
+                    let candidates = &mut self.reading.candidates;
+                    let Some(choice) = candidates.choose(step, &self.refused, wake) else {
+                        return self.look_further(step, wake);
+                    };
+                    if let Some(outcome) = self.try_take(step, choice) {
+                        return self.finish(step, outcome);
                     }
-                    None => return self.look_further(step, wake),
-                },
+                }
             }
         }
     }
@@ -264,7 +250,8 @@ impl Operation for Take {
             self.reading.close(step);
         }
         match &mut self.stage {
-            Stage::Taking(take, _) => take.restart(step),
+            Stage::Signing(..) => {}
+            Stage::Taking(attempt, _) => attempt.restart(step),
             Stage::Choosing | Stage::Declining(_) => self.stage = Stage::Choosing,
         }
     }
@@ -272,14 +259,12 @@ impl Operation for Take {
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         self.reading.close(step);
         self.is_cancelled = true;
-        let was_sent = match &mut self.stage {
-            Stage::Choosing => false,
-            Stage::Taking(take, _) => take.cancel(step),
-            Stage::Declining(reading) => {
-                reading.close(step);
-                false
-            }
-        };
-        Cancelled::of_take(was_sent)
+        match &mut self.stage {
+            Stage::Choosing => {}
+            Stage::Signing(take, _) => step.end_take(take),
+            Stage::Taking(..) => return Cancelled::Detached(Outcome::Unknown),
+            Stage::Declining(reading) => reading.close(step),
+        }
+        Cancelled::Ended(Outcome::Cancelled)
     }
 }

@@ -7,7 +7,7 @@ use crate::client::candidates::Candidates;
 use crate::client::entry_view::EntryView;
 use crate::client::prefetch::{Origin, Query, ReadyEntry};
 use crate::client::step::Step;
-use crate::ids::{ContentHash, ReplicaId, RequestId, SpaceName, VersionId};
+use crate::ids::{ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};
 use crate::template::Template;
 use crate::time::Time;
@@ -120,7 +120,7 @@ impl TakePrefetch {
 
     /// Returns the replacement of a swap, if it matches and this client may take it.
     fn own_replacement(&self, step: &Step<'_>, attempt: &Attempt) -> Option<ReadyEntry> {
-        let (take, hash) = (attempt.take(), ContentHash(attempt.hash().0));
+        let (take, hash) = (attempt.take(), attempt.replacement_hash());
         let replacement = take.replacement.as_ref()?;
         let (id, (_, template)) = (take.id.next(), &self.query);
         let me = &step.shared.me.key;

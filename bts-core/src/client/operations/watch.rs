@@ -60,7 +60,7 @@ struct Progress {
 impl Watch {
     pub(super) fn begin(step: &mut Step<'_>, first: WatchRequest, with_existing: bool) -> Self {
         Self {
-            request: step.ask_all(ClientBody::Watch(first.clone())),
+            request: step.ask(step.everyone(), ClientBody::Watch(first.clone())),
             first,
             with_existing,
             journals: BTreeMap::new(),
@@ -148,9 +148,8 @@ impl Watch {
                 cursor: Some(progress.cursor),
                 ..self.first.clone()
             };
-            if !step.ask_instead(self.request, *replica, ClientBody::Watch(next)) {
-                step.ask_again(self.request, *replica);
-            }
+            step.set_body(self.request, *replica, ClientBody::Watch(next));
+            step.ask_again(self.request, [*replica]);
             wake.at(step.now + PAUSE_MAX);
         }
     }
