@@ -32,7 +32,7 @@ pub enum DecodeError {
 pub trait Payload: Serialize + DeserializeOwned {}
 impl<T: Serialize + DeserializeOwned> Payload for T {}
 
-/// Suffices for most ids, votes and short entries.
+/// Initial size of the buffer of [`encode`]. It suffices for most ids, votes and short entries.
 const INITIAL_CAPACITY: usize = 128;
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
@@ -118,9 +118,10 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
     }
 }
 
-/// Decodes a value from at most `limit` bytes. The library allocates memory for the claimed length of a string before it checks
-/// that the bytes are there. Its memory limit must be a constant, so this function chooses among several limits by the length of
-/// the frame.
+/// Decodes a value from at most `limit` bytes.
+///
+/// bincode allocates memory for the claimed length of a string before it checks that the bytes are there. So it needs a memory
+/// limit. That limit must be a constant, so this function chooses among several limits by the length of the frame.
 fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     match bytes.len() {
         length if length > limit => Err(DecodeError::TooLong {
@@ -134,8 +135,8 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeEr
     }
 }
 
-/// Largest ratio of decoded size, as the library counts it, to encoded size. A small integer of a tuple counts 4 bytes for its tag
-/// and 16 for its value. On the wire, both take one byte each.
+/// Largest ratio of decoded size, as bincode counts it, to encoded size. A small integer of a tuple counts 4 bytes for its tag and
+/// 16 for its value. On the wire, both take one byte each.
 const DECODED_SIZE_RATIO: usize = 10;
 const SMALL: usize = 4 * 1024;
 const MIDDLE: usize = 64 * 1024;

@@ -14,13 +14,13 @@ use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
-/// The access lists and the expiry of a content. A list that is
-/// `None` excludes nobody. Clients also need the rights that the policy gives for the space.
+/// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients also need the rights that the
+/// policy gives for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
     pub read: Option<Vec<PublicKey>>,
     pub take: Option<Vec<PublicKey>>,
-    /// When the replicas may remove the entry, regardless of `take`.
+    /// When the replicas remove the content, regardless of `take`.
     pub expiry: Option<Expiry>,
 }
 
@@ -93,7 +93,8 @@ impl Policy {
         self.approvals.map_or(majority, |set| set.get().into())
     }
 
-    /// Removes a key from all lists. If `clients` is `All`, the key can still connect, and keeps the rights granted to all.
+    /// Removes a client key from all lists. If `clients` is `All`, the client can still connect, and keeps the rights granted to
+    /// all.
     pub fn remove(&mut self, key: &PublicKey) {
         self.operators.remove(key);
         self.names.retain(|_, named| named != key);
@@ -198,7 +199,7 @@ pub struct ReplicaInfo {
     pub name: String,
     /// Its address, `host:port`. The host is an IP address or a DNS name.
     pub address: String,
-    /// The key of its certificate, which is its identity.
+    /// The public key of its certificate, which is its identity.
     pub key: PublicKey,
 }
 

@@ -1,4 +1,4 @@
-//! Entries, take requests and decisions. A *content* is the tuple of an entry, with its attributes.
+//! Entries, take requests and decisions. A *content* is the tuple of one version of an entry, with its attributes.
 //! Replicas and clients can relay contents, but cannot forge them.
 
 use std::fmt;
@@ -46,8 +46,9 @@ impl Policy {
         self.may_insert(creator, space) && (!expires || self.may_take(creator, space, None))
     }
 
-    /// Returns whether the policy allows a take request for an entry with these attributes. The client needs the right to take and,
-    /// for a swap, the right to insert. An expiry needs no rights: its author may have lost them since.
+    /// Returns whether the policy allows a take request for a content with these attributes. The client needs the right to take
+    /// and, for a swap, the right to insert. An expiry request needs no rights, because the author of the content may have lost
+    /// them since the write.
     pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes);
@@ -58,10 +59,9 @@ impl Policy {
     }
 }
 
-/// The signed payload of an entry.
+/// The signed payload of an `out`: version 0 of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryPayload {
-    /// The id. Its version is 0.
     pub id: VersionId,
     pub tuple: Tuple,
     /// The access lists and the expiry.
@@ -99,8 +99,7 @@ impl From<Tuple> for NewTuple {
     }
 }
 
-/// The signed payload that ends a session. Afterwards the session takes nothing, and does not need the outcomes of its
-/// take requests.
+/// The signed payload that ends a session. It settles all take requests of the session, and the session makes no new ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndPayload {
     /// The client key of the session, which is also the signer.
@@ -128,13 +127,14 @@ impl EndPayload {
 /// Votes name the hash of the whole request (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakePayload {
-    /// The public key of the client, which is also the signer. An expiry names the author of the content, whose quota it uses.
+    /// The public key of the client, which is also the signer. An expiry request names the author of the content instead, and uses
+    /// the author's quota.
     pub client: PublicKey,
     pub session: Session,
     /// The number of this take request within its session (E4).
     pub number: TakeNumber,
     pub id: VersionId,
-    /// The hash of the content to take. A faulty creator may have signed several for one entry (A2).
+    /// The hash of the content to take. A faulty creator may have signed several for version 0 (A2).
     pub content: ContentHash,
     /// The replacement tuple, if this is a swap. The signature of the request covers it.
     pub replacement: Option<NewTuple>,
@@ -274,7 +274,7 @@ pub struct Decision {
     pub take: SignedBytes,
 }
 
-/// A verified decision: the take request that removed an entry.
+/// A verified decision: the take request that removed a version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecidedTake {
     certificate: ValidQuorumCertificate,
@@ -304,7 +304,7 @@ impl DecidedTake {
         &self.certificate
     }
 
-    /// Returns the entry that was taken.
+    /// Returns the version that was taken.
     pub fn id(&self) -> &VersionId {
         &self.take.id
     }
@@ -339,9 +339,7 @@ impl Verifier {
     /// Verifies a signed entry: its signature and form, and that the signer is the creator in its id.
     pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, InvalidMessage> {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
-        entry
-            .well_formed(&entry.signer())
-            .map_err(InvalidMessage::Malformed)?;
+        entry.well_formed(&entry.signer())?;
         Ok(entry)
     }
 
@@ -352,8 +350,7 @@ impl Verifier {
             return self.unsigned_take(&signed);
         }
         let take: Verified<TakePayload> = self.payload(Kind::Take, signed)?;
-        take.well_formed(&take.signer())
-            .map_err(InvalidMessage::Malformed)?;
+        take.well_formed(&take.signer())?;
         Ok(take)
     }
 
@@ -368,8 +365,8 @@ impl Verifier {
         ))
     }
 
-    /// Checks that a take request without a signature has exactly the form of an expiry. Anybody can make such a request, so
-    /// replicas vote for it only after they have agreed that the content has expired.
+    /// Checks that a take request without a signature has exactly the form of an expiry request. Anybody can make such a request,
+    /// so replicas vote for it only after they have agreed that the content has expired.
     fn unsigned_take(
         &self,
         received: &SignedBytes,
@@ -410,7 +407,7 @@ impl Verifier {
         Ok(Arc::new(decided))
     }
 
-    /// Verifies a content, and that it belongs to the entry `id`.
+    /// Verifies a content, and that it belongs to the version `id`.
     pub fn content(&self, content: Content, id: &VersionId) -> Result<HeldContent, InvalidMessage> {
         let held = match content {
             Content::Signed(signed) => HeldContent::from_entry(self.entry(signed)?),
@@ -429,7 +426,7 @@ impl Verifier {
 /// A content in wire format. It has not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Content {
-    /// An entry with its creator's signature.
+    /// Version 0, with its creator's signature.
     Signed(SignedBytes),
     /// The replacement of a swap, with the decision as its proof.
     Replacement(Box<Decision>),
@@ -444,7 +441,7 @@ pub enum ContentProof {
     Replacement(Arc<DecidedTake>),
 }
 
-/// A verified content of an entry.
+/// A verified content, with its proof.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HeldContent {
     pub id: VersionId,

@@ -18,7 +18,7 @@ pub const BALLOT_AFTER_TIMEOUT: &str = "ballot: timeout";
 /// Counts take requests that got no first vote, because the replica had voted for another one or had promised a ballot.
 pub const TAKE_CONTENDED: &str = "take contended";
 
-/// Counts reads and listings that wait for the end of an instance.
+/// Counts reads and listings that waited for a decision.
 pub const READ_DEFERRED: &str = "read deferred";
 
 /// Counts ended sessions.
@@ -69,9 +69,9 @@ pub(crate) const EXPIRED: &str = "expired";
 
 // Reads.
 
-/// Counts reads of keys that wait for the end of an instance.
+/// Counts reads of keys that waited for a decision.
 pub(crate) const GET_DEFERRED: &str = "get deferred";
-/// Counts write-backs that wait for the end of an instance.
+/// Counts write-backs that waited for a decision.
 pub(crate) const WRITE_BACK_DEFERRED: &str = "write-back deferred";
 /// Counts write-backs of a content that the replica lacked.
 pub(crate) const WRITE_BACK_STORED: &str = "write-back stored";
@@ -98,11 +98,11 @@ pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
 pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
 /// Counts entries that a peer lacked, and whose decisions the replica requested.
 pub(crate) const ASKED_WHETHER_REMOVED: &str = "anti-entropy: asked whether removed";
-/// Counts entries that the replica removed without their decisions.
+/// Counts versions that the replica removed without their decisions.
 pub(crate) const SKIPPED: &str = "skipped";
 /// Counts decisions that the replica has forgotten.
 pub(crate) const FORGOTTEN: &str = "forgotten";
-/// Counts requests to peers about decisions that are kept for long.
+/// Counts requests to peers about decisions that the replica has kept for a long time.
 pub(crate) const ASKED_TO_FORGET: &str = "asked to forget";
 
 // The disk.

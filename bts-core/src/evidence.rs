@@ -18,18 +18,19 @@ use crate::verified::check_signature;
 /// Two signed statements, of which a correct signer makes at most one. They have not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The hash of the configuration for which the statements are signed. So evidence outlasts changes of the cluster.
+    /// The hash of the configuration for which the statements are signed. With it, evidence can be verified after a
+    /// reconfiguration.
     pub configuration: Digest,
     pub kind: Kind,
     pub statements: [SignedBytes; 2],
 }
 
-/// A proven equivocation: one signer has made two conflicting statements about one entry.
+/// A proven equivocation: one signer has made two conflicting statements about one version of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Equivocation {
     /// The public key that signed both statements.
     pub signer: PublicKey,
-    /// The entry that both statements are about.
+    /// The version that both statements are about.
     pub id: VersionId,
     kind: Kind,
     ballot: Ballot,
@@ -96,7 +97,7 @@ impl Evidence {
         })
     }
 
-    /// Returns the entry and the ballot, if the statements differ but are about the same entry and ballot.
+    /// Returns the version and the ballot, if the statements differ but are about the same version and ballot.
     fn conflict(&self) -> Option<(VersionId, Ballot)> {
         match self.kind {
             Kind::First | Kind::Prepare | Kind::Commit => {

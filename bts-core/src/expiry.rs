@@ -20,8 +20,8 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. Without it, each
-    /// restart would extend a long TTL.
+    /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. Without the wall
+    /// clock, each restart would extend a long TTL.
     pub fn remaining(&self, wall_clock: Span) -> Span {
         if self.parent.is_some() {
             // The TTL did not begin when the content was written.

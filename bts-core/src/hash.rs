@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+/// A SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
@@ -16,7 +17,7 @@ impl Digest {
     }
 }
 
-/// Identifies the content of a file.
+/// Identifies the bytes of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileId {
     pub hash: Digest,
@@ -62,7 +63,7 @@ pub enum Domain {
     Node = 1,
     /// A cluster configuration.
     Configuration = 3,
-    /// The id of an entry. Reads go through the entries in the order of this hash, and wrap around at the end.
+    /// The id of a version. Reads go through the versions in the order of this hash, and wrap around at the end.
     IdHash = 4,
     /// The hash from which a read searches.
     ReadStart = 5,
@@ -118,7 +119,8 @@ impl Hasher {
     }
 }
 
-/// Returns the place of an entry in hash order, in which clients and replicas go through entries.
+/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Reads and listings go through versions in the order of
+/// these hashes.
 pub(crate) fn id_hash(encoded_id: &[u8]) -> Digest {
     Hasher::new(Domain::IdHash).part(encoded_id).finish()
 }

@@ -1,8 +1,8 @@
-//! Types for the numbers and names of the protocol, and the identity of an entry. Public keys and hashes print as
-//! their first 8 hex digits.
+//! Types for the numbers and names of the protocol, and the ids of versions. Public keys and hashes print as their first 8
+//! hex digits.
 
-mod entry;
 mod replica_set;
+mod version;
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -14,9 +14,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::hash::{Digest, write_short_hex};
 use crate::limits::SPACE_NAME_BYTES_MAX;
 
-pub use entry::VersionId;
-pub(crate) use entry::{EntryKind, IdParts, KeyId};
 pub(crate) use replica_set::ReplicaSet;
+pub use version::VersionId;
+pub(crate) use version::{EntryKind, IdParts, KeyId};
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident($inner:ty), $show:literal) => {
@@ -49,16 +49,16 @@ number!(
     RequestId(u64), "r{}"
 );
 number!(
-    /// Identifies one client, from its creation to its end. A process can have several clients. The number is the start time in
-    /// microseconds, with random low bits, so the sessions of a client key are ordered by time.
+    /// Identifies one client, from its creation until its session ends. A process can have several clients. The number is the start
+    /// time in microseconds, with random low bits, so the sessions of a client key are ordered by time.
     Session(u64), "{:x}"
 );
 number!(
-    /// Number of a take request within its session. Each attempt to take an entry gets a new number (E4).
+    /// Number of a take request within its session. Each attempt to take a version gets a new number (E4).
     TakeNumber(u64), "#{}"
 );
 number!(
-    /// An absence check, which a replica begins when it tells a reader that nothing matches.
+    /// Identifies an absence check, which a replica begins when it tells a reader that nothing matches.
     AbsenceCheckId(u64), "w{}"
 );
 number!(
@@ -162,9 +162,9 @@ pub struct SpaceName(Arc<str>);
 )]
 pub struct BadSpaceName(String);
 
-/// Appended to the name of a space, gives the space that holds its keys.
+/// The suffix of the space that holds the keys of another space.
 const KEYS_SUFFIX: &str = "#keys";
-/// Appended to the name of a space, gives the space that holds the pieces of its large values.
+/// The suffix of the space that holds the pieces of another space's large values.
 const PIECES_SUFFIX: &str = "#pieces";
 
 impl SpaceName {

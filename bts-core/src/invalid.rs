@@ -13,7 +13,7 @@ pub enum InvalidMessage {
     #[error("the signature is not by {0}")]
     BadSignature(PublicKey),
     /// The signature is valid, but the message is malformed.
-    #[error("ill-formed: {0}")]
+    #[error("malformed: {0}")]
     Malformed(#[from] Malformed),
     #[error("no such replica: {0}")]
     NoSuchReplica(ReplicaId),
@@ -38,7 +38,7 @@ pub enum InvalidMessage {
     VoterTwice(ReplicaId),
     #[error("the proof from an earlier configuration is invalid")]
     NotInherited,
-    #[error("a part of the message belongs to another entry or ballot")]
+    #[error("a part of the message belongs to another version or ballot")]
     WrongInstance,
     #[error("a proposal needs the promises of exactly n-f different replicas")]
     WrongPromises,
@@ -75,6 +75,6 @@ pub enum Malformed {
     KeyWithReadList,
     #[error("the values of a log must be permanent")]
     LogNotPermanent,
-    #[error("an expiry has no signature, and only removes a tuple or deletes a key")]
+    #[error("an expiry request has no signature, and only removes a tuple or deletes a key")]
     BadExpiry,
 }

@@ -70,7 +70,8 @@ pub fn is_unwritten(id: &VersionId) -> bool {
     id.version() == 0 && id.is_key()
 }
 
-/// Returns version 0 of the key that is `offset` places after this one in its log, or `None` if there is no such place.
+/// Returns version 0 of the key whose index in the same log differs by `offset`. Returns `None` if this key is not part of a log,
+/// or the index would overflow.
 pub(crate) fn neighbor_in_log(id: &VersionId, offset: i64) -> Option<VersionId> {
     let EntryKind::Key(key @ KeyId { is_log: true, .. }) = id.kind() else {
         return None;

@@ -34,7 +34,7 @@ pub const INDEX_CHUNK: usize = 512;
 /// Maximum number of reads of one client key that wait until the index for their template is complete.
 pub const READS_KEPT_PER_CLIENT_MAX: usize = 256;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
-/// nothing matches starts again if its space has more writes and removals meanwhile.
+/// nothing matches starts again if more writes and removals than this happen in its space between its two rounds.
 pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
 /// Maximum number of bytes of these contents.
 pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -79,12 +79,12 @@ pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
 /// Bytes charged to the client of a take request while the decision is kept. Every content costs at least as much, so a client
 /// can always take what it wrote.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
-/// Bytes charged permanently to the creator for each range of forgotten entries. A session has one range if it writes into one
-/// space and all its entries are taken.
+/// Bytes charged permanently to the creator for each range of forgotten entries. A session needs only one range if it writes into
+/// one space and all its entries are taken.
 pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
 /// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
-/// Maximum number of contents of one id that a replica accepts from their creator. Two already prove that the creator is faulty.
+/// Maximum number of contents of one entry that a replica accepts from their creator. Two already prove that the creator is faulty.
 /// Readers may write back further contents. If replicas refused those too, nobody could read the entry, or prove that nothing
 /// matches.
 pub const CONTENTS_PER_ID_MAX: usize = 4;
@@ -94,7 +94,7 @@ pub const CONTENTS_PER_STATUS_MAX: usize = 64;
 /// would prefer.
 pub const TAKES_PER_INSTANCE_MAX: usize = 3;
 /// Maximum total size of the take requests in one peer's promises, over all pending instances. The replica ignores a promise over
-/// this limit until other instances have ended.
+/// this limit until other instances are decided.
 pub const PROMISED_BYTES_PER_REPLICA_MAX: usize = 4 * PEER_FRAME_BYTES_MAX;
 /// Maximum number of take requests in a promise.
 pub const TAKES_PER_PROMISE_MAX: usize = 2;
@@ -139,7 +139,7 @@ const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIEN
 const PROPOSE_BYTES_MAX: usize =
     REPLICAS_MAX * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + 40 * 1024) + REPLICAS_MAX * 1200);
 const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
-/// The longest list of contents. An id has a space, a public key and three numbers.
+/// The longest list of contents in a message of anti-entropy. An id has a space, a public key and three numbers.
 const RANGE_CONTENTS_BYTES_MAX: usize = RANGE_CONTENTS_MAX * (SPACE_NAME_BYTES_MAX + 64 + 64);
 const _: () = assert!(RANGE_CONTENTS_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 const _: () = assert!(RANGE_CONTENTS_PER_ENTRY_MAX < RANGE_CONTENTS_MAX);

@@ -1,7 +1,7 @@
-//! All messages: from clients to replicas, from replicas to clients, and between replicas. The position of a variant is its tag
-//! on the wire, so new variants go to the end of an enum (docs/wire.md).
+//! All messages: from clients to replicas, from replicas to clients, and between replicas. The position of a variant is its tag on
+//! the wire, so new variants go to the end of an enum (docs/wire.md).
 //!
-//! Each message states here whether it waits until the records behind it are durable.
+//! The methods `waits_for_disk` say which messages a replica holds back until the records behind them are durable.
 
 mod anti_entropy;
 mod disclosed;
@@ -41,7 +41,7 @@ pub struct ClientRequest {
     pub body: ClientBody,
 }
 
-/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about an entry that is gone.
+/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about a version that is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
@@ -56,19 +56,18 @@ pub enum ClientBody {
         /// A number that is new each time the client sends round 2 (B3).
         nonce: u64,
     },
-    /// Writes back an entry that fewer than `q` replicas report. The replica replies `Ack` once it holds the entry and the entry
-    /// is not contested.
+    /// Writes back a version that fewer than `q` replicas report. The replica replies `Ack` once it holds the version uncontested.
     WriteBack { id: VersionId, content: Content },
-    /// Takes an entry. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the entry is gone.
+    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is gone.
     Take(TakeMessage),
-    /// Requests a content of an entry. The replica replies `FetchReply` or `NotHeld`.
+    /// Requests a content of a version. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: VersionId, hash: ContentHash },
-    /// Tells a replica that one of its reported entries is gone. The replica asks its peers for the decision (E5). There is no
+    /// Tells a replica that a version that it has reported is gone. The replica asks its peers for the decision (E5). There is no
     /// reply.
     RemovalHint { id: VersionId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
     Cancel {
-        /// The request that began it.
+        /// The request that began the operation.
         waiter: RequestId,
     },
     /// Requests the state of the replica. The replica replies `Report`.
@@ -87,7 +86,7 @@ pub enum ClientBody {
     /// Requests the current version of a key. The replica replies `Current`.
     Get { id: VersionId },
     /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
-    /// when there is more.
+    /// when further events arrive.
     Watch(WatchRequest),
 }
 
@@ -186,7 +185,7 @@ pub struct TakeMessage {
 pub enum FetchTarget {
     Content(VersionId, ContentHash),
     Take(VersionId, TakeHash),
-    /// The decision that removed an entry.
+    /// The decision that removed this version.
     Decision(VersionId),
 }
 
@@ -204,6 +203,7 @@ pub struct Reply {
     pub body: ReplyBody,
 }
 
+/// The body of a reply. [`ClientBody`] says which requests get which replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplyBody {
     /// The replica has stored the entry or the end of the session, or had already removed the entry.
@@ -225,11 +225,11 @@ pub enum ReplyBody {
     },
     /// The replica has voted for this take request.
     Voted,
-    /// This take request has won the entry.
+    /// This take request has won.
     Won,
     /// An entry that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The entry is gone, and this client's take request did not take it.
+    /// The version is gone, and this client's take request did not take it.
     Removed {
         id: VersionId,
     },
@@ -293,7 +293,7 @@ impl ReplyBody {
     }
 }
 
-/// An entry in a read reply.
+/// A version that a replica reports as a match.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     pub id: VersionId,
@@ -301,18 +301,17 @@ pub struct Candidate {
     pub hash: ContentHash,
     /// The content, if the client asked this replica for whole tuples.
     pub full: Option<Disclosed<Content>>,
-    /// The state of the entry at this replica.
     pub status: EntryStatus,
 }
 
-/// The state of an entry at one replica.
+/// The state of a version at one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntryStatus {
     /// The hashes of the contents that the replica holds.
     pub contents: Vec<ContentHash>,
-    /// Whether the replica has voted or promised in the instance of the entry, so that the entry may be taken already.
+    /// Whether the replica has voted or promised in the instance of the version, so that the version may be taken already.
     pub is_contested: bool,
-    /// Whether the entry is reserved for another client. This is only a hint.
+    /// Whether the version is reserved for another client. This is only a hint.
     pub is_reserved: bool,
 }
 
@@ -383,6 +382,7 @@ pub enum PeerMessage {
     },
     /// Proposes a take request. A receiver that has promised a higher ballot replies with its promise.
     Propose(Proposal),
+    /// Votes of the sender.
     Votes(VoteBatch),
     /// A decision that the sender has applied.
     Decide(Decision),
@@ -390,15 +390,13 @@ pub enum PeerMessage {
     Applied {
         /// The record after which this part begins. The sender keeps no decision between this record and the first item.
         after: u64,
-        /// The record number, entry and take request of each decision, in the order of the sender's write-ahead log.
+        /// The record number, version and take request of each decision, in the order of the sender's write-ahead log.
         items: Vec<(u64, VersionId, TakeHash)>,
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
     },
     /// An entry that a client has written back to the sender (E8).
-    Relay {
-        entry: SignedBytes,
-    },
+    Relay { entry: SignedBytes },
     /// Requests something that the sender lacks.
     Fetch(FetchTarget),
     /// The answer to a `Fetch` of the receiver.
@@ -409,19 +407,20 @@ pub enum PeerMessage {
     Forgotten {
         /// The first of these versions.
         id: VersionId,
-        /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if the entry is
-        /// gone.
+        /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if no version of the
+        /// entry is left.
         until: u64,
     },
-    /// Asks the receiver to repeat its stream of decisions from this record on, because a part was lost.
+    /// Asks the receiver to repeat its stream of decisions, because a part was lost.
     Resume {
-        /// The record number.
+        /// The number of the first record to repeat.
         next: u64,
     },
     /// The digest of the sender's contents in a range of ids. The receiver replies `RangeContents`.
     RangeDigest(RangeDigest),
     /// The reply to `RangeDigest`.
     RangeContents(RangeContents),
+    /// Relays the signed end of a session.
     EndSession(SignedBytes),
     /// The sender considers this content expired.
     Expired(VersionId, ContentHash),

@@ -92,8 +92,8 @@ impl ClusterSize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
-    /// Returns how many of `heard` replicas must confirm that a decision was stored, if `n-f` replicas have stored it. At most `f`
-    /// lack it, and `f` more may deny it. The result is at least 1 for `P` replicas.
+    /// Returns how many of `heard` snapshots at least show a removal whose decision `n-f` replicas have stored. At most `f`
+    /// replicas lack the decision, and `f` more may deny it. The result is at least 1 for `P` replicas.
     pub fn removal_claims_min(self, heard: usize) -> usize {
         heard.saturating_sub(2 * self.f)
     }
@@ -141,14 +141,14 @@ mod tests {
                 assert!(q <= fast && fast <= n, "F of {n},{f}");
                 assert!(
                     n - fast + f < q,
-                    "a rival certificate beside F votes, {n},{f}"
+                    "a second certificate beside F votes, {n},{f}"
                 );
                 for heard in q..=n {
                     let seen = fast - (n - heard) - f;
                     assert!(may_be(seen, heard), "a decision is noticed, {n},{f}");
-                    assert!(f == 0 || !may_be(f, heard), "liars alone raise no doubt");
+                    assert!(f == 0 || !may_be(f, heard), "f lies alone force nothing");
                 }
-                assert!(!may_be(n - fast + f, p), "a rival of a decision, {n},{f}");
+                assert!(!may_be(n - fast + f, p), "a second decision, {n},{f}");
                 assert!(!may_be(p / 2, p), "two requests among P promises, {n},{f}");
                 assert!(
                     c.listed_by(q) >= 1 && c.listed_by(n) > f,

@@ -1,5 +1,5 @@
-//! Detects stragglers: replicas whose votes or replies are often late. Clients and other replicas do not wait for them. Safety
-//! does not depend on this.
+//! Detects stragglers: replicas whose votes or replies are often late. Clients and other replicas do not wait for stragglers.
+//! Safety does not depend on this.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const STRAGGLER_SCORE: u32 = 3 * LATE_MESSAGE;
 /// How long a replica then counts as a straggler. After this time, one late message makes it a straggler again.
 const STRAGGLER_TIME: Span = Span::from_millis(1_000);
 
-/// The scores of all replicas.
+/// Scores each replica by how often its messages are late.
 #[derive(Debug, Default)]
 pub(crate) struct StragglerDetector {
     scores: BTreeMap<ReplicaId, u32>,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::ops::Add;
 
-/// A point in time, in microseconds since the start of the state machine. It never goes back.
+/// A point in monotonic time, in microseconds since the start of the state machine.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Time(u64);
 
@@ -89,20 +89,21 @@ impl fmt::Display for Span {
     }
 }
 
-/// An estimate of how long something takes, computed like the round-trip time of TCP (RFC 6298).
+/// An estimate of a duration: its smoothed mean and deviation in microseconds, computed like the round-trip time of TCP (RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Estimate(Option<(u64, u64)>);
 
 impl Estimate {
+    /// Adds a measurement.
     pub(crate) fn note(&mut self, took: Span) {
         let took = took.as_micros();
         let Some((mean, deviation)) = self.0 else {
             self.0 = Some((took, took / 2));
             return;
         };
-        let off = mean.abs_diff(took);
-        let blend = |old: u64, new: u64, of: u64| (old - old / of).saturating_add(new / of);
-        self.0 = Some((blend(mean, took, 8), blend(deviation, off, 4)));
+        let error = mean.abs_diff(took);
+        let blend = |old: u64, new: u64, n: u64| (old - old / n).saturating_add(new / n);
+        self.0 = Some((blend(mean, took, 8), blend(deviation, error, 4)));
     }
 
     /// Returns the mean, or zero before the first measurement.
@@ -123,17 +124,17 @@ impl Estimate {
 pub(crate) struct WindowedMin(Option<(Span, Time)>);
 
 impl WindowedMin {
-    /// Adds a measurement. The minimum expires after the time `lasts`.
-    pub(crate) fn note(&mut self, took: Span, now: Time, lasts: Span) {
-        let stands = |(least, at): &(Span, Time)| *least < took && now.since(*at) < lasts;
-        if !self.0.as_ref().is_some_and(stands) {
+    /// Adds a measurement. The minimum expires after `window`.
+    pub(crate) fn note(&mut self, took: Span, now: Time, window: Span) {
+        let remains = |(min, at): &(Span, Time)| *min < took && now.since(*at) < window;
+        if !self.0.as_ref().is_some_and(remains) {
             self.0 = Some((took, now));
         }
     }
 
     /// Returns the minimum, or zero before the first measurement.
     pub(crate) fn get(&self) -> Span {
-        self.0.map(|(least, _)| least).unwrap_or_default()
+        self.0.map(|(min, _)| min).unwrap_or_default()
     }
 }
 
@@ -162,15 +163,15 @@ mod tests {
 
     #[test]
     fn windowed_min_expires() {
-        let (mut least, lasts) = (WindowedMin::default(), Span::from_millis(10));
+        let (mut min, window) = (WindowedMin::default(), Span::from_millis(10));
         let mut note = |took, now| {
-            least.note(Span::from_micros(took), Time::from_micros(now), lasts);
-            least.get().as_micros()
+            min.note(Span::from_micros(took), Time::from_micros(now), window);
+            min.get().as_micros()
         };
         assert_eq!(note(70, 0), 70);
         assert_eq!(note(50, 1_000), 50);
         assert_eq!(note(90, 10_999), 50);
-        assert_eq!(note(80, 11_000), 80, "the 50 are forgotten");
+        assert_eq!(note(80, 11_000), 80, "the minimum has expired");
         assert_eq!(note(60, 12_000), 60);
     }
 }

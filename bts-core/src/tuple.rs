@@ -1,5 +1,5 @@
-//! Tuples: lists of typed fields. A field cannot contain a tuple. Otherwise a peer could overflow the stack
-//! with deeply nested ones.
+//! Tuples: lists of typed fields. A field cannot contain a tuple. Otherwise a peer could overflow the stack with deeply nested
+//! ones.
 
 use std::fmt;
 use std::num::TryFromIntError;

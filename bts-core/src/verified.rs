@@ -43,7 +43,7 @@ impl<T> Verified<T> {
         self.0.leaf
     }
 
-    /// Restores a payload that was verified before the replica packed it into its durable state.
+    /// Restores a payload that the replica verified before it stored the payload in its durable state.
     pub(crate) fn assume_verified(value: T, signed: SignedBytes, leaf: Digest) -> Self {
         Self(Arc::new(VerifiedInner {
             value,
@@ -90,12 +90,12 @@ pub struct Verifier {
     trust: Trust,
 }
 
-/// Which signatures are checked.
+/// Whether a verifier checks signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Trust {
-    /// All signatures.
+    /// It checks all signatures.
     Nobody,
-    /// None, because this replica has verified the same bytes before.
+    /// It checks none, because this replica has verified the same bytes before.
     VerifiedBefore,
 }
 
@@ -143,7 +143,7 @@ impl Verifier {
         debug_assert_eq!(
             signed.payload,
             codec::encode(&value),
-            "it is what was signed"
+            "the value differs from the signed bytes"
         );
         let context = self.configuration.signing_context();
         let leaf = context.leaf(kind, &signed.signer, &signed.payload);
@@ -196,7 +196,7 @@ impl Verifier {
         })))
     }
 
-    /// Verifies one signature for several messages of one signer. Returns the signature of each.
+    /// Verifies one signature for several messages of one signer. Returns the signature with the Merkle path of each message.
     pub(crate) fn verify_batch(
         &self,
         signer: &PublicKey,
@@ -218,7 +218,7 @@ impl Verifier {
         Ok(paths.into_iter().map(signature).collect())
     }
 
-    /// Verifies the signature of a payload. Returns its leaf.
+    /// Verifies the signature of a payload. Returns the hash of its Merkle leaf.
     pub(crate) fn check(
         &self,
         kind: Kind,

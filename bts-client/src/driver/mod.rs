@@ -379,7 +379,7 @@ impl Driver {
                 tracing::debug!(%replica, "cannot send a request: {error}");
             }
         }
-        for (replica, fault) in self.outputs.events.drain(..) {
+        for (replica, fault) in self.outputs.faults.drain(..) {
             let now = Instant::now();
             let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULTS_PAUSE;
             if self.faults.get(&replica).is_none_or(is_quiet) {

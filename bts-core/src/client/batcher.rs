@@ -10,7 +10,7 @@ use crate::time::{Span, Time};
 
 /// The batching delay is the time that requests wait in the replicas' queues, divided by this number.
 const DELAY_FRACTION: u64 = 2;
-/// Minimum batching delay. Timers are too coarse for shorter ones.
+/// Minimum batching delay. The client skips a shorter delay, because timers are too coarse for it.
 const DELAY_MIN: Span = Span::from_millis(1);
 /// Upper bound on the batching delay.
 const DELAY_MAX: Span = Span::from_millis(20);
@@ -21,7 +21,7 @@ pub(super) struct Batcher {
     unsigned: Vec<(OperationId, Kind, Vec<u8>)>,
     /// Operations with messages to be signed or sent.
     operations: BTreeSet<OperationId>,
-    /// The new requests among these messages.
+    /// The requests that these messages open.
     new_requests: Vec<RequestId>,
     /// When the first message of the batch was added.
     since: Time,
@@ -80,14 +80,14 @@ impl Batcher {
     /// Returns the time until which the batch waits for more messages, or `None` if it is due now. `queueing` is the time that
     /// requests wait in the replicas' queues.
     pub(super) fn until(&self, queueing: Span) -> Option<Time> {
-        let is_worth_it = !self.operations.is_empty() && self.operations.len() < self.busy;
+        let expects_more = !self.operations.is_empty() && self.operations.len() < self.busy;
         delay(queueing)
-            .filter(|_| is_worth_it)
+            .filter(|_| expects_more)
             .map(|delay| self.since + delay)
     }
 }
 
-/// Returns the batching delay for this queueing time, if there is one.
+/// Returns the batching delay for this queueing time, or `None` if it would be too short.
 pub(super) fn delay(queueing: Span) -> Option<Span> {
     let delay = Span::from_micros(queueing.as_micros() / DELAY_FRACTION).min(DELAY_MAX);
     (delay >= DELAY_MIN).then_some(delay)

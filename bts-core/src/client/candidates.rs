@@ -19,6 +19,7 @@ const DROPPED_MAX: usize = 1024;
 /// How long the client leaves an entry to another client for which it is reserved.
 const RESERVED_WAIT: Span = Span::from_millis(250);
 
+/// The entries that replicas have reported to one operation.
 #[derive(Debug)]
 pub(super) struct Candidates {
     pub(super) space: SpaceName,
@@ -65,8 +66,8 @@ impl Candidates {
         views.filter_map(|view| view.into_ready(step)).collect()
     }
 
-    /// Drops entries outside the range of a listing. Also drops entries that too few of the finished replicas report. Keeps
-    /// the replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    /// Drops entries outside the range of a listing, and entries that too few of the `finished` replicas report. Keeps the
+    /// replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,
@@ -111,17 +112,21 @@ impl Candidates {
         self.views.is_empty()
     }
 
-    /// Returns the first entry in hash order that may be returned (R-4.2a).
-    pub(super) fn present(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<FoundEntry> {
-        self.choices(step, wake)
+    /// Returns the first present entry in hash order.
+    pub(super) fn first_present(
+        &mut self,
+        step: &mut Step<'_>,
+        wake: &mut Wake,
+    ) -> Option<FoundEntry> {
+        self.present_with_distance(step, wake)
             .into_iter()
-            .min_by_key(|(_, place)| *place)
+            .min_by_key(|(_, distance)| *distance)
             .map(|(choice, _)| choice)
     }
 
-    /// Returns all entries that may be returned (R-4.2a).
+    /// Returns all present entries.
     pub(super) fn all_present(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<FoundEntry> {
-        self.choices(step, wake)
+        self.present_with_distance(step, wake)
             .into_iter()
             .map(|(choice, _)| choice)
             .collect()
@@ -137,7 +142,7 @@ impl Candidates {
     ) -> Option<FoundEntry> {
         self.drop_taken(step);
         let mut choices = Vec::new();
-        for (choice, place) in self.choices(step, wake) {
+        for (choice, distance) in self.present_with_distance(step, wake) {
             if step
                 .shared
                 .taken_entries
@@ -154,7 +159,7 @@ impl Candidates {
             if is_reserved && step.now < free_at {
                 wake.at(free_at);
             } else {
-                choices.push(((is_refused, is_reserved, place), choice));
+                choices.push(((is_refused, is_reserved, distance), choice));
             }
         }
         let best = choices.into_iter().min_by_key(|(order, _)| *order);
@@ -165,12 +170,12 @@ impl Candidates {
     /// report.
     ///
     /// A write-back costs as much as a take. So the client runs one write-back at a time for each reporting replica, unless
-    /// `all_at_once` is set. It begins with the entries that most replicas report. A faulty replica that reports many removed
-    /// entries then cannot delay the other entries.
+    /// `all_at_once` is set. The client begins with the entries that most replicas report. A faulty replica that reports many
+    /// removed entries then cannot delay the other entries.
     pub(super) fn resolve(&mut self, step: &mut Step<'_>, all_at_once: bool, wake: &mut Wake) {
         self.drop_taken(step);
         let size = step.size();
-        let mut few = Vec::new();
+        let mut too_few_holders = Vec::new();
         for view in self.views.values_mut() {
             // Another operation is trying to take the entry, and will find out whether it is present.
             if step
@@ -190,12 +195,13 @@ impl Candidates {
             if !view.contents.contains_key(&hash) {
                 view.fetch_content(step, hash, wake);
             } else if !view.is_present(size, hash) {
-                few.push((view.free_holders(hash).count(), hash, view));
+                too_few_holders.push((view.uncontested_holders(hash).count(), hash, view));
             }
         }
-        few.sort_by_key(|(holders, _, view)| (view.write_back.is_none(), Reverse(*holders)));
+        too_few_holders
+            .sort_by_key(|(holders, _, view)| (view.write_back.is_none(), Reverse(*holders)));
         let mut busy = ReplicaSet::default();
-        for (_, hash, view) in few {
+        for (_, hash, view) in too_few_holders {
             let holders: ReplicaSet = view.holders(hash).collect();
             if view.write_back.is_none() && !all_at_once && holders.is_subset(busy) {
                 continue;
@@ -209,8 +215,8 @@ impl Candidates {
         }
     }
 
-    /// Returns whether the presence of some entry is still unknown. Ignores entries that fewer than `f+1` replicas
-    /// report and whose content is unknown.
+    /// Returns whether the client does not know yet whether some candidate is present. Ignores entries that fewer than `f+1`
+    /// replicas report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();
         self.views.values().any(|view| {
@@ -224,7 +230,7 @@ impl Candidates {
         })
     }
 
-    /// Drops an entry that was removed, and tells the replicas that still report it (E5).
+    /// Drops a version that was removed, and tells the replicas that still report it (E5).
     pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             let removed = ClientBody::RemovalHint { id: id.clone() };
@@ -253,8 +259,13 @@ impl Candidates {
         }
     }
 
-    /// Returns the entries that may be returned (R-4.2a), with their distance from the start in hash order.
-    fn choices(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<(FoundEntry, u64)> {
+    /// Returns the entries that are present at `q` replicas (R-4.2a), each with its distance from `start` in hash order. If the
+    /// client lacks the content of such an entry, fetches the content instead.
+    fn present_with_distance(
+        &mut self,
+        step: &mut Step<'_>,
+        wake: &mut Wake,
+    ) -> Vec<(FoundEntry, u64)> {
         let size = step.size();
         let mut present = Vec::new();
         for view in self.views.values_mut() {
@@ -275,10 +286,10 @@ impl Candidates {
                 tuple: content.tuple.clone(),
                 attributes: content.attributes.clone(),
             };
-            let place = id_hash(&codec::encode(&view.id))
+            let distance = id_hash(&codec::encode(&view.id))
                 .head()
                 .wrapping_sub(self.start);
-            present.push((choice, place));
+            present.push((choice, distance));
         }
         present
     }

@@ -26,11 +26,12 @@ pub(super) struct UnverifiedContent {
     proof: Option<Content>,
     /// The same content with the proofs of other replicas, in case the first proof is invalid.
     others: BTreeMap<ReplicaId, Content>,
+    /// The content, once its proof is verified.
     held: Option<HeldContent>,
 }
 
 impl UnverifiedContent {
-    /// Decodes a content of this entry and computes its hash.
+    /// Decodes a content and computes its hash. Returns `None` unless it is a content of the version `id`.
     pub(super) fn new(
         context: &SigningContext,
         id: &VersionId,
@@ -104,6 +105,7 @@ impl UnverifiedContent {
     }
 }
 
+/// The hash, author, tuple and attributes of a content.
 type Parts = (ContentHash, PublicKey, Tuple, Option<Attributes>);
 
 fn entry(context: &SigningContext, id: &VersionId, signed: &SignedBytes) -> Option<Parts> {

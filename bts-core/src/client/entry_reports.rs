@@ -13,7 +13,7 @@ use crate::template::Template;
 use crate::time::Time;
 
 /// The client ignores further new matches from a replica that has reported this many candidates.
-const PUSHED_MAX: usize = 4 * CANDIDATES_MAX;
+const CANDIDATES_PER_REPLICA_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// A well-formed report of one entry.
 struct WellFormedReport {
@@ -26,7 +26,7 @@ struct WellFormedReport {
 impl Candidates {
     /// Replaces the earlier reports of a replica with those of its answer to round 1. If a report is malformed, ignores the whole
     /// answer and returns `None`.
-    pub(super) fn on_report(
+    pub(super) fn replace_reports(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -35,14 +35,14 @@ impl Candidates {
         let checked = self.check_all(step, from, candidates)?;
         self.withdraw(step, from);
         for report in checked {
-            self.see(step, from, report, Time::ZERO);
+            self.record(step, from, report, Time::ZERO);
         }
         Some(())
     }
 
     /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed, ignores all of them and returns
     /// `None`.
-    pub(super) fn on_more(
+    pub(super) fn add_reports(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -50,15 +50,15 @@ impl Candidates {
         resolve_at: Time,
     ) -> Option<()> {
         for report in self.check_all(step, from, candidates)? {
-            self.see(step, from, report, resolve_at);
+            self.record(step, from, report, resolve_at);
         }
         Some(())
     }
 
     /// Returns whether the client ignores further new matches from this replica.
-    pub(super) fn has_too_many_of(&self, from: ReplicaId) -> bool {
+    pub(super) fn has_too_many_from(&self, from: ReplicaId) -> bool {
         let reports = |view: &&EntryView| view.reports.contains_key(&from);
-        self.views.values().filter(reports).count() >= PUSHED_MAX
+        self.views.values().filter(reports).count() >= CANDIDATES_PER_REPLICA_MAX
     }
 
     pub(super) fn clear(&mut self, step: &mut Step<'_>) {
@@ -67,7 +67,7 @@ impl Candidates {
         }
     }
 
-    /// Handles every other reply about an entry.
+    /// Handles a reply to a fetch or a write-back.
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
         let request = reply.request;
         match reply.body {
@@ -129,7 +129,7 @@ impl Candidates {
         })
     }
 
-    fn see(
+    fn record(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -155,6 +155,7 @@ impl Candidates {
         }
     }
 
+    /// Forgets all reports of a replica, and the entries that no other replica reports.
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
             view.reports.remove(&from);
@@ -239,7 +240,7 @@ impl EntryView {
     }
 }
 
-/// Records a content. `claimed` is the hash that the replica reported, or that the client requested.
+/// Records a content of a candidate. `claimed` is the hash that the replica reported, or that the client requested.
 ///
 /// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
 /// because correct replicas do not reveal the state of such an entry.
@@ -254,12 +255,12 @@ fn add_content(
     view.forget_unreported();
     let context = step.shared.options.configuration.signing_context();
     let checked = UnverifiedContent::new(context, &view.id, from, content);
-    let fits = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == claimed;
-    let Some((_, content)) = checked.filter(fits) else {
+    let has_claimed_hash = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == claimed;
+    let Some((_, content)) = checked.filter(has_claimed_hash) else {
         view.fetch.on_failure(step.now);
         return step.accuse(
             from,
-            format_args!("sent a content of {} that does not fit its hash", view.id),
+            format_args!("sent a content of {} that does not match its hash", view.id),
         );
     };
     if view.invalid_proofs.contains(&(claimed, from)) {

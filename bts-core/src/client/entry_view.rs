@@ -16,7 +16,7 @@ use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
-/// An entry that some replica reports.
+/// Everything that an operation knows about one version that replicas report.
 #[derive(Debug)]
 pub(super) struct EntryView {
     pub(super) id: VersionId,
@@ -30,7 +30,9 @@ pub(super) struct EntryView {
     /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to report the
     /// entry.
     pub(super) resolve_at: Time,
+    /// The replicas that say that this version was removed.
     pub(super) removed_by: ReplicaSet,
+    /// The replicas that refuse its write-back.
     pub(super) refusals: Refusals,
     pub(super) fetch: Fetch,
     pub(super) write_back: Option<WriteBack>,
@@ -53,7 +55,7 @@ impl EntryView {
         }
     }
 
-    /// Returns a prefetched entry.
+    /// Creates the view of a prefetched entry.
     pub(super) fn of_ready(entry: ReadyEntry, now: Time) -> Self {
         let mut view = Self::new(entry.id, now, now);
         view.reports = entry.reports;
@@ -100,10 +102,12 @@ impl EntryView {
     /// the others. Among the rest, the client prefers contents that it has received, and then those whose reporters it has asked
     /// least often.
     pub(super) fn best_content(&self, size: ClusterSize) -> Option<ContentHash> {
-        let all = self.reports.values().flat_map(|s| &s.contents);
+        let all = self.reports.values().flat_map(|report| &report.contents);
         let wanted = all.filter(|hash| !self.non_matching.contains(hash));
         let ranked = wanted.filter_map(|hash| {
-            let asked = self.holders(*hash).map(|holder| self.fetch.asked(holder));
+            let asked = self
+                .holders(*hash)
+                .map(|holder| self.fetch.times_asked(holder));
             let least_asked = asked.min()?;
             let holders = self.holders(*hash).count();
             let is_known = self.contents.contains_key(hash);
@@ -131,7 +135,7 @@ impl EntryView {
 
     /// Drops contents that no replica reports any more.
     pub(super) fn forget_unreported(&mut self) {
-        let all = self.reports.values().flat_map(|s| &s.contents);
+        let all = self.reports.values().flat_map(|report| &report.contents);
         let reported: BTreeSet<_> = all.copied().collect();
         self.contents.retain(|hash, _| reported.contains(hash));
         self.non_matching.retain(|hash| reported.contains(hash));
@@ -142,18 +146,18 @@ impl EntryView {
     /// Returns whether the client may return the entry with this content: `q` replicas hold it, and report the entry as
     /// uncontested (R-4.2a).
     pub(super) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
-        self.free_holders(hash).count() >= size.quorum()
+        self.uncontested_holders(hash).count() >= size.quorum()
     }
 
     /// Returns the replicas that hold this content, and report the entry as uncontested.
-    pub(super) fn free_holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
-        let free = self.holdings(hash).filter(|(_, held)| !held.is_contested);
-        free.map(|(replica, _)| replica)
+    pub(super) fn uncontested_holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
+        let uncontested = self.holdings(hash).filter(|(_, held)| !held.is_contested);
+        uncontested.map(|(replica, _)| replica)
     }
 
     /// Returns whether `f+1` replicas have reserved the entry for another client.
     pub(super) fn is_reserved(&self, size: ClusterSize) -> bool {
-        let reserved = self.reports.values().filter(|s| s.is_reserved);
+        let reserved = self.reports.values().filter(|report| report.is_reserved);
         reserved.count() >= size.weak_quorum()
     }
 
@@ -167,10 +171,10 @@ impl EntryView {
         self.fetch.ask(step, &self.id, hash, holders, wake);
     }
 
-    /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested.
-    /// If between 1 and `f` replicas say that the entry is gone, the client sends it to all other replicas.
+    /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If between
+    /// 1 and `f` replicas say that the entry was removed, the client sends it to all other replicas instead.
     pub(super) fn write_back(&mut self, step: &mut Step<'_>, hash: ContentHash, wake: &mut Wake) {
-        let holders: ReplicaSet = self.free_holders(hash).collect();
+        let holders: ReplicaSet = self.uncontested_holders(hash).collect();
         let may_be_removed = !self.removed_by.is_empty();
         let is_asked = |r: &ReplicaId| match may_be_removed {
             true => !self.removed_by.contains(*r),
@@ -193,9 +197,9 @@ impl EntryView {
     pub(super) fn best_verified_content(&mut self, step: &mut Step<'_>) -> Option<ContentHash> {
         loop {
             let hash = self.best_content(step.size())?;
-            let is_claim = self.holders(hash).count() < step.size().weak_quorum();
+            let is_unconfirmed = self.holders(hash).count() < step.size().weak_quorum();
             let is_known = self.contents.contains_key(&hash);
-            if !is_claim || !is_known || self.verified_content(step, hash).is_some() {
+            if !is_unconfirmed || !is_known || self.verified_content(step, hash).is_some() {
                 return Some(hash);
             }
         }

@@ -19,8 +19,9 @@ const OPEN_MAX: usize = 8;
 pub(super) struct Fetch {
     open: Vec<OpenFetch>,
     /// How often each replica was asked for a content.
-    asked: BTreeMap<ReplicaId, u32>,
-    again: Backoff,
+    times_asked: BTreeMap<ReplicaId, u32>,
+    /// When the client may send the next request.
+    retry: Backoff,
 }
 
 #[derive(Debug)]
@@ -34,8 +35,8 @@ impl Default for Fetch {
     fn default() -> Self {
         Self {
             open: Vec::new(),
-            asked: BTreeMap::new(),
-            again: Backoff::new(TIMEOUT),
+            times_asked: BTreeMap::new(),
+            retry: Backoff::new(TIMEOUT),
         }
     }
 }
@@ -47,18 +48,18 @@ impl Fetch {
         fetch.map(|fetch| fetch.wanted)
     }
 
-    pub(super) fn asked(&self, replica: ReplicaId) -> u32 {
-        self.asked.get(&replica).copied().unwrap_or(0)
+    pub(super) fn times_asked(&self, replica: ReplicaId) -> u32 {
+        self.times_asked.get(&replica).copied().unwrap_or(0)
     }
 
     /// Notes that a replica did not send a valid content. The client can ask others at once.
     pub(super) fn on_failure(&mut self, now: Time) {
-        let due = self.again.due_at().min(now);
-        self.again = Backoff::starting(due, TIMEOUT);
+        let due = self.retry.due_at().min(now);
+        self.retry = Backoff::starting(due, TIMEOUT);
     }
 
-    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the replicas that got a request
-    /// which still lacks answers.
+    /// Requests a content from the replicas that hold it: first from one, later from all. Skips the recipients of earlier requests
+    /// for this content that are not fully answered.
     pub(super) fn ask(
         &mut self,
         step: &mut Step<'_>,
@@ -75,14 +76,14 @@ impl Fetch {
         if holders.is_empty() {
             return;
         }
-        if self.again.fires(step.now, step.timeout()) {
+        if self.retry.fires(step.now, step.timeout()) {
             let one = step.shared.rtt.pick(holders.iter().copied(), step.now);
             let to: Vec<_> = match is_first {
                 true => one.into_iter().collect(),
                 false => holders,
             };
             for replica in &to {
-                *self.asked.entry(*replica).or_default() += 1;
+                *self.times_asked.entry(*replica).or_default() += 1;
             }
             let id = id.clone();
             let request = step.ask(to.iter().copied(), ClientBody::Fetch { id, hash });
@@ -96,7 +97,7 @@ impl Fetch {
                 step.close(self.open.remove(0).request);
             }
         }
-        wake.at(self.again.due_at());
+        wake.at(self.retry.due_at());
     }
 
     pub(super) fn close(self, step: &mut Step<'_>) {

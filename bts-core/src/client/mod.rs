@@ -1,7 +1,10 @@
 //! The client, a state machine. This file passes each input to the operation that it concerns.
 //!
-//! The client sends requests to all replicas, except for some reads (R-4.2e). It repeats them until they are answered or no
-//! longer needed.
+//! The client sends requests to all replicas, except for some reads (R-4.2e). It repeats them until they are answered or no longer
+//! needed. `step.rs` has the methods that operations use for this.
+//!
+//! Replicas report one version of an entry, and a take removes that version. Where the difference does not matter, the comments of
+//! this module say "entry" for the reported version.
 
 mod batcher;
 mod candidates;
@@ -76,10 +79,10 @@ pub struct Outputs {
     pub send: Vec<(ReplicaId, Arc<ClientRequest>)>,
     /// The results of operations that have ended.
     pub done: Vec<(Handle, Outcome)>,
-    /// The events of watches. A watch pauses until [`Input::Consumed`] confirms most of them.
+    /// The events of watches. A watch pauses while too many of its events lack an [`Input::Consumed`].
     pub watched: Vec<(Handle, WatchEvent)>,
     /// Faults of replicas, to be logged.
-    pub events: Vec<(ReplicaId, String)>,
+    pub faults: Vec<(ReplicaId, String)>,
 }
 
 /// The settings of a client.
@@ -98,13 +101,15 @@ pub struct Options {
     pub roots: VerifiedRoots,
 }
 
+/// The state machine of one client session. It runs any number of operations at once.
 #[derive(Debug)]
 pub struct Client {
     shared: Shared,
-    live: BTreeMap<OperationId, Live>,
+    running: BTreeMap<OperationId, Running>,
     handles: BTreeMap<Handle, OperationId>,
     /// The times at which operations are to be woken.
     timers: BTreeSet<(Time, OperationId)>,
+    /// Number of operations that have begun.
     begun: u64,
     /// The replicas of the current configuration that have accepted the client.
     accepted_by: ReplicaSet,
@@ -116,10 +121,11 @@ pub struct Client {
 
 /// An operation, with the state that is common to all kinds of operations.
 #[derive(Debug)]
-struct Live {
+struct Running {
     operation: Box<dyn Operation>,
     /// `None` for an operation in the background.
     handle: Option<Handle>,
+    /// The replicas that have replied, each with the reason if its last reply was a temporary refusal.
     answered: BTreeMap<ReplicaId, Option<Refused>>,
     /// When the operation itself wants to be woken.
     wake: Option<Time>,
@@ -132,7 +138,7 @@ impl Client {
     pub fn new(options: Options) -> Self {
         Self {
             shared: Shared::new(options),
-            live: BTreeMap::new(),
+            running: BTreeMap::new(),
             handles: BTreeMap::new(),
             timers: BTreeSet::new(),
             begun: 0,
@@ -148,7 +154,7 @@ impl Client {
         self.sign(now, out);
     }
 
-    /// Handles one of several inputs. [`Client::sign`] then signs the messages that follow from all of them, with one signature
+    /// Handles an input without signing. After several inputs, [`Client::sign`] signs all their messages with one signature
     ///
     pub fn accept(&mut self, now: Time, input: Input, out: &mut Outputs) {
         match input {
@@ -162,8 +168,8 @@ impl Client {
             Input::Reconfigured(next) => self.on_reconfigured(now, next, out),
             Input::Tick => {}
         }
-        self.on_time(now, out);
-        self.wake_freed(now, out);
+        self.fire_timers(now, out);
+        self.wake_unblocked(now, out);
     }
 
     /// Returns whether messages wait to be signed.
@@ -192,32 +198,32 @@ impl Client {
                     None
                 });
             }
-            self.wake_freed(now, out);
+            self.wake_unblocked(now, out);
         }
     }
 
     /// Returns the time of the next [`Input::Tick`] that the client needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let (time, op_id) = self.timers.first()?;
-        let wake = self.live.get(op_id).and_then(|live| live.wake);
-        let what = match wake.is_some_and(|wake| wake <= *time) {
-            true => "an operation goes on",
+        let wake = self.running.get(op_id).and_then(|running| running.wake);
+        let reason = match wake.is_some_and(|wake| wake <= *time) {
+            true => "an operation continues",
             false => "a request is repeated",
         };
-        Some((*time, what))
+        Some((*time, reason))
     }
 
-    /// Returns the replicas that have answered this operation, with the reason if they refuse it for now.
+    /// Returns the replicas that have replied to this operation, each with the reason if it refuses the operation temporarily.
     pub fn answered(&self, handle: Handle) -> BTreeMap<ReplicaId, Option<Refused>> {
         let op_id = self.handles.get(&handle);
-        let live = op_id.and_then(|op_id| self.live.get(op_id));
-        live.map_or_else(BTreeMap::new, |live| live.answered.clone())
+        let running = op_id.and_then(|op_id| self.running.get(op_id));
+        running.map_or_else(BTreeMap::new, |running| running.answered.clone())
     }
 
     /// Returns the operation to which an open request belongs, unless it runs in the background.
     pub fn handle_of(&self, request: RequestId) -> Option<Handle> {
         let op_id = self.shared.requests.operation_of(request)?;
-        self.live.get(&op_id)?.handle
+        self.running.get(&op_id)?.handle
     }
 
     /// Returns whether the session has sent a take request. If so, replicas may keep decisions for the session until it ends.
@@ -227,7 +233,9 @@ impl Client {
 
     /// Returns whether no operation runs in the background.
     pub fn is_idle(&self) -> bool {
-        self.live.values().all(|live| live.handle.is_some())
+        self.running
+            .values()
+            .all(|running| running.handle.is_some())
     }
 
     fn on_invoke(&mut self, now: Time, handle: Handle, op: Op, out: &mut Outputs) {
@@ -258,8 +266,8 @@ impl Client {
                 }
             }
         });
-        if let Some(live) = self.live.get_mut(&op_id) {
-            live.handle = None;
+        if let Some(running) = self.running.get_mut(&op_id) {
+            running.handle = None;
         }
         out.done.extend(outcome.map(|outcome| (handle, outcome)));
     }
@@ -279,7 +287,7 @@ impl Client {
         self.shared.rtt.on_connected(replica);
         let messages = self.shared.requests.on_connected(replica);
         self.shared.post(messages, out);
-        let all: Vec<_> = self.live.keys().copied().collect();
+        let all: Vec<_> = self.running.keys().copied().collect();
         all.into_iter().for_each(|op_id| self.set_timer(op_id));
     }
 
@@ -290,16 +298,18 @@ impl Client {
         if let Some(asked) = asked {
             self.shared.rtt.on_answer(from, asked, now);
         }
-        if let Some(live) = self.live.get_mut(&op_id) {
-            live.answered.insert(from, temporary_refusal(&reply.body));
+        if let Some(running) = self.running.get_mut(&op_id) {
+            running
+                .answered
+                .insert(from, temporary_refusal(&reply.body));
         }
         self.step(now, op_id, out, |operation, step| {
             operation.on_reply(step, from, reply)
         });
     }
 
-    /// Repeats requests and wakes operations whose time has come.
-    fn on_time(&mut self, now: Time, out: &mut Outputs) {
+    /// Repeats the requests that are due, and wakes the operations whose timers have expired.
+    fn fire_timers(&mut self, now: Time, out: &mut Outputs) {
         let due = self.timers.range(..=(now, OperationId(u64::MAX)));
         let due: Vec<_> = due.map(|(_, op_id)| *op_id).collect();
         for op_id in due {
@@ -310,8 +320,8 @@ impl Client {
     }
 
     /// Wakes operations that waited while another operation of this client tried to take the same entry.
-    fn wake_freed(&mut self, now: Time, out: &mut Outputs) {
-        while let Some(op_id) = self.shared.taken_entries.next_freed() {
+    fn wake_unblocked(&mut self, now: Time, out: &mut Outputs) {
+        while let Some(op_id) = self.shared.taken_entries.next_unblocked() {
             self.step(now, op_id, out, |_, _| None);
         }
     }
@@ -331,14 +341,14 @@ impl Client {
         };
         match operations::begin(&mut step, op) {
             Ok(operation) => {
-                let live = Live {
+                let running = Running {
                     operation,
                     handle,
                     answered: BTreeMap::new(),
                     wake: None,
                     timer: None,
                 };
-                self.live.insert(op_id, live);
+                self.running.insert(op_id, running);
                 self.handles.extend(handle.map(|handle| (handle, op_id)));
                 self.set_timer(op_id);
             }
@@ -349,7 +359,7 @@ impl Client {
         }
     }
 
-    /// Calls `act` on an operation, and then does everything that is due. Removes the operation if it has ended.
+    /// Calls `act` on an operation, and then [`Operation::advance`]. Removes the operation if it has ended.
     fn step(
         &mut self,
         now: Time,
@@ -357,7 +367,7 @@ impl Client {
         out: &mut Outputs,
         act: impl FnOnce(&mut dyn Operation, &mut Step<'_>) -> Option<Outcome>,
     ) {
-        let Some(live) = self.live.get_mut(&op_id) else {
+        let Some(running) = self.running.get_mut(&op_id) else {
             return;
         };
         let mut wake = Wake::default();
@@ -367,11 +377,11 @@ impl Client {
             shared: &mut self.shared,
             out,
         };
-        let outcome = act(&mut *live.operation, &mut step)
-            .or_else(|| live.operation.advance(&mut step, &mut wake));
-        live.wake = wake.time();
-        if let Some(handle) = live.handle {
-            let events = live.operation.take_events().into_iter();
+        let outcome = act(&mut *running.operation, &mut step)
+            .or_else(|| running.operation.advance(&mut step, &mut wake));
+        running.wake = wake.time();
+        if let Some(handle) = running.handle {
+            let events = running.operation.take_events().into_iter();
             out.watched.extend(events.map(|event| (handle, event)));
         }
         match outcome {
@@ -385,14 +395,14 @@ impl Client {
 
     fn end(&mut self, op_id: OperationId, outcome: Outcome, out: &mut Outputs) {
         self.shared.requests.close_all(op_id);
-        let Some(live) = self.live.remove(&op_id) else {
+        let Some(running) = self.running.remove(&op_id) else {
             return;
         };
-        live.operation.on_finished(&mut self.shared);
-        if let Some(timer) = live.timer {
+        running.operation.on_finished(&mut self.shared);
+        if let Some(timer) = running.timer {
             self.timers.remove(&(timer, op_id));
         }
-        let waiting = live
+        let waiting = running
             .handle
             .filter(|handle| self.handles.remove(handle).is_some());
         out.done.extend(waiting.map(|handle| (handle, outcome)));
@@ -400,13 +410,14 @@ impl Client {
 
     fn set_timer(&mut self, op_id: OperationId) {
         let repeat_at = self.shared.requests.repeat_at(op_id);
-        let Some(live) = self.live.get_mut(&op_id) else {
+        let Some(running) = self.running.get_mut(&op_id) else {
             return;
         };
-        if let Some(timer) = live.timer.take() {
+        if let Some(timer) = running.timer.take() {
             self.timers.remove(&(timer, op_id));
         }
-        live.timer = live.wake.into_iter().chain(repeat_at).min();
-        self.timers.extend(live.timer.map(|timer| (timer, op_id)));
+        running.timer = running.wake.into_iter().chain(repeat_at).min();
+        self.timers
+            .extend(running.timer.map(|timer| (timer, op_id)));
     }
 }

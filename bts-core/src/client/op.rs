@@ -40,6 +40,7 @@ impl fmt::Debug for TakeCallback {
     }
 }
 
+/// An operation that a caller can invoke.
 pub enum Op {
     /// Writes a tuple.
     Out { space: SpaceName, new: NewTuple },
@@ -72,7 +73,7 @@ pub enum Op {
         /// Whether the client's own session ends too.
         own: bool,
     },
-    /// Reads the current version of a key.
+    /// Reads the current version of a key. `id` names its version 0.
     Get { id: VersionId },
     /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is gone.
     CompareAndSwap {
@@ -92,7 +93,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// Returns the operation that puts a taken tuple back, because its caller no longer waits for it.
+    /// Returns the `out` that puts a tuple back after a cancelled take has won it.
     pub fn put_back(taken: FoundEntry) -> Self {
         let (space, tuple, attributes) = (taken.id.space().clone(), taken.tuple, taken.attributes);
         let new = NewTuple { tuple, attributes };
@@ -151,7 +152,7 @@ impl fmt::Debug for Op {
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// `q` replicas have stored the entry.
+    /// `q` replicas have stored the entry, as this version with this content.
     Written(VersionId, ContentHash),
     /// The tuple that was read.
     Found(FoundEntry),

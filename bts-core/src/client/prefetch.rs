@@ -2,9 +2,9 @@
 //! ones, so that the next take of the same template can skip the read. The replacement of the client's own swap also becomes a
 //! candidate.
 //!
-//! All operations of the client share the candidates. Their number doubles when a take wins a prefetched entry, and falls to 1 when
-//! another client has taken one. Only takes use the candidates. A read needs reports that are younger than the operation, and so
-//! does a proof that nothing matches.
+//! All operations of the client share the candidates. The number that the client requests doubles when a take wins a prefetched
+//! entry, and falls to 1 when another client has taken one. Only takes use the candidates. A read needs reports that are younger
+//! than the operation, and so does a proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,6 +29,7 @@ const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 /// The space and the template of a take.
 pub(super) type Query = (SpaceName, Template);
 
+/// The source of new candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// Replicas have reported the candidates.
@@ -37,7 +38,7 @@ pub(super) enum Origin {
     OwnReplacement,
 }
 
-/// An entry that a take can use at once, because `q` replicas hold its content and have given no vote.
+/// An entry that a take can use at once, because `q` replicas hold its content and report it as uncontested.
 #[derive(Debug)]
 pub(super) struct ReadyEntry {
     pub(super) id: VersionId,
@@ -62,7 +63,8 @@ struct Prefetched {
     depth: usize,
     /// Until this time, no other operation requests more candidates.
     asking_until: Time,
-    /// Whether replicas had no more candidates the last time. Then the client does not prefetch.
+    /// Whether no candidates were left when the last take won, and replicas have reported none since. Then the client does not
+    /// prefetch.
     is_exhausted: bool,
 }
 
@@ -90,6 +92,7 @@ impl ReadyEntry {
 }
 
 impl Prefetched {
+    /// Returns how long the client uses a candidate after it has requested it.
     fn fresh_for(&self, timeout: Span) -> Span {
         match self.depth {
             0 | 1 => FRESH_FOR.max(timeout),
@@ -97,6 +100,7 @@ impl Prefetched {
         }
     }
 
+    /// Returns whether the last take won so recently that the client seems to take in a loop.
     fn is_looping(&self, now: Time, timeout: Span) -> bool {
         now.since(self.won_at) <= FRESH_FOR.max(timeout)
     }
@@ -105,7 +109,12 @@ impl Prefetched {
 impl Prefetch {
     /// Returns how many candidates to request now. Returns `None` if there are enough, or if new ones would probably be stale
     /// before the next take of this template.
-    pub(super) fn wants(&mut self, query: &Query, now: Time, timeout: Span) -> Option<usize> {
+    pub(super) fn count_to_request(
+        &mut self,
+        query: &Query,
+        now: Time,
+        timeout: Span,
+    ) -> Option<usize> {
         let prefetched = self.by_query.get_mut(query)?;
         let is_low = prefetched.candidates.len() <= prefetched.depth / 4;
         let waits = prefetched.is_exhausted || now < prefetched.asking_until;
@@ -126,8 +135,8 @@ impl Prefetch {
     ) -> Option<ReadyEntry> {
         let prefetched = self.by_query.get_mut(query)?;
         let fresh_for = prefetched.fresh_for(timeout);
-        while let Some((known_at, entry)) = prefetched.candidates.pop_front() {
-            let is_fresh = now.since(known_at) <= fresh_for;
+        while let Some((asked_at, entry)) = prefetched.candidates.pop_front() {
+            let is_fresh = now.since(asked_at) <= fresh_for;
             if is_fresh && !taken_entries.is_used(&entry.id) {
                 return Some(entry);
             }
@@ -168,11 +177,11 @@ impl Prefetch {
         }
     }
 
-    /// Adds the candidates that no operation of this client uses already. `known_at` is the time when the client asked for them.
+    /// Adds the candidates that no operation of this client uses already. `asked_at` is the time when the client asked for them.
     pub(super) fn add(
         &mut self,
         query: &Query,
-        known_at: Time,
+        asked_at: Time,
         mut entries: Vec<ReadyEntry>,
         origin: Origin,
         taken_entries: &TakenEntries,
@@ -189,7 +198,7 @@ impl Prefetch {
         for entry in entries {
             let is_known = kept.iter().any(|(_, kept)| kept.id == entry.id);
             if !is_known && kept.len() < CANDIDATES_KEPT_MAX {
-                kept.push_back((known_at, entry));
+                kept.push_back((asked_at, entry));
             }
         }
     }

@@ -14,22 +14,24 @@ impl Client {
         next: Arc<Configuration>,
         out: &mut Outputs,
     ) {
-        // Afterwards no operation waits for a signature, which leaves fewer cases.
+        // Signs first, so that no operation has to restart while it waits for a signature.
         self.sign(now, out);
         out.send.clear();
-        // A new client may pass through old configurations that did not admit it yet. Faulty replicas can pretend to accept it
-        // there.
+        // A new client may pass through old configurations that do not admit it yet, so it counts as excluded only if it was
+        // admitted before. That needs `f+1` replicas, because faulty ones can pretend to accept the client.
         let size = self.shared.options.configuration.size();
         self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);
         self.shared.reconfigure(next);
-        let all: Vec<_> = self.live.keys().copied().collect();
+        let all: Vec<_> = self.running.keys().copied().collect();
         for op_id in all {
             if self.is_excluded {
                 self.end(op_id, Outcome::Refused(Refused::Excluded), out);
                 continue;
             }
-            self.live.entry(op_id).and_modify(|it| it.answered.clear());
+            self.running
+                .entry(op_id)
+                .and_modify(|it| it.answered.clear());
             self.step(now, op_id, out, |operation, step| {
                 operation.restart(step);
                 None

@@ -1,4 +1,4 @@
-//! Keeps the replies of each replica: its latest answer to a read, its report about an entry, and its refusal of an operation.
+//! What the client remembers of each replica's replies: its answer to a read, its report about an entry, and its refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal. Returns the reason if `f+1` replicas refuse.
+    /// Counts a refusal. Returns the reason once `f+1` replicas refuse.
     pub(super) fn count(
         &mut self,
         from: ReplicaId,
@@ -40,8 +40,7 @@ impl Refusals {
         }
         if refused == Refused::SessionEnded {
             self.ended.insert(from);
-            let is_fact = self.ended.len() >= size.weak_quorum();
-            return is_fact.then_some(refused);
+            return (self.ended.len() >= size.weak_quorum()).then_some(refused);
         }
         self.by.insert(from, refused);
         (self.by.len() >= size.weak_quorum()).then(|| self.reason())?
@@ -67,11 +66,11 @@ pub(super) fn temporary_refusal(body: &ReplyBody) -> Option<Refused> {
     }
 }
 
-/// The state of an entry at one replica, as this replica reports it.
+/// The state of a version at one replica, as this replica reports it.
 #[derive(Clone, Debug)]
 pub(super) struct EntryReport {
     pub(super) contents: BTreeSet<ContentHash>,
-    /// Whether the replica has voted or promised in the instance, so that the entry may be taken already.
+    /// Whether the replica has voted or promised in the instance, so that the version may be taken already.
     pub(super) is_contested: bool,
     pub(super) is_reserved: bool,
 }

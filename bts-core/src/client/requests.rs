@@ -1,5 +1,5 @@
-//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. An answer
-//! counts only if the client has asked the replica.
+//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. A reply counts
+//! only if the client has asked its sender.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +19,7 @@ const COUNTED_MAX: usize = 512;
 /// A message to one replica.
 pub(super) type Addressed = (ReplicaId, RequestId, Arc<ClientBody>);
 
+/// The open requests of all operations.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     last_id: u64,
@@ -30,25 +31,26 @@ pub(super) struct Requests {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) at: Time,
-    /// Whether the replica may have had to log something before it could answer.
+    /// Whether the replica may have had to sync its write-ahead log before it could answer.
     pub(super) may_sync: bool,
 }
 
-/// An open request.
 #[derive(Debug)]
 struct OpenRequest {
+    /// The replicas that were asked, each with the body that it gets.
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
-    /// Whether this is a blocked `rd` or `in`. Replicas drop it when the connection ends. So the client sends it again on the next
-    /// connection, even if it was answered.
+    /// Whether this is a blocked operation or a watch. A replica drops these when the connection ends, so the client sends the
+    /// request again on the next connection, even if it was answered.
     stays_registered: bool,
-    /// When it was first sent, or `None` if the RTT is no longer measured. Automatic repetitions do not end the measurement,
-    /// because some replicas may always need longer.
+    /// When the request was first sent, or `None` if its RTT is no longer measured. Repetitions by the timer do not end the
+    /// measurement. Otherwise a replica that is always slower than the timer would never be measured.
     sent_at: Option<Time>,
     /// Replicas whose RTT is not measured, because they were asked later.
     asked_later: Vec<ReplicaId>,
-    /// When to repeat it, and the shortest time between repetitions.
+    /// When to repeat the request.
     repeat: Backoff,
+    /// The shortest time between repetitions.
     interval: Span,
 }
 
@@ -83,7 +85,7 @@ impl Requests {
         messages
     }
 
-    /// Sends a request to one replica again, and marks it as unanswered there.
+    /// Marks a request as unanswered by this replica. Returns the message to send.
     pub(super) fn ask_again(
         &mut self,
         request: RequestId,
@@ -100,7 +102,7 @@ impl Requests {
         Some((replica, request, body))
     }
 
-    /// Sends an open request to further replicas.
+    /// Adds replicas to an open request. Returns the messages to send.
     pub(super) fn ask_also(
         &mut self,
         request: RequestId,
@@ -132,8 +134,8 @@ impl Requests {
         self.operation_of.len()
     }
 
-    /// Returns how many operations wait for the answers of a quorum. Blocked `rd`s and `in`s do not count, because they wait for
-    /// other clients.
+    /// Returns how many operations wait for the answers of a quorum. Blocked operations and watches do not count, because they wait
+    /// for other clients.
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
         let waiting =
@@ -144,7 +146,7 @@ impl Requests {
         operations.len()
     }
 
-    /// Notes that a new request waited in a batch until now.
+    /// Starts the RTT measurement of a new request, which has waited in a batch until now.
     pub(super) fn on_sent(&mut self, request: RequestId, now: Time) {
         if let Some(open) = self.get_mut(request) {
             open.sent_at = open.sent_at.map(|_| now);

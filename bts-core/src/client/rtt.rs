@@ -14,37 +14,38 @@ const STRAGGLER_WAIT_MAX: Span = Span::from_millis(250);
 /// Maximum timeout.
 const TIMEOUT_MAX: Span = Span::from_millis(500);
 /// Time after which a minimum RTT expires, because the route may have changed.
-const MIN_RTT_LASTS: Span = Span::from_millis(30_000);
+const MIN_RTT_WINDOW: Span = Span::from_millis(30_000);
 /// Late replies within this time of each other count as one.
-const LATE_APART: Span = Span::from_millis(10);
+const LATE_REPLIES_WINDOW: Span = Span::from_millis(10);
 
 /// The RTT estimates of all replicas, and which ones are slow.
 #[derive(Debug, Default)]
 pub(super) struct RttEstimates {
     connected: ReplicaSet,
-    /// Which replicas reply to reads in time.
-    replies: StragglerDetector,
+    /// The replicas whose replies to reads are often late.
+    stragglers: StragglerDetector,
     /// When a late reply of each replica was last counted.
     late_at: BTreeMap<ReplicaId, Time>,
-    answering: BTreeMap<ReplicaId, Answering>,
-    turn: u16,
+    replicas: BTreeMap<ReplicaId, ReplicaRtt>,
+    /// Number of calls of [`Self::pick`] so far.
+    picks: u16,
     /// Number of thrifty reads so far. It determines which quorum the next one asks.
     thrifty_reads: usize,
 }
 
 /// The RTT estimate of a replica.
 #[derive(Debug, Default)]
-struct Answering {
+struct ReplicaRtt {
     rtt: Estimate,
     /// One estimate for requests that the replica answers at once, and one for requests that may need a sync of its disk.
-    kinds: [Kind; 2],
+    kinds: [KindRtt; 2],
     /// How long requests wait in its queue: the mean RTT minus the minimum.
     queueing: Span,
 }
 
 /// The RTT estimate for one kind of request.
 #[derive(Debug, Default)]
-struct Kind {
+struct KindRtt {
     rtt: Estimate,
     min_rtt: WindowedMin,
 }
@@ -52,7 +53,8 @@ struct Kind {
 /// Number of thrifty reads in a row that ask the same quorum, so that their requests can be batched.
 const READS_PER_TURN: usize = 256;
 
-/// The replicas that a thrifty read leaves out at first, and the turn in which they were chosen.
+/// The replicas that a thrifty read leaves out at first, and the *turn* in which they were chosen: the run of reads that ask the
+/// same quorum.
 #[derive(Debug, Default)]
 pub(super) struct LeftOut {
     pub(super) replicas: Vec<ReplicaId>,
@@ -63,7 +65,7 @@ impl RttEstimates {
     /// Notes that a replica is connected. It no longer counts as slow.
     pub(super) fn on_connected(&mut self, replica: ReplicaId) {
         self.connected.insert(replica);
-        self.replies.on_connected(replica);
+        self.stragglers.on_connected(replica);
     }
 
     pub(super) fn on_disconnected(&mut self, replica: ReplicaId) {
@@ -76,44 +78,44 @@ impl RttEstimates {
 
     pub(super) fn on_late(&mut self, replica: ReplicaId, now: Time) {
         let last = self.late_at.get(&replica);
-        if last.is_none_or(|last| now.since(*last) >= LATE_APART) {
+        if last.is_none_or(|last| now.since(*last) >= LATE_REPLIES_WINDOW) {
             self.late_at.insert(replica, now);
-            self.replies.on_late(replica, now);
+            self.stragglers.on_late(replica, now);
         }
     }
 
     pub(super) fn on_time(&mut self, replica: ReplicaId) {
-        self.replies.on_time(replica);
+        self.stragglers.on_time(replica);
     }
 
     pub(super) fn on_answer(&mut self, replica: ReplicaId, asked: Asked, now: Time) {
-        let took = now.since(asked.at);
-        let answering = self.answering.entry(replica).or_default();
-        answering.rtt.note(took.min(TIMEOUT_MAX));
+        let rtt = now.since(asked.at);
+        let estimate = self.replicas.entry(replica).or_default();
+        estimate.rtt.note(rtt.min(TIMEOUT_MAX));
         // A longer RTT is no sign of a queue: the replica was disconnected, or had to prepare the answer.
-        if took < TIMEOUT_MAX {
-            let [at_once, stored] = &mut answering.kinds;
-            let kind = if asked.may_sync { stored } else { at_once };
-            kind.rtt.note(took);
-            kind.min_rtt.note(took, now, MIN_RTT_LASTS);
-            answering.queueing = kind.rtt.mean().less(kind.min_rtt.get());
+        if rtt < TIMEOUT_MAX {
+            let [at_once, with_sync] = &mut estimate.kinds;
+            let kind = if asked.may_sync { with_sync } else { at_once };
+            kind.rtt.note(rtt);
+            kind.min_rtt.note(rtt, now, MIN_RTT_WINDOW);
+            estimate.queueing = kind.rtt.mean().less(kind.min_rtt.get());
         }
     }
 
     /// Returns the time within which `count` replicas usually answer. Repeating a request earlier would only add load.
     pub(super) fn timeout(&self, count: usize) -> Span {
-        let bound = self.nth(count, |answering| answering.rtt.bound());
+        let bound = self.nth(count, |estimate| estimate.rtt.bound());
         bound.min(TIMEOUT_MAX)
     }
 
     /// Returns how long a request waits in the queues until `count` replicas have answered.
     pub(super) fn queueing(&self, count: usize) -> Span {
-        self.nth(count, |answering| answering.queueing)
+        self.nth(count, |estimate| estimate.queueing)
     }
 
     /// Returns the `count`-th smallest value, or zero if there are fewer.
-    fn nth(&self, count: usize, value: impl Fn(&Answering) -> Span) -> Span {
-        let mut all: Vec<_> = self.answering.values().map(value).collect();
+    fn nth(&self, count: usize, value: impl Fn(&ReplicaRtt) -> Span) -> Span {
+        let mut all: Vec<_> = self.replicas.values().map(value).collect();
         all.sort_unstable();
         let last = count.checked_sub(1).and_then(|last| all.get(last));
         last.copied().unwrap_or_default()
@@ -121,7 +123,7 @@ impl RttEstimates {
 
     /// Returns whether a replica is slow or disconnected.
     pub(super) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
-        !self.connected.contains(replica) || self.replies.is_straggler(replica, now)
+        !self.connected.contains(replica) || self.stragglers.is_straggler(replica, now)
     }
 
     /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: the slow ones, and the others in turn.
@@ -130,25 +132,25 @@ impl RttEstimates {
         let (mut fast, mut replicas): (Vec<_>, Vec<_>) = all
             .into_iter()
             .partition(|replica| !self.is_slow(*replica, now));
-        let Some(more) = fast.len().checked_sub(quorum) else {
+        let Some(surplus) = fast.len().checked_sub(quorum) else {
             return LeftOut::default();
         };
         let turn = self.thrifty_reads / READS_PER_TURN;
         self.thrifty_reads = self.thrifty_reads.wrapping_add(1);
         let first = turn.checked_rem(fast.len()).unwrap_or_default();
         fast.rotate_left(first);
-        replicas.extend(fast.drain(..more));
+        replicas.extend(fast.drain(..surplus));
         LeftOut { replicas, turn }
     }
 
-    /// Ends a turn, because the quorum that was asked did not suffice.
+    /// Makes the next thrifty read ask another quorum, because the quorum of this turn did not suffice.
     pub(super) fn end_turn(&mut self, turn: usize) {
         if self.thrifty_reads / READS_PER_TURN == turn {
             self.thrifty_reads = (turn + 1).saturating_mul(READS_PER_TURN);
         }
     }
 
-    /// Returns one of these replicas. The fast ones take turns.
+    /// Returns one of these replicas, round robin. Skips slow ones, unless all are slow.
     pub(super) fn pick(
         &mut self,
         among: impl IntoIterator<Item = ReplicaId>,
@@ -158,13 +160,13 @@ impl RttEstimates {
         let fast = all.iter().filter(|replica| !self.is_slow(**replica, now));
         let fast: Vec<_> = fast.copied().collect();
         let choice = if fast.is_empty() { all } else { fast };
-        self.turn = self.turn.wrapping_add(1);
-        let place = usize::from(self.turn).checked_rem(choice.len())?;
-        choice.get(place).copied()
+        self.picks = self.picks.wrapping_add(1);
+        let index = usize::from(self.picks).checked_rem(choice.len())?;
+        choice.get(index).copied()
     }
 }
 
-/// Returns how long to wait for stragglers after a quorum has answered within the time `took`.
-pub(super) fn straggler_wait(took: Span) -> Span {
-    Span::from_micros(took.as_micros() / 2).clamp(STRAGGLER_WAIT_MIN, STRAGGLER_WAIT_MAX)
+/// Returns how long to wait for stragglers after a quorum has answered within the time `rtt`.
+pub(super) fn straggler_wait(rtt: Span) -> Span {
+    Span::from_micros(rtt.as_micros() / 2).clamp(STRAGGLER_WAIT_MIN, STRAGGLER_WAIT_MAX)
 }

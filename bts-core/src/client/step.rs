@@ -38,14 +38,16 @@ pub(super) struct Shared {
     pub(super) requests: Requests,
     pub(super) takes: TakeNumbers,
     pub(super) rtt: RttEstimates,
-    pub(super) stragglers: StragglerDetector,
+    /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
+    pub(super) late_voters: StragglerDetector,
     pub(super) taken_entries: TakenEntries,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     /// Whether an operation that ends the sessions of crashed clients is in progress.
-    pub(super) is_ending: bool,
+    pub(super) is_ending_sessions: bool,
     pub(super) batcher: Batcher,
+    /// Number of entries that the session has written.
     written: u64,
 }
 
@@ -65,11 +67,11 @@ impl Shared {
             requests: Requests::default(),
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
-            stragglers: StragglerDetector::default(),
+            late_voters: StragglerDetector::default(),
             taken_entries: TakenEntries::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
-            is_ending: false,
+            is_ending_sessions: false,
             batcher: Batcher::default(),
             written: 0,
         }
@@ -80,20 +82,21 @@ impl Shared {
         let mut options = self.options.clone();
         options.configuration = next;
         let old = std::mem::replace(self, Self::new(options));
-        // Only the state of the session is kept.
+        // The state of the session survives the change.
         (self.takes, self.taken_entries, self.written) =
             (old.takes, old.taken_entries, old.written);
-        (self.background, self.is_ending, self.batcher) =
-            (old.background, old.is_ending, old.batcher);
+        (self.background, self.is_ending_sessions, self.batcher) =
+            (old.background, old.is_ending_sessions, old.batcher);
         self.requests = Requests::after(&old.requests);
     }
 
-    /// Returns how long a request waits in the queues until a quorum has answered.
+    /// Returns how long a request waits in the replicas' queues until a quorum has answered.
     pub(super) fn queueing(&self) -> Span {
         let quorum = self.options.configuration.size().quorum();
         self.rtt.queueing(quorum)
     }
 
+    /// Notes that the driver sends the current batch now.
     pub(super) fn on_sent(&mut self, now: Time) {
         if self.batcher.is_empty() {
             return;
@@ -101,9 +104,9 @@ impl Shared {
         for request in self.batcher.take_new_requests() {
             self.requests.on_sent(request, now);
         }
-        let queues = batcher::delay(self.queueing()).is_some();
+        let is_batching = batcher::delay(self.queueing()).is_some();
         let quorum = self.options.configuration.size().quorum();
-        let busy = queues.then(|| self.requests.operations_waiting(quorum));
+        let busy = is_batching.then(|| self.requests.operations_waiting(quorum));
         self.batcher.clear(busy.unwrap_or_default());
     }
 
@@ -129,7 +132,7 @@ impl Shared {
             .collect()
     }
 
-    /// Adds messages to the outputs. Repeated messages also contain the current `settled_below`.
+    /// Adds messages to the outputs. Each carries the current watermark `settled_below`, even if it is a repetition.
     pub(super) fn post(&self, messages: Vec<Addressed>, out: &mut Outputs) {
         let settled_below = self.takes.settled_below();
         let is_same = |(_, one, body): &Addressed, (_, other, other_body): &Addressed| {
@@ -166,6 +169,7 @@ impl Step<'_> {
         self.shared.rtt.timeout(self.size().quorum())
     }
 
+    /// Returns all replicas.
     pub(super) fn everyone(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         self.shared.options.configuration.replicas()
     }
@@ -235,7 +239,7 @@ impl Step<'_> {
 
     /// Reports a fault of a replica, to be logged.
     pub(super) fn accuse(&mut self, replica: ReplicaId, what: impl Display) {
-        self.out.events.push((replica, what.to_string()));
+        self.out.faults.push((replica, what.to_string()));
     }
 
     /// Returns the verified value, or reports a fault of the replica that sent it.
@@ -253,7 +257,7 @@ impl Step<'_> {
         }
     }
 
-    /// Adds a new entry to the messages to be signed. Returns its id.
+    /// Adds a new entry to the messages to be signed. Returns the id of its version 0.
     pub(super) fn sign_entry(
         &mut self,
         space: SpaceName,
@@ -271,7 +275,7 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    /// Adds a new take request to the messages to be signed. Other operations of this client skip the entry until
+    /// Adds a new take request to the messages to be signed. Other operations of this client skip the version until
     /// [`Step::end_take`].
     pub(super) fn begin_take(
         &mut self,
@@ -303,6 +307,7 @@ impl Step<'_> {
         self.shared.taken_entries.end_attempt(&take.id);
     }
 
+    /// Adds the end of a session to the messages to be signed.
     pub(super) fn sign_end(&mut self, session: Session) {
         let key = self.shared.me.key;
         self.sign(
@@ -313,7 +318,7 @@ impl Step<'_> {
 
     /// Begins to end the sessions of crashed clients with this client key, in the background.
     pub(super) fn end_crashed_sessions(&mut self) {
-        if !std::mem::replace(&mut self.shared.is_ending, true) {
+        if !std::mem::replace(&mut self.shared.is_ending_sessions, true) {
             self.shared.background.push(Op::End { own: false });
         }
     }

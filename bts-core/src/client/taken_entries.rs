@@ -1,22 +1,24 @@
-//! Keeps the operations of one client from competing for the same entries. This saves work. Safety does not depend on it.
+//! Keeps the operations of one client from competing for the same version of an entry. This saves work. Safety does not depend on
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::requests::OperationId;
 use crate::ids::VersionId;
 
-/// Maximum number of taken entries that the client remembers.
+/// Maximum number of taken versions that the client remembers.
 const TAKEN_MAX: usize = 1024;
 
-/// The entries that the operations of one client are taking or have taken.
+/// The versions that the operations of one client are taking or have taken.
 #[derive(Debug, Default)]
 pub(super) struct TakenEntries {
     in_flight: BTreeMap<VersionId, OperationId>,
     /// Operations that wait until the attempt of another operation has ended.
     waiting: BTreeMap<VersionId, BTreeSet<OperationId>>,
     /// Operations whose wait is over.
-    freed: BTreeSet<OperationId>,
+    unblocked: BTreeSet<OperationId>,
     taken: BTreeSet<VersionId>,
+    /// The ids in `taken`, the oldest first.
     order: VecDeque<VersionId>,
 }
 
@@ -25,10 +27,10 @@ impl TakenEntries {
         self.in_flight.insert(id.clone(), by);
     }
 
-    /// Notes that the attempt to take an entry has ended.
+    /// Notes that the attempt to take a version has ended.
     pub(super) fn end_attempt(&mut self, id: &VersionId) {
         self.in_flight.remove(id);
-        self.freed
+        self.unblocked
             .extend(self.waiting.remove(id).into_iter().flatten());
     }
 
@@ -43,7 +45,7 @@ impl TakenEntries {
         }
     }
 
-    /// Returns whether another operation is taking the entry. If so, `asker` is woken when that attempt has ended.
+    /// Returns whether another operation is taking the version. If so, `asker` is woken when that attempt has ended.
     pub(super) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
         let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {
@@ -52,17 +54,17 @@ impl TakenEntries {
         is_other
     }
 
-    /// Returns whether an operation of this client is taking the entry, or has taken it.
+    /// Returns whether an operation of this client is taking the version, or has taken it.
     pub(super) fn is_used(&self, id: &VersionId) -> bool {
         self.in_flight.contains_key(id) || self.taken.contains(id)
     }
 
-    /// Returns whether an operation of this client has taken the entry.
+    /// Returns whether an operation of this client has taken the version.
     pub(super) fn has_taken(&self, id: &VersionId) -> bool {
         self.taken.contains(id)
     }
 
-    pub(super) fn next_freed(&mut self) -> Option<OperationId> {
-        self.freed.pop_first()
+    pub(super) fn next_unblocked(&mut self) -> Option<OperationId> {
+        self.unblocked.pop_first()
     }
 }

@@ -15,7 +15,7 @@ fn timeout(step: &Step<'_>) -> Span {
     step.timeout().max(TIMEOUT_MIN)
 }
 
-/// The quorum that a thrifty read asks first. By default, it contains all replicas.
+/// The quorum that a thrifty read asks first. The default value contains all replicas.
 #[derive(Debug, Default)]
 pub(super) struct ThriftyQuorum {
     left_out: LeftOut,
@@ -37,7 +37,7 @@ impl ThriftyQuorum {
         }
     }
 
-    /// Notes that the quorum has answered. If nothing matches, it also needs time to answer round 2.
+    /// Notes that the quorum has answered round 1. Gives it more time, because it must also answer round 2 if nothing matches.
     pub(super) fn on_answered(&mut self, step: &Step<'_>) {
         self.until = step.now + timeout(step).times(2);
     }

@@ -37,7 +37,7 @@ impl Backoff {
         self.not_before
     }
 
-    /// Returns whether the timer is due. If so, sets it again, with an interval of at least `min`.
+    /// Returns whether the timer is due. If so, restarts it with an interval of at least `min`.
     pub(super) fn fires(&mut self, now: Time, min: Span) -> bool {
         if now < self.not_before {
             return false;
@@ -49,12 +49,12 @@ impl Backoff {
     }
 }
 
-/// The next time at which something is due.
+/// The earliest time at which an operation wants to be woken.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Wake(Option<Time>);
 
 impl Wake {
-    /// Notes that something is due at this time.
+    /// Requests a wake-up at this time, unless an earlier one is requested.
     pub(super) fn at(&mut self, time: Time) {
         self.0 = Some(self.0.map_or(time, |earlier| earlier.min(time)));
     }

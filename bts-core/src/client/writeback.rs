@@ -10,17 +10,18 @@ use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
 /// Time after which the client repeats a write-back that was answered but did not suffice.
-const AGAIN: Span = Span::from_millis(20);
+const RETRY_INTERVAL: Span = Span::from_millis(20);
 /// Maximum number of older requests whose answers still count.
 const EARLIER_MAX: usize = 8;
 
+/// The write-back of one version.
 #[derive(Debug)]
 pub(super) struct WriteBack {
     /// The requests and the content that each sent, the newest last. Answers to all of them count.
     sent: Vec<(RequestId, ContentHash)>,
     /// The replicas that the newest request went to.
     asked: ReplicaSet,
-    again: Backoff,
+    retry: Backoff,
     /// Until this time, the client does not begin to write back other entries that only the same replicas report.
     /// `Candidates::resolve` explains why.
     pub(super) exclusive_until: Time,
@@ -28,15 +29,16 @@ pub(super) struct WriteBack {
 
 impl WriteBack {
     pub(super) fn new(step: &Step<'_>) -> Self {
-        let exclusive_until = step.now + AGAIN.max(step.timeout());
+        let exclusive_until = step.now + RETRY_INTERVAL.max(step.timeout());
         Self {
             sent: Vec::new(),
             asked: ReplicaSet::default(),
-            again: Backoff::starting(exclusive_until, AGAIN),
+            retry: Backoff::starting(exclusive_until, RETRY_INTERVAL),
             exclusive_until,
         }
     }
 
+    /// Returns the content that this request has sent.
     pub(super) fn sent_by(&self, request: RequestId) -> Option<ContentHash> {
         let sent = self.sent.iter().find(|(sent, _)| *sent == request);
         sent.map(|(_, hash)| *hash)
@@ -54,18 +56,18 @@ impl WriteBack {
             return true;
         };
         // A replica that held the content when the request was sent was not asked. It may lack the content now.
-        let is_for_all = lacking.is_subset(self.asked);
-        let silent = step.shared.requests.unanswered(request);
-        if is_for_all && silent > step.size().faults() {
+        let has_asked_all = lacking.is_subset(self.asked);
+        let unanswered = step.shared.requests.unanswered(request);
+        if has_asked_all && unanswered > step.size().faults() {
             return false;
         }
-        if self.again.fires(step.now, step.timeout()) {
-            if !is_for_all || silent == 0 {
+        if self.retry.fires(step.now, step.timeout()) {
+            if !has_asked_all || unanswered == 0 {
                 return true;
             }
             step.ask_again(request, lacking.iter());
         }
-        wake.at(self.again.due_at());
+        wake.at(self.retry.due_at());
         false
     }
 

@@ -35,6 +35,7 @@ impl Acceptor {
         self.promised
     }
 
+    /// Returns the first vote.
     pub fn first(&self) -> Option<TakeHash> {
         self.first
     }
@@ -108,7 +109,7 @@ impl Acceptor {
         assert_eq!(
             self.may_first_vote(hash),
             Ok(()),
-            "a first vote it may not give"
+            "the acceptor may not give this first vote"
         );
         self.first = Some(hash);
     }
@@ -141,11 +142,11 @@ impl Acceptor {
         assert_eq!(
             self.may_prepare(ballot, hash),
             Ok(()),
-            "a prepare vote it may not give"
+            "the acceptor may not give this prepare vote"
         );
         assert!(
             self.promised == ballot,
-            "a ballot is entered before it is voted in"
+            "the acceptor must enter a ballot before its prepare vote"
         );
         self.voted = Some((ballot, hash));
     }
@@ -165,11 +166,11 @@ impl Acceptor {
         assert_eq!(
             self.may_commit(ballot),
             Ok(()),
-            "a commit vote it may not give"
+            "the acceptor may not give this commit vote"
         );
         assert_eq!(
             self.promised, ballot,
-            "a ballot is entered before its commit vote"
+            "the acceptor must enter a ballot before its commit vote"
         );
         let held = self.prepared.as_ref().map(|held| held.statement());
         if let Some(held) = held.filter(|held| held.ballot == ballot) {

@@ -18,7 +18,7 @@ use crate::limits::MERKLE_PATH_MAX;
 use crate::quorum::ClusterSize;
 use crate::verified::Verifier;
 
-/// The content of a vote: the value that it supports in a ballot of an instance.
+/// The signed payload of a vote: the value that it supports in a ballot of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Statement {
     pub id: VersionId,
@@ -42,7 +42,7 @@ impl Statement {
 
     /// Returns whether two statements name different values in one ballot. A correct replica never gives the same kind of vote for
     /// both.
-    pub fn is_rival_of(&self, other: &Self) -> bool {
+    pub fn conflicts_with(&self, other: &Self) -> bool {
         (&self.id, self.ballot) == (&other.id, other.ballot) && self.hash != other.hash
     }
 }
@@ -53,6 +53,7 @@ impl fmt::Display for Statement {
     }
 }
 
+/// The phase of consensus that a vote belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum VoteKind {
     /// For the first value that the replica received, in ballot 0.
@@ -189,7 +190,7 @@ impl QuorumCertificate {
         };
         assert!(
             votes.iter().all(is_equal),
-            "all votes of a certificate are of one kind and say the same"
+            "all votes of a certificate have the same kind and statement"
         );
         Self {
             kind: first.kind,
@@ -362,8 +363,8 @@ impl Verifier {
         certificate: QuorumCertificate,
         statement: Statement,
     ) -> Result<ValidQuorumCertificate, InvalidMessage> {
-        let leaf = self.configuration().signing_context();
-        let leaf = leaf.inherited_leaf(&certificate.payload);
+        let context = self.configuration().signing_context();
+        let leaf = context.inherited_leaf(&certificate.payload);
         let path = certificate.inherited.as_deref().unwrap_or_default();
         let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
         let genesis = self.configuration().genesis();
@@ -402,9 +403,7 @@ impl Verifier {
 
     fn statement(&self, kind: VoteKind, payload: &[u8]) -> Result<Statement, InvalidMessage> {
         let statement: Statement = decode_canonical(payload)?;
-        statement
-            .well_formed(kind)
-            .map_err(InvalidMessage::Malformed)?;
+        statement.well_formed(kind)?;
         Ok(statement)
     }
 
@@ -424,8 +423,7 @@ impl Verifier {
     }
 }
 
-/// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload, and fit into one
-/// certificate.
+/// Decodes a vote, and accepts only the canonical encoding. So equal votes have the same payload, and fit into one certificate.
 fn decode_canonical(payload: &[u8]) -> Result<Statement, InvalidMessage> {
     let statement: Statement =
         codec::decode_payload(payload).map_err(InvalidMessage::Undecodable)?;

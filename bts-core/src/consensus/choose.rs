@@ -17,8 +17,7 @@ use crate::quorum::ClusterSize;
 /// The values that may be proposed in a ballot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Choice<V> {
-    /// Only this value, because it may have been decided. It needs no further check: a correct replica
-    /// has voted for it.
+    /// Only this value, because it may have been decided. It needs no further check: a correct replica has voted for it.
     Forced(TakeHash),
     /// Any of these values, because none can have been decided. There is at least one.
     Free(Vec<V>),
@@ -108,7 +107,7 @@ pub fn choose<V: Value>(
     })
 }
 
-/// Returns the values that a choice on these promises depends on. A proposal carries these values. Replicas check it with these
+/// Returns the values that [`choose`] needs for these promises. A proposal carries these values. Replicas check it with these
 /// values only, so they see what the proposer saw.
 pub fn values_behind<V: Value>(promises: &[ValidPromise<V>]) -> BTreeMap<TakeHash, V> {
     let values = promises.iter().flat_map(|promise| {
@@ -124,6 +123,7 @@ pub fn order(id: &VersionId, signer: &PublicKey, hash: TakeHash) -> (u64, Digest
     (hasher.part(&signer.0).finish().head(), hash.0)
 }
 
+/// Returns whether all promises are for this ballot of this instance, and come from different replicas.
 fn are_alike<V: Value>(promises: &[ValidPromise<V>], instance: (&VersionId, Ballot)) -> bool {
     let mut replicas = BTreeSet::new();
     promises.iter().all(|promise| {

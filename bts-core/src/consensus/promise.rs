@@ -155,7 +155,7 @@ impl Verifier {
         Ok(SignedPromise { replica, promise })
     }
 
-    /// Verifies a prepared certificate for the instance of this entry: first or prepare votes.
+    /// Verifies a prepared certificate for the instance `id`. It must consist of first or prepare votes.
     pub fn prepared_certificate(
         &self,
         certificate: QuorumCertificate,
@@ -172,6 +172,7 @@ impl Verifier {
     }
 }
 
+/// Verifies the prepared certificate in a promise, and that it belongs to a lower ballot.
 fn prepared_certificate_below(
     verifier: &Verifier,
     promise: &PromisePayload,

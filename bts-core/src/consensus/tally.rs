@@ -19,12 +19,12 @@ impl Votes {
     /// Counts a vote in this instance. If the vote conflicts with an earlier one of the same voter, keeps the earlier vote, and
     /// returns both as evidence.
     pub fn count(&mut self, vote: VerifiedVote) -> Option<[SignedVote; 2]> {
-        let place = (vote.signed().kind, vote.replica());
-        let Some(earlier) = self.latest.get_mut(&place) else {
-            self.latest.insert(place, vote);
+        let slot = (vote.signed().kind, vote.replica());
+        let Some(earlier) = self.latest.get_mut(&slot) else {
+            self.latest.insert(slot, vote);
             return None;
         };
-        if earlier.statement().is_rival_of(vote.statement()) {
+        if earlier.statement().conflicts_with(vote.statement()) {
             return Some([earlier.signed().clone(), vote.signed().clone()]);
         }
         if vote.statement().ballot > earlier.statement().ballot {
@@ -35,14 +35,14 @@ impl Votes {
 
     /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here. Only this check detects a
     /// replica that sends different votes to different peers.
-    pub fn rivals_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
+    pub fn conflicts_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
         let QuorumCertificate {
             kind,
             payload,
             votes,
             ..
         } = valid.certificate();
-        let rivals = votes.iter().filter_map(|(replica, signature)| {
+        let conflicts = votes.iter().filter_map(|(replica, signature)| {
             let counted = self.latest.get(&(*kind, *replica))?;
             let shown = || SignedVote {
                 kind: *kind,
@@ -50,14 +50,14 @@ impl Votes {
                 replica: *replica,
                 signature: signature.clone(),
             };
-            let is_rival = counted.statement().is_rival_of(valid.statement());
-            is_rival.then(|| [counted.signed().clone(), shown()])
+            let is_conflict = counted.statement().conflicts_with(valid.statement());
+            is_conflict.then(|| [counted.signed().clone(), shown()])
         });
-        rivals.collect()
+        conflicts.collect()
     }
 
     /// Returns whether a prepare or commit vote has arrived. Such a vote shows that its sender no longer waits for first votes.
-    pub fn has_later(&self) -> bool {
+    pub fn has_prepare_or_commit(&self) -> bool {
         let kinds = [VoteKind::Prepare, VoteKind::Commit].into_iter();
         kinds.flat_map(|kind| self.of(kind)).next().is_some()
     }
@@ -69,14 +69,14 @@ impl Votes {
 
     /// Returns the votes that decide, if there are enough: `F` first votes, or `q` commit votes.
     pub fn decision(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
-        let first = self.most(VoteKind::First, size.fast_quorum(), size);
-        first.or_else(|| self.most(VoteKind::Commit, size.quorum(), size))
+        let first = self.certificate(VoteKind::First, size.fast_quorum(), size);
+        first.or_else(|| self.certificate(VoteKind::Commit, size.quorum(), size))
     }
 
     /// Returns the prepared certificate of the highest ballot that has one: at least `q` equal first or prepare votes.
     pub fn prepared(&self, size: ClusterSize) -> Option<ValidQuorumCertificate> {
-        let prepared = self.most(VoteKind::Prepare, size.quorum(), size);
-        prepared.or_else(|| self.most(VoteKind::First, size.quorum(), size))
+        let prepared = self.certificate(VoteKind::Prepare, size.quorum(), size);
+        prepared.or_else(|| self.certificate(VoteKind::First, size.quorum(), size))
     }
 
     /// Returns the number of first votes for the leading value, and whether another value has any.
@@ -95,7 +95,7 @@ impl Votes {
         size: ClusterSize,
     ) -> Option<ValidQuorumCertificate> {
         let (most, _) = self.leading();
-        let waits = most + missing >= size.fast_quorum() && !self.has_later();
+        let waits = most + missing >= size.fast_quorum() && !self.has_prepare_or_commit();
         if waits || !self.has_prepared(size) {
             return None;
         }
@@ -107,9 +107,9 @@ impl Votes {
 
     /// Returns whether the first votes are split: ballot 0 cannot decide even if the `missing` ones arrive (R-5.1a, iii).
     pub fn are_split(&self, own: &Acceptor, missing: usize, size: ClusterSize) -> bool {
-        let (most, has_rivals) = self.leading();
+        let (most, has_other_values) = self.leading();
         own.promised() == Ballot::ZERO
-            && has_rivals
+            && has_other_values
             && most + missing < size.quorum()
             && own.prepared().is_none()
             && !self.has_prepared(size)
@@ -132,8 +132,8 @@ impl Votes {
         votes.any(|vote| self.equal_to(vote).count() >= size.quorum())
     }
 
-    /// Returns at least `enough` equal votes of this kind, from the highest ballot that has them.
-    fn most(
+    /// Returns a certificate of at least `enough` equal votes of this kind, from the highest ballot that has so many.
+    fn certificate(
         &self,
         kind: VoteKind,
         enough: usize,

@@ -52,8 +52,8 @@ pub struct SigningContext {
 }
 
 impl SigningContext {
-    /// Returns the leaf of a decision of an earlier configuration. The leaf cannot cover the current configuration, because that
-    /// configuration contains the root above the leaf.
+    /// Returns the leaf of a decision of an earlier configuration. The leaf cannot cover the hash of the current configuration,
+    /// because that hash depends on the leaf.
     pub fn inherited_leaf(&self, statement: &[u8]) -> Digest {
         self.leaf(Kind::Inherited, &PublicKey([0; 32]), statement)
     }
@@ -102,7 +102,8 @@ pub struct SignedBytes {
 }
 
 impl SignedBytes {
-    /// The signer of messages without a signature. This public key has small order, so none of its signatures is valid.
+    /// The signer of messages without a signature. This public key has small order, so strict verification accepts no signature for
+    /// it.
     pub const NOBODY: PublicKey = PublicKey([0; 32]);
 
     /// Returns a message without a signature. Only expiry requests have none.

@@ -38,6 +38,7 @@ pub enum HelloRole {
     Reconfiguration,
 }
 
+/// A replica's reply to a [`Hello`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HelloReply {
     /// The replica accepts the connection.
@@ -54,10 +55,11 @@ pub enum HelloReply {
     },
     /// The replica refuses the connection for this reason.
     Refused(String),
-    /// The replica refuses the connection, because the sender has lost its write-ahead log or a part of it (A8).
+    /// The replica refuses the connection, because the connecting replica has lost its write-ahead log or a part of it (A8).
     WalRejected(String),
-    /// The sender's configuration has ended with this encoded [`Transition`](crate::reconfiguration::Transition).
+    /// The connecting side names a configuration that has ended, with this encoded
+    /// [`Transition`](crate::reconfiguration::Transition).
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// The replica waits for a change of the configuration. The sender should try again.
+    /// The replica waits for a change of the configuration. The connecting side should try again.
     Changing,
 }

@@ -9,9 +9,10 @@ use crate::ids::{ClientRef, PublicKey, ReplicaId, SpaceName};
 use crate::limits::{REPLICAS_MAX, REPORTED_BLOCKED_MAX};
 use crate::template::Template;
 
-/// The state of a replica, as far as the receiving client may know it. Counters begin at the start of the replica.
+/// The state of a replica, limited to what the receiving client may see. Counters begin at the start of the replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StatusReport {
+    /// The version of the replica's software.
     pub version: String,
     /// Microseconds since the start of the replica.
     pub uptime_us: u64,
@@ -30,6 +31,7 @@ pub struct StatusReport {
     pub sessions: u64,
     /// Connected peers.
     pub peers: Vec<ReplicaId>,
+    /// Refused requests.
     pub refused: u64,
     /// Messages that did not verify, by the public key of the sender. Only operators see the public keys of other clients.
     pub forged: Vec<(PublicKey, u64)>,

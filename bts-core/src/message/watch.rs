@@ -29,7 +29,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// Returns the position of the tuple that a record writes. It follows all removals of this record.
+    /// Returns the last position of a record: that of the tuple that the record writes. The record's removals come before it.
     pub fn end_of(lsn: Lsn) -> Self {
         Self {
             happened_at: lsn,

@@ -1,5 +1,5 @@
-//! The consensus instance in which stopped replicas decide their successor. It uses the acceptor, the votes and the checks
-//! of promises from `consensus`. There is no ballot 0, and only a prepared certificate restricts the proposer.
+//! The consensus instance in which stopped replicas decide the next configuration. It uses the acceptor, the votes and the
+//! checks of promises from `consensus`. There is no ballot 0, and only a prepared certificate restricts the proposer.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::verified::Verifier;
 
 /// The minimum ballot timeout. Large snapshots need a longer one.
 const BALLOT_TIMEOUT: Span = Span::from_millis(500);
-/// The timeout doubles at most this often, so that it cannot overflow.
+/// The timeout doubles at most this many times, so that it cannot overflow.
 const DOUBLINGS_MAX: u32 = 20;
 
 /// The promise, proposal and votes of one replica.
@@ -55,7 +55,7 @@ pub struct Proposal {
 pub(super) trait Values {
     /// Returns a value to propose, if there is one yet.
     fn propose(&mut self) -> Option<Successor>;
-    /// Returns about how long it takes to fetch and check a value.
+    /// Returns an estimate of how long it takes to fetch and check a value.
     fn merge_time(&self) -> Span;
     /// Returns whether the replica may vote for a value.
     fn accept(&mut self, successor: &Successor) -> bool;
@@ -155,7 +155,7 @@ impl Agreement {
         (replica == self.proposer() && !is_forced).then_some(successor)
     }
 
-    /// Returns how often the ballot timeout has doubled.
+    /// Returns how many times the ballot timeout has doubled.
     pub(super) fn doublings(&self) -> u32 {
         let doublings = self.ballot().0.saturating_sub(1) / self.size().weak_quorum() as u32;
         doublings.min(DOUBLINGS_MAX)
@@ -191,13 +191,13 @@ impl Agreement {
 
     /// Enters the next ballot after a timeout, or the highest that `f+1` replicas have reached.
     fn change_ballot(&mut self, now: Time, first_timeout: Span) {
-        let followed = self.ballot_of(self.size().weak_quorum());
+        let followed = self.ballot_reached_by(self.size().weak_quorum());
         if followed > self.ballot() {
             self.enter(followed);
         } else if self.timeout_at.is_some_and(|at| at <= now) {
             self.enter(Ballot(self.ballot().0 + 1));
         }
-        if self.ballot_of(self.size().all_but_f()) >= self.ballot() {
+        if self.ballot_reached_by(self.size().all_but_f()) >= self.ballot() {
             let timeout = first_timeout.times(1 << self.doublings());
             self.timeout_at.get_or_insert(now + timeout);
         }
@@ -268,6 +268,7 @@ impl Agreement {
         }
     }
 
+    /// Counts this replica's own promise, proposal and votes like those of a peer.
     fn count_own(&mut self) {
         self.on_ballots(self.me, self.own.clone());
     }
@@ -303,7 +304,7 @@ impl Agreement {
     }
 
     /// Returns the highest ballot that this many replicas have reached.
-    fn ballot_of(&self, replicas: usize) -> Ballot {
+    fn ballot_reached_by(&self, replicas: usize) -> Ballot {
         let ballots = self.promises.values().map(|(it, _)| it.payload().ballot);
         reached_by(replicas, ballots).unwrap_or_default()
     }

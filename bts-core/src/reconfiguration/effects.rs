@@ -17,9 +17,9 @@ use crate::limits::SIGNED_CHANGE_BYTES_MAX;
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Requests the replica's phase in the configuration with this hash.
+    /// Asks whether the replica serves the configuration with this hash, has stopped, or has moved on.
     Status(Digest),
-    /// Sends approvals of a change. The replica replies as to `Status`.
+    /// Sends approvals of a change. The replica replies as it does to `Status`.
     Approve(Box<SignedChange>),
     /// Requests a part of a snapshot or of an initial state. The replica replies `Part`. Only replicas may send this.
     Fetch { file: Digest, offset: u64 },
@@ -39,7 +39,7 @@ pub enum Reply {
     Stopped(Option<Box<StoppedStatus>>),
     /// The configuration has ended with this transition.
     Ended(Box<Transition>),
-    /// The replica does not know the configuration, does not belong to it, or still fetches its initial state.
+    /// The replica does not know the configuration, does not belong to it, or is still fetching its initial state.
     Waiting,
     /// A part of a file. It is empty if the replica lacks the file.
     Part {
@@ -138,7 +138,7 @@ pub struct Outputs {
 impl Outputs {
     /// Passes each file operation to `store`, which makes it durable, and then returns the actions. So no vote leaves the
     /// replica before it is durable.
-    pub fn commit<E>(self, store: impl FnMut(FileOp) -> Result<(), E>) -> Result<Vec<Action>, E> {
+    pub fn persist<E>(self, store: impl FnMut(FileOp) -> Result<(), E>) -> Result<Vec<Action>, E> {
         self.files.into_iter().try_for_each(store)?;
         Ok(self.actions)
     }

@@ -29,7 +29,7 @@ pub enum FileOp {
     KeepOnly(Digest),
 }
 
-/// Returns the file that contains these records, each after its length.
+/// Returns the file that contains these records, each prefixed with its length.
 pub fn encode_records(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
     let mut file = Vec::new();
     for record in records {
@@ -52,7 +52,9 @@ pub fn decode_records(
         let split = split
             .and_then(|(length, rest)| rest.split_at_checked(u32::from_be_bytes(*length) as usize));
         let Some((bytes, rest)) = split else {
-            return Some(Err(DecodeError::Malformed("it is cut off".into())));
+            return Some(Err(DecodeError::Malformed(
+                "the last record is truncated".into(),
+            )));
         };
         file = rest;
         Some(codec::decode_peer(bytes).map(|record| (record, bytes)))

@@ -1,4 +1,4 @@
-//! Adapts the agreement on a successor to `consensus`, which names instances by entry ids and values by the hashes of take
+//! Adapts the agreement on a successor to `consensus`, which names instances by version ids and values by the hashes of take
 //! requests.
 
 use std::collections::BTreeMap;

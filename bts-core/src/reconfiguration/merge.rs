@@ -35,7 +35,7 @@ pub enum MergeError {
 /// The state with which the next configuration begins.
 #[derive(Debug, Default)]
 pub struct MergedState {
-    /// Entries that were removed and whose decisions are deleted, as ranges of counters.
+    /// Entries that were removed and whose decisions are forgotten, as ranges of their numbers within a session.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Decisions with their votes.
     pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
@@ -43,9 +43,9 @@ pub struct MergedState {
     pub recovered: BTreeMap<VersionId, Verified<TakePayload>>,
     /// The present contents of version 0.
     pub written: BTreeMap<(VersionId, ContentHash), HeldContent>,
-    /// The later versions that are present. Each is the replacement of a swap among these take requests.
+    /// The later versions that are present. Each is the replacement of a swap in `decided` or `recovered`.
     pub swapped: BTreeSet<VersionId>,
-    /// The settled watermark of each session that won one of these requests.
+    /// The settled watermark of each session with a take request in `decided` or `recovered`.
     pub settled: BTreeMap<ClientRef, TakeNumber>,
     /// The signed ends of sessions.
     pub ended: BTreeMap<ClientRef, SignedBytes>,
@@ -64,7 +64,7 @@ impl MergedState {
         self.written.len() + self.swapped.len()
     }
 
-    /// Returns all known take requests that won an entry.
+    /// Returns all known take requests that won, each with the version that it removed.
     pub fn takes(&self) -> impl Iterator<Item = (&VersionId, &Verified<TakePayload>)> {
         let decided = self
             .decided
@@ -116,7 +116,8 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// Returns whether `f+1` replicas claim that the entry was removed, without the decision. Up to `f` claims may all be lies.
+    /// Returns whether `f+1` replicas claim that the entry was removed and that they have forgotten the decision. Up to `f` claims
+    /// may all be lies.
     fn is_removed(&self, id: &VersionId) -> bool {
         let claims = self
             .snapshots
@@ -144,6 +145,7 @@ impl Merge<'_> {
         Ok(())
     }
 
+    /// Finds the winners of the instances that have votes but no decision.
     fn recover_instances(&mut self) -> Result<(), MergeError> {
         let open: BTreeSet<_> = self
             .snapshots
@@ -246,18 +248,18 @@ impl Merge<'_> {
     fn find_removed(&mut self) -> Result<(), MergeError> {
         let claims: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &claims);
-        let mut ended = removed.clone();
+        let mut confirmed = removed.clone();
         // A recovered take request does not confirm a claim. A replica that has forgotten the decision has dropped its votes too,
         // so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
             let (session, seq) = CreatorSession::of(id);
-            ended.insert_range(&session, seq.0, seq.0);
+            confirmed.insert_range(&session, seq.0, seq.0);
         }
         let unrefuted =
             RemovedRanges::in_at_least(self.size.removal_claims_min(claims.len()), &claims);
         for (session, ranges) in unrefuted.into_ranges() {
-            let gaps = |(first, last)| ended.gaps(&session, first, last);
+            let gaps = |(first, last)| confirmed.gaps(&session, first, last);
             if let Some((seq, _)) = ranges.into_iter().flat_map(gaps).next() {
                 return Err(MergeError::UnconfirmedRemoval(session.id(seq)));
             }

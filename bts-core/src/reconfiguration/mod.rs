@@ -9,7 +9,7 @@
 //! | The new replicas fetch this state, and start. | `files.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
-//! knows nothing about changes: the driver stops it, and starts another one.
+//! knows nothing about changes: the driver stops the old `Replica`, and starts a new one.
 
 mod agreement;
 mod change;

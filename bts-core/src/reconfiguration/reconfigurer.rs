@@ -40,7 +40,6 @@ pub struct Reconfigurer {
     /// The known transitions, by the hash of the configuration that each has ended.
     transitions: BTreeMap<Digest, Transition>,
     phase: Phase,
-    /// The replicas that this one polls.
     sources: BTreeMap<PublicKey, Source>,
     snapshot_bytes_max: u64,
     condition: Condition,
@@ -60,7 +59,7 @@ pub struct Stored {
 enum Phase {
     /// The replica runs. It holds at most one approval of each operator. A restart loses the approvals.
     Serving(BTreeMap<PublicKey, (Digest, SignedBytes)>),
-    /// The driver stops the replica.
+    /// The reconfigurer waits until the driver has stopped the replica.
     Stopping(Box<SignedChange>),
     /// The replica takes part in the agreement.
     Stopped(Box<Stopped>),
@@ -76,12 +75,13 @@ enum Phase {
 
 #[derive(Debug)]
 struct Stopped {
-    /// The status as it is stored.
+    /// The status that is on disk.
     status: StoppedStatus,
     agreement: Agreement,
     snapshots: Snapshots,
 }
 
+/// A replica that this one polls.
 #[derive(Debug, Default)]
 struct Source {
     /// When the next request is due.
@@ -125,7 +125,7 @@ impl Reconfigurer {
         Ok(machine)
     }
 
-    /// Caps the limit on the size of snapshots, which otherwise grows with each timeout.
+    /// Sets an upper bound for the limit on the size of fetched snapshots. Without it, the limit grows with the ballot timeout.
     #[must_use]
     pub fn with_snapshot_limit(mut self, bytes: u64) -> Self {
         self.snapshot_bytes_max = bytes;
@@ -206,33 +206,35 @@ impl Reconfigurer {
     fn on_approve(
         &mut self,
         from: PublicKey,
-        shown: &SignedChange,
+        received: &SignedChange,
         out: &mut Outputs,
     ) -> Result<Option<u16>, InvalidChange> {
         let current = self.verifier.configuration();
         let Phase::Serving(held) = &mut self.phase else {
             return Ok(None);
         };
-        if shown.change.after != current.hash() {
+        if received.change.after != current.hash() {
             return Ok(None);
         }
         if !current.policy().operators.contains(&from) && current.replica_of(&from).is_none() {
             return Err(InvalidChange::NotAnOperator(from));
         }
-        shown.operators(&self.verifier)?;
-        let hash = shown.change.hash();
+        received.operators(&self.verifier)?;
+        let hash = received.change.hash();
         // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
-        if let Some(own) = shown.approvals.iter().find(|it| it.signer == from) {
+        if let Some(own) = received.approvals.iter().find(|it| it.signer == from) {
             held.insert(from, (hash, own.clone()));
         }
         let equal = held.values().filter(|(other, _)| *other == hash);
-        let all = equal.map(|(_, approval)| approval).chain(&shown.approvals);
+        let all = equal
+            .map(|(_, approval)| approval)
+            .chain(&received.approvals);
         let all: BTreeMap<_, _> = all.map(|it| (it.signer, it.clone())).collect();
         if all.len() < current.policy().approvals_needed() {
             return Ok(Some(all.len() as u16));
         }
         self.phase = Phase::Stopping(Box::new(SignedChange {
-            change: shown.change.clone(),
+            change: received.change.clone(),
             approvals: all.into_values().collect(),
         }));
         out.actions.push(Action::Stop);
@@ -284,11 +286,11 @@ impl Reconfigurer {
             Phase::Standby => REPEAT_AFTER,
             _ => POLL_PAUSE,
         };
-        let wanted = self.wanted(from).filter(|_| !is_refusal);
+        let file_to_fetch = self.file_to_fetch(from).filter(|_| !is_refusal);
         let Some(source) = self.sources.get_mut(&from) else {
             return;
         };
-        match (&source.download, wanted) {
+        match (&source.download, file_to_fetch) {
             // This is the reply to a repeated request from before the download.
             (Some(download), Some(file)) if download.file == file => {}
             (_, Some(file)) => (source.due, source.download) = (now, Some(Download::new(file))),
@@ -297,7 +299,7 @@ impl Reconfigurer {
     }
 
     /// Returns the file to fetch from a source.
-    fn wanted(&self, from: PublicKey) -> Option<FileId> {
+    fn file_to_fetch(&self, from: PublicKey) -> Option<FileId> {
         match &self.phase {
             Phase::Fetching { state, is_remote } => {
                 (*is_remote || from == self.public_key()).then_some(*state)
@@ -310,7 +312,7 @@ impl Reconfigurer {
                 let limit = stopped.snapshots.limit(agreement.doublings());
                 stopped
                     .snapshots
-                    .wanted(from, proposed, limit.min(bytes_max))
+                    .file_to_fetch(from, proposed, limit.min(bytes_max))
             }
             Phase::Serving(_) | Phase::Stopping(_) | Phase::Standby => None,
         }
@@ -320,14 +322,14 @@ impl Reconfigurer {
         &mut self,
         now: Time,
         from: PublicKey,
-        place: (Digest, u64),
+        position: (Digest, u64),
         part: &[u8],
         out: &mut Outputs,
     ) {
         let Some(source) = self.sources.get_mut(&from) else {
             return;
         };
-        let is_expected = |it: &mut Download| (it.file.hash, it.offset()) == place;
+        let is_expected = |it: &mut Download| (it.file.hash, it.offset()) == position;
         let Some(download) = source.download.take_if(is_expected) else {
             return;
         };

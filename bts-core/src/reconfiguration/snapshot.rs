@@ -128,12 +128,12 @@ impl Snapshot {
         self.state.forgotten()
     }
 
-    /// Returns the entries in whose instances the replica voted or promised something.
+    /// Returns the instances in which the replica has voted or promised.
     pub(super) fn instances(&self) -> impl Iterator<Item = &VersionId> {
         self.state.instances()
     }
 
-    /// Returns how the replica voted in the instance of an entry.
+    /// Returns how the replica voted in an instance.
     pub(super) fn reported_votes(&self, id: &VersionId) -> ReportedVotes {
         ReportedVotes::of(self.state.acceptor(id))
     }

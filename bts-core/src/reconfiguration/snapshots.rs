@@ -19,7 +19,7 @@ use crate::time::Span;
 use crate::verified::Verifier;
 
 /// The margin that the limit on snapshots adds to the announced length.
-const SMALL_BYTES: u64 = 1 << 20;
+const MARGIN_BYTES: u64 = 1 << 20;
 
 /// The assumed speed of a merge. The first ballot timeout suffices for a snapshot of the largest size at this speed.
 const BYTES_PER_MICROSECOND: u64 = 20;
@@ -37,15 +37,15 @@ pub(super) struct Snapshots {
     announced: BTreeMap<ReplicaId, (FileId, SignedBytes)>,
     /// The snapshots that have arrived. `None` stands for an invalid one.
     received: BTreeMap<SnapshotId, Option<Snapshot>>,
-    /// Number of snapshots in the last merge that left a removal unconfirmed.
-    too_few: usize,
+    /// Number of snapshots in the last merge that failed. The replica tries again only when it has more.
+    failed_with: usize,
     /// The last value that has failed the check.
     invalid: Option<TakeHash>,
     /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
     valid: Option<Successor>,
 }
 
-/// The values of the agreement, during one input.
+/// Proposes and checks successors for the agreement, while the reconfigurer handles one input.
 pub(super) struct Successors<'a> {
     pub(super) snapshots: &'a mut Snapshots,
     /// The change that this replica proposes.
@@ -61,7 +61,7 @@ impl Snapshots {
             reader: SnapshotReader::new(ending),
             announced: BTreeMap::new(),
             received: BTreeMap::new(),
-            too_few: 0,
+            failed_with: 0,
             invalid: None,
             valid: None,
         }
@@ -74,7 +74,7 @@ impl Snapshots {
     }
 
     /// Returns a file to fetch from a replica: its own snapshot, or one in the value that it has proposed.
-    pub(super) fn wanted(
+    pub(super) fn file_to_fetch(
         &self,
         from: ReplicaId,
         proposed: Option<&Successor>,
@@ -82,8 +82,9 @@ impl Snapshots {
     ) -> Option<FileId> {
         let own = self.announced.get(&from).map(|(file, _)| (from, *file));
         let mut named = own.into_iter().chain(self.named_in(proposed));
-        let wanted = named.find(|it| !self.received.contains_key(it) && it.1.length <= limit);
-        wanted.map(|(_, file)| file)
+        let file_to_fetch =
+            named.find(|it| !self.received.contains_key(it) && it.1.length <= limit);
+        file_to_fetch.map(|(_, file)| file)
     }
 
     /// Verifies a fetched file. Stores it if it is a valid snapshot, because peers may need it to check a proposal.
@@ -117,7 +118,7 @@ impl Snapshots {
         let weak_quorum = self.verifier.configuration().size().weak_quorum();
         let length = reached_by(weak_quorum, lengths).unwrap_or(0);
         length
-            .saturating_add(SMALL_BYTES)
+            .saturating_add(MARGIN_BYTES)
             .saturating_mul(2 << doublings)
     }
 
@@ -162,11 +163,11 @@ impl Values for Successors<'_> {
             .map(|(replica, (file, header))| ((*replica, *file), header.clone()))
             .filter(|(named, _)| matches!(snapshots.received.get(named), Some(Some(_))))
             .unzip();
-        if named.len() <= snapshots.too_few {
+        if named.len() <= snapshots.failed_with {
             return None;
         }
         let Some((genesis, file)) = snapshots.merge(&named) else {
-            snapshots.too_few = named.len();
+            snapshots.failed_with = named.len();
             return None;
         };
         let successor = Successor {

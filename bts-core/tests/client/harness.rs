@@ -125,7 +125,7 @@ impl Harness {
         self.sent
             .extend(sent.map(|(to, request)| (to, Arc::unwrap_or_clone(request))));
         self.done.extend(out.done);
-        self.events.extend(out.events);
+        self.events.extend(out.faults);
         self.watched.extend(out.watched.into_iter().map(|it| it.1));
         if let Some((deadline, what)) = self.client.deadline() {
             assert!(

@@ -78,7 +78,7 @@ fn acceptor_promise_never_falls() {
 }
 
 #[test]
-#[should_panic(expected = "a ballot is entered before its commit vote")]
+#[should_panic(expected = "the acceptor must enter a ballot before its commit vote")]
 fn acceptor_e3_joins_a_ballot_by_entering_it() {
     let signed = Statements::new(Keys::of_four(), &[true]);
     Acceptor::default().commit_vote(signed.prepared(1, 0));

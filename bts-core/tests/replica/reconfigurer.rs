@@ -82,7 +82,7 @@ impl Scene {
     fn handle(&mut self, input: Input) -> Vec<Action> {
         let mut out = Outputs::default();
         self.machine.handle(self.now, input, &mut out);
-        let Ok(actions) = out.commit(|_| Ok::<_, Infallible>(()));
+        let Ok(actions) = out.persist(|_| Ok::<_, Infallible>(()));
         actions
     }
 }

@@ -130,7 +130,7 @@ impl Worker {
             let is_own = matches!(input, Input::Request(from, _) if from == me);
             let mut out = Outputs::default();
             self.machine.handle(self.now(), input, &mut out);
-            for action in out.commit(|file| self.persist(|| self.dir.apply(&file)))? {
+            for action in out.persist(|file| self.persist(|| self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
                     Some(reply) => answer = Some(reply),

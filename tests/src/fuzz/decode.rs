@@ -140,7 +140,7 @@ fn of_statement(bytes: &[u8]) {
     for kind in kinds {
         let _ = statement.well_formed(kind);
     }
-    assert!(!statement.is_rival_of(&statement));
+    assert!(!statement.conflicts_with(&statement));
 }
 
 /// Asserts that the next version and the previous one are inverse.

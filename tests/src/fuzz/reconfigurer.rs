@@ -140,7 +140,7 @@ impl Fixture {
 fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
     let mut out = Outputs::default();
     machine.handle(now, input, &mut out);
-    let Ok(actions) = out.commit::<Infallible>(|_| Ok(()));
+    let Ok(actions) = out.persist::<Infallible>(|_| Ok(()));
     actions
 }
 

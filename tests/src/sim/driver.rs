@@ -143,7 +143,7 @@ impl World {
             .handle(node.timing.local(now_us), input, &mut out);
         if node.correct {
             self.observer
-                .on_client_events(number, &out.events, &members);
+                .on_client_events(number, &out.faults, &members);
         }
         for (to, request) in out.send {
             let message = Message::Request(Arc::unwrap_or_clone(request));

@@ -133,7 +133,7 @@ impl World {
         for input in [Input::Condition(condition), input] {
             reconfigurer.handle(Time::from_micros(now_us), input, &mut out);
         }
-        let Ok(actions) = out.commit::<Infallible>(|change| {
+        let Ok(actions) = out.persist::<Infallible>(|change| {
             writes.push(change);
             Ok(())
         });

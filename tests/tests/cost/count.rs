@@ -294,7 +294,7 @@ impl Counted {
             .map(|(to, request)| Message::Request(client, to, Arc::unwrap_or_clone(request)));
         self.messages.extend(messages);
         self.done.extend(out.done);
-        assert!(out.events.is_empty(), "nobody is faulty: {:?}", out.events);
+        assert!(out.faults.is_empty(), "nobody is faulty: {:?}", out.faults);
     }
 
     fn note(&mut self, message: &Message) {

@@ -14,11 +14,13 @@ use crate::time::{Span, Time};
 /// Maximum number of repetitions of round 2 whose answers still count. The client ignores answers to older ones.
 const ROUNDS_MAX: usize = 4;
 
+/// The proof that nothing matches, while it is in progress.
 #[derive(Debug)]
 pub(super) struct Absence {
     rounds: Vec<Round2>,
-    again: Backoff,
-    /// How long the client waits only for answers to round 2.
+    /// When the client may send round 2 again.
+    retry: Backoff,
+    /// How long the client waits for answers to round 2 before it continues with the candidates.
     timeout: Span,
 }
 
@@ -29,6 +31,7 @@ struct Round2 {
     at: Time,
     /// The replicas that had answered "empty" before, each with its absence check.
     asked: BTreeMap<ReplicaId, AbsenceCheckId>,
+    /// The replicas that have answered "still empty".
     confirmed: ReplicaSet,
 }
 
@@ -36,7 +39,7 @@ impl Absence {
     pub(super) fn new() -> Self {
         Self {
             rounds: Vec::new(),
-            again: Backoff::new(Span::from_millis(1)),
+            retry: Backoff::new(Span::from_millis(1)),
             timeout: Span::from_millis(1),
         }
     }
@@ -58,15 +61,15 @@ impl Absence {
         if empty.len() < enough || !self.has_new_check(&empty) {
             return false;
         }
-        if self.again.fires(step.now, step.timeout()) {
+        if self.retry.fires(step.now, step.timeout()) {
             self.send(step, empty);
         } else {
-            wake.at(self.again.due_at());
+            wake.at(self.retry.due_at());
         }
         false
     }
 
-    /// Returns the time until which the client waits only for answers to the last round 2.
+    /// Returns when the last round 2 times out. Until then, the client does not fetch or write back candidates.
     pub(super) fn expected_until(&self) -> Option<Time> {
         self.rounds.last().map(|round| round.at + self.timeout)
     }
@@ -74,7 +77,7 @@ impl Absence {
     /// Sets the timeouts, given how long a quorum needed for round 1.
     pub(super) fn set_timeouts(&mut self, straggler_wait: Span, round_trip: Span) {
         if self.rounds.is_empty() {
-            self.again = Backoff::new(straggler_wait);
+            self.retry = Backoff::new(straggler_wait);
         }
         self.timeout = Span::from_micros(round_trip.as_micros() + straggler_wait.as_micros());
     }
@@ -140,8 +143,8 @@ impl Absence {
             confirmed: ReplicaSet::default(),
         });
         if self.rounds.len() > ROUNDS_MAX {
-            let given_up = self.rounds.remove(0);
-            step.close(given_up.request);
+            let oldest = self.rounds.remove(0);
+            step.close(oldest.request);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! One attempt to take one entry (R-4.3b). The client sends its take request to all replicas and counts their replies. It stops
-//! only when the replicas have decided, never after a timeout, because its request may still win.
+//! One attempt to take one version of an entry (R-4.3b). The client sends its take request to all replicas and counts their
+//! replies. It stops only when the replicas have decided, never after a timeout, because its request may still win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,12 +22,14 @@ const RETRY_INTERVAL: Span = Span::from_millis(200);
 /// Minimum repetition interval after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
-/// After this time without an answer, another client with the same client key may have ended the session. Other clients wait
-/// twice as long, because clocks differ.
+/// After this time without a reply, the client assumes that another client with the same client key may have ended its session.
+/// Other clients wait twice as long before they do so, which leaves a margin for clocks that differ.
 const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
+/// A take request that was sent, and the replies to it.
 #[derive(Debug)]
 pub(super) struct Attempt {
+    /// The content to take, for replicas that lack it.
     content: Option<UnverifiedContent>,
     take: Verified<TakePayload>,
     began: Time,
@@ -36,12 +38,12 @@ pub(super) struct Attempt {
     won: ReplicaSet,
     lost: ReplicaSet,
     refusals: Refusals,
-    /// Replicas that have refused the take request for now.
+    /// Replicas that have refused the take request temporarily.
     postponed_by: ReplicaSet,
     retry: Backoff,
     is_repeated: bool,
     /// When each replica last replied.
-    heard: BTreeMap<ReplicaId, Time>,
+    replied_at: BTreeMap<ReplicaId, Time>,
 }
 
 /// The result of an attempt.
@@ -77,19 +79,19 @@ impl Attempt {
         take: Verified<TakePayload>,
         holders: &[ReplicaId],
     ) -> Self {
-        let bare = Arc::new(request_of(&take, None));
+        let without_content = Arc::new(request_of(&take, None));
         let is_lacking = step.everyone().any(|to| !holders.contains(&to));
-        let whole = match is_lacking {
+        let wire = match is_lacking {
             true => verified(step, &mut content, &take.id),
             false => None,
         };
-        let whole = whole.map_or_else(
-            || Arc::clone(&bare),
-            |whole| Arc::new(request_of(&take, Some(whole))),
+        let with_content = wire.map_or_else(
+            || Arc::clone(&without_content),
+            |wire| Arc::new(request_of(&take, Some(wire))),
         );
         let body = |to: ReplicaId| match holders.contains(&to) {
-            true => (to, Arc::clone(&bare)),
-            false => (to, Arc::clone(&whole)),
+            true => (to, Arc::clone(&without_content)),
+            false => (to, Arc::clone(&with_content)),
         };
         let request = step.new_request_id();
         step.ask_each(request, step.everyone().map(body));
@@ -108,12 +110,12 @@ impl Attempt {
                 RETRY_INTERVAL.doubled(1),
             ),
             is_repeated: false,
-            heard: BTreeMap::new(),
+            replied_at: BTreeMap::new(),
         }
     }
 
-    /// Begins again in the next configuration. The old proof of a replacement is invalid there, but all replicas begin with the
-    /// replacement.
+    /// Sends the same take request to the next configuration, because it may have won in the old one. If the version is a
+    /// replacement, its old proof is invalid there. The client drops the proof, because the initial state contains the replacement.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         let content = self.content.take().filter(|_| self.take.id.version() == 0);
         let holders: Vec<_> = step.everyone().collect();
@@ -150,38 +152,38 @@ impl Attempt {
         body: ReplyBody,
     ) -> Option<AttemptOutcome> {
         let size = step.size();
-        let was_away = self.may_have_lost_session(step);
-        self.heard.insert(from, step.now);
+        let may_be_ended = self.may_have_lost_session(step);
+        self.replied_at.insert(from, step.now);
         if temporary_refusal(&body).is_some()
             && self.postponed_by.insert(from)
             && self.postponed_by.len() == size.weak_quorum()
         {
-            // A swap may wait for room forever. Other operations of this client must not wait for it.
+            // A swap may wait for disk space forever. Other operations of this client must not wait for it.
             step.shared.taken_entries.end_attempt(&self.take.id);
         }
         match body {
             ReplyBody::Voted => {
                 let is_new = self.voted.insert(from);
                 if is_new && !self.is_repeated {
-                    step.shared.stragglers.on_time(from);
+                    step.shared.late_voters.on_time(from);
                 }
                 if is_new && self.voted.len() == size.quorum() {
-                    self.expect_others(step);
+                    self.schedule_retry(step);
                 }
                 let is_decided = self.voted.len() >= size.fast_quorum();
                 is_decided.then_some(AttemptOutcome::Won { at_once: true })
             }
             ReplyBody::Won => {
                 self.won.insert(from);
-                let is_fact = self.won.len() >= size.weak_quorum();
-                is_fact.then_some(AttemptOutcome::Won { at_once: false })
+                let has_won = self.won.len() >= size.weak_quorum();
+                has_won.then_some(AttemptOutcome::Won { at_once: false })
             }
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
-                let is_fact = self.lost.len() >= size.weak_quorum();
+                let is_removed = self.lost.len() >= size.weak_quorum();
                 // Replicas also say "removed" if this request won and they have forgotten the decision. That happens only if
                 // another client has ended this session while this client was unreachable.
-                is_fact.then_some(match was_away {
+                is_removed.then_some(match may_be_ended {
                     true => AttemptOutcome::Refused(Refused::SessionEnded),
                     false => AttemptOutcome::Lost,
                 })
@@ -191,13 +193,13 @@ impl Attempt {
                 None
             }
             ReplyBody::Refused(refused) => {
-                let fact = self.refusals.count(from, refused, size);
-                fact.map(AttemptOutcome::Refused)
+                let reason = self.refusals.count(from, refused, size);
+                reason.map(AttemptOutcome::Refused)
             }
             ReplyBody::NotHeld { id, hash }
                 if (&id, hash) == (&self.take.id, self.take.content) =>
             {
-                self.supply(step, from);
+                self.send_content(step, from);
                 None
             }
             _ => None,
@@ -207,7 +209,7 @@ impl Attempt {
     /// Returns whether this client may have been unreachable for so long that another client has ended its session.
     fn may_have_lost_session(&self, step: &Step<'_>) -> bool {
         let is_recent = |at: &&Time| step.now.since(**at) < SESSION_SUSPECT_AFTER;
-        let recent = self.heard.values().filter(is_recent).count();
+        let recent = self.replied_at.values().filter(is_recent).count();
         step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().quorum()
     }
 
@@ -216,7 +218,7 @@ impl Attempt {
         if self.retry.fires(step.now, step.timeout()) {
             if !self.is_repeated && self.voted.len() >= step.size().quorum() {
                 for late in self.missing(step) {
-                    step.shared.stragglers.on_late(late, step.now);
+                    step.shared.late_voters.on_late(late, step.now);
                 }
             }
             self.is_repeated = true;
@@ -226,13 +228,16 @@ impl Attempt {
     }
 
     /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
-    /// know which request has won. If `F` replicas can vote in time, the client first waits for them. If some votes are late, it
-    /// repeats the request at once. If some replicas are disconnected, the others report the result without a repetition.
-    fn expect_others(&mut self, step: &Step<'_>) {
+    /// know which request has won.
+    ///
+    /// - If `F` votes are possible without stragglers, the client first waits for these votes.
+    /// - Otherwise, if a straggler is connected, the client repeats the request at once.
+    /// - Otherwise the stragglers are disconnected, and the other replicas report the result without a repetition.
+    fn schedule_retry(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);
         let is_straggler =
-            |replica: &&ReplicaId| shared.stragglers.is_straggler(**replica, step.now);
+            |replica: &&ReplicaId| shared.late_voters.is_straggler(**replica, step.now);
         let late: Vec<_> = missing.iter().filter(is_straggler).collect();
         let can_be_fast =
             self.voted.len() + missing.len() - late.len() >= step.size().fast_quorum();
@@ -256,7 +261,7 @@ impl Attempt {
 
     /// Sends the content to a replica that lacks it. A replica that reported the entry may have lost it in a crash, because replies
     /// to the `Read` of a take do not wait for the disk.
-    fn supply(&mut self, step: &mut Step<'_>, to: ReplicaId) {
+    fn send_content(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let content = verified(step, &mut self.content, &self.take.id);
         if content.is_some() && step.set_body(self.request, to, request_of(&self.take, content)) {
             step.ask_again(self.request, [to]);

@@ -12,7 +12,7 @@ use crate::message::Reply;
 
 #[derive(Debug)]
 pub(super) enum CompareAndSwap {
-    /// The operation waits while another operation of this client tries to take the same version.
+    /// No take request exists yet. The operation stays here while another operation of this client tries to take the same version.
     Waiting(VersionId, ContentHash, Option<NewTuple>),
     /// The take request waits to be signed.
     Signing(Box<TakePayload>),

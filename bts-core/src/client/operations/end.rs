@@ -18,7 +18,7 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 pub(super) struct EndSessions {
     /// Whether the client's own session ends too. Then the operation does not wait for replicas that have just started.
     own: bool,
-    /// The request for the sessions of this client key, until enough replicas have answered.
+    /// The request for the sessions of this client key. `None` once `q` replicas have answered.
     query: Option<RequestId>,
     reports: BTreeMap<ReplicaId, SessionReport>,
     /// Number of ends that wait to be signed.
@@ -98,7 +98,7 @@ impl Operation for EndSessions {
                 self.reports.insert(from, SessionReport { live, gone });
                 self.end_crashed(step);
             }
-            // The replica does not know yet which sessions are connected. A client that closes does not wait for that.
+            // The replica does not know yet which sessions are connected. A client that closes does not wait for it.
             ReplyBody::Refused(Refused::Starting) if self.own => self.close_query(step),
             _ => {}
         }
@@ -123,6 +123,6 @@ impl Operation for EndSessions {
     }
 
     fn on_finished(&self, shared: &mut Shared) {
-        shared.is_ending = false;
+        shared.is_ending_sessions = false;
     }
 }

@@ -16,7 +16,7 @@ use crate::message::{ClientBody, Disclosed, Reply, ReplyBody};
 pub(super) struct Get {
     id: VersionId,
     answered: ReplicaSet,
-    /// The versions above 0 that replicas have reported.
+    /// The versions above 0 that replicas have reported, by version number and sender.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
     refusals: Refusals,
 }
@@ -80,7 +80,7 @@ impl Operation for Get {
                 Some(content) => drop(self.written.insert((version, from), content)),
                 None => step.accuse(
                     from,
-                    format_args!("sent a content that is not that of {id}"),
+                    format_args!("sent a content that does not belong to {id}"),
                 ),
             }
         }

@@ -98,7 +98,7 @@ impl List {
         self.candidates.keep_listed(step, finished, is_in_range);
     }
 
-    /// Returns the replicas that have answered the last request, and how far each has got.
+    /// Returns the replicas that have answered the last request, and where the last page of each ends.
     fn sent(&self) -> impl Iterator<Item = (ReplicaId, End)> {
         self.pages.iter().filter_map(|(replica, page)| match page {
             Page::Sent(end) => Some((*replica, *end)),
@@ -138,7 +138,7 @@ impl List {
         }
         let reports = &mut self.candidates;
         if reports
-            .on_more(step, from, candidates, Time::ZERO)
+            .add_reports(step, from, candidates, Time::ZERO)
             .is_none()
         {
             return;

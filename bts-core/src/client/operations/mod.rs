@@ -40,7 +40,7 @@ pub(super) trait Operation: Debug + Send {
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
 
-    /// Does everything that is due after an input or a timeout.
+    /// Continues the operation after each input and each timeout. Sets the next timeout in the [`Wake`].
     fn advance(&mut self, _: &mut Step<'_>, _: &mut Wake) -> Option<Outcome> {
         None
     }

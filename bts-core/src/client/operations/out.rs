@@ -1,5 +1,5 @@
-//! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry for now, the client repeats the
-//! request later.
+//! `out`. It ends when `q` replicas have stored the entry. If a replica refuses the entry temporarily, the client repeats
+//! the request later.
 
 use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
@@ -54,8 +54,8 @@ impl Operation for Out {
                 Some(Outcome::Written(self.id.clone(), *hash))
             }
             ReplyBody::Refused(refused) => {
-                let fact = self.refusals.count(from, refused, size);
-                fact.map(Outcome::Refused)
+                let reason = self.refusals.count(from, refused, size);
+                reason.map(Outcome::Refused)
             }
             _ => None,
         }

@@ -1,5 +1,5 @@
-//! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it
-//! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas report later matches to `rd` and `in`.
+//! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it can
+//! return an entry (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
 
 use std::sync::Arc;
 
@@ -19,10 +19,13 @@ use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Repl
 use crate::template::Template;
 use crate::time::{Span, Time};
 
+/// The search for a matching entry, which reads and takes share.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) candidates: Candidates,
+    /// The request of round 1.
     request: RequestId,
+    /// Whether the client has sent round 1. A take that begins with a prefetched entry may never need to.
     is_asked: bool,
     thrifty: ThriftyQuorum,
     mode: ReadMode,
@@ -31,6 +34,7 @@ pub(super) struct Reading {
     answers: Answers,
     absence: Absence,
     refusals: Refusals,
+    /// The reason, once `f+1` replicas refuse.
     refused: Option<Refused>,
     began: Time,
     /// `None` until a quorum has answered.
@@ -44,12 +48,12 @@ struct Stragglers {
     wait_until: Time,
     is_wait_over: bool,
     /// When to repeat round 1 if there is a candidate.
-    again: Backoff,
+    retry: Backoff,
     /// When to repeat round 1 if there is no candidate.
-    again_if_none: Backoff,
+    retry_if_none: Backoff,
 }
 
-/// The result of a read, apart from its candidates.
+/// The state of a read that has found no usable candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Pending,
@@ -108,7 +112,7 @@ impl Reading {
         }
     }
 
-    /// Begins the same read again, without any candidates.
+    /// Begins the same read in the next configuration.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         let (space, template) = (&self.candidates.space, &self.candidates.template);
         *self = Self::begin(step, space.clone(), template.clone(), self.mode);
@@ -159,8 +163,8 @@ impl Reading {
         }
     }
 
-    /// Returns the candidates that were not used, and when the client asked for them.
-    pub(super) fn rest(&mut self) -> (Time, Candidates) {
+    /// Removes the remaining candidates. Returns them, and when the client asked for them.
+    pub(super) fn take_unused(&mut self) -> (Time, Candidates) {
         let Candidates {
             space, template, ..
         } = &self.candidates;
@@ -174,11 +178,11 @@ impl Reading {
         (self.began, self.candidates)
     }
 
-    pub(super) fn is_answered(&self, step: &Step<'_>) -> bool {
+    pub(super) fn is_answered_by_all(&self, step: &Step<'_>) -> bool {
         self.answers.len() == step.size().replicas()
     }
 
-    /// Returns whether this read has sent the request: in round 1, in round 2, or about a candidate.
+    /// Returns whether the request belongs to this read: as round 1, as round 2, or as a fetch or write-back of a candidate.
     pub(super) fn owns(&self, request: RequestId) -> bool {
         request == self.request || self.absence.owns(request) || self.candidates.owns(request)
     }
@@ -194,8 +198,8 @@ impl Reading {
                 self.on_new_match(step, from, *candidate)
             }
             ReplyBody::Refused(refused) if is_round_1 => {
-                let fact = self.refusals.count(from, refused, step.size());
-                self.refused = self.refused.take().or(fact);
+                let reason = self.refusals.count(from, refused, step.size());
+                self.refused = self.refused.take().or(reason);
             }
             ReplyBody::EmptySince {
                 nonce,
@@ -213,7 +217,7 @@ impl Reading {
         }
     }
 
-    /// Does everything that is due while no candidate can be returned.
+    /// Continues the search. The caller has found no candidate that it can use.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Verdict {
         if !self.is_asked {
             self.candidates.clear(step);
@@ -228,13 +232,13 @@ impl Reading {
         self.extend_quorum(step, wake);
         if self.is_wait_over(step, wake) {
             self.candidates.resolve(step, false, wake);
-            self.ask_anew(step, wake);
+            self.repeat_round_1(step, wake);
         }
         Verdict::Pending
     }
 
-    /// Starts the read again, without the earlier reports.
-    pub(super) fn renew(&mut self, step: &mut Step<'_>) {
+    /// Repeats the read under the same request id, without the earlier reports.
+    pub(super) fn start_over(&mut self, step: &mut Step<'_>) {
         self.answers.clear();
         self.candidates.clear(step);
         self.absence.close(step);
@@ -249,10 +253,10 @@ impl Reading {
     }
 
     /// Asks replicas again sooner, because an attempt to take an entry has failed.
-    pub(super) fn hasten(&mut self, now: Time) {
+    pub(super) fn retry_soon(&mut self, now: Time) {
         if let Some(stragglers) = &mut self.stragglers {
-            stragglers.again = Backoff::starting(now + stragglers.wait, stragglers.wait);
-            stragglers.again_if_none = Backoff::new(stragglers.wait);
+            stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
+            stragglers.retry_if_none = Backoff::new(stragglers.wait);
         }
     }
 
@@ -277,13 +281,17 @@ impl Reading {
         if candidates.len() > CANDIDATES_MAX {
             return step.accuse(from, "sent more entries than a reply may contain");
         }
-        let has_named = !candidates.is_empty();
-        let empty = check.filter(|_| !has_named);
-        if self.candidates.on_report(step, from, candidates).is_none() {
+        let has_candidates = !candidates.is_empty();
+        let empty = check.filter(|_| !has_candidates);
+        if self
+            .candidates
+            .replace_reports(step, from, candidates)
+            .is_none()
+        {
             return;
         }
         let answer = Answer {
-            may_change: has_named || (empty.is_none() && !self.mode.waits()),
+            may_change: has_candidates || (empty.is_none() && !self.mode.waits()),
             empty,
         };
         if self.stragglers.as_ref().is_none_or(|s| !s.is_wait_over) {
@@ -295,7 +303,7 @@ impl Reading {
 
     /// Records an entry that a replica has reported as a new match.
     fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
-        if self.candidates.has_too_many_of(from) {
+        if self.candidates.has_too_many_from(from) {
             return;
         }
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
@@ -304,7 +312,7 @@ impl Reading {
         let resolve_at = step.now + wait.max(step.timeout());
         let added = self
             .candidates
-            .on_more(step, from, vec![candidate], resolve_at);
+            .add_reports(step, from, vec![candidate], resolve_at);
         if let Some(answer) = added.and(self.answers.get_mut(&from)) {
             answer.may_change = true;
         }
@@ -321,8 +329,8 @@ impl Reading {
             wait,
             wait_until,
             is_wait_over: false,
-            again: Backoff::starting(wait_until + wait, wait),
-            again_if_none: Backoff::new(wait),
+            retry: Backoff::starting(wait_until + wait, wait),
+            retry_if_none: Backoff::new(wait),
         });
         self.thrifty.on_answered(step);
         self.absence.set_timeouts(wait, took);
@@ -354,7 +362,7 @@ impl Reading {
     }
 
     /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
-    fn ask_anew(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+    fn repeat_round_1(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         let Some(stragglers) = &mut self.stragglers else {
             return;
         };
@@ -364,8 +372,8 @@ impl Reading {
             return;
         }
         let due = match self.candidates.is_empty() {
-            true => &mut stragglers.again_if_none,
-            false => &mut stragglers.again,
+            true => &mut stragglers.retry_if_none,
+            false => &mut stragglers.retry,
         };
         if due.fires(step.now, step.timeout()) {
             step.ask_again(self.request, changing);
@@ -374,7 +382,7 @@ impl Reading {
     }
 }
 
-/// Returns the hash from which this request searches. It differs between clients, so they find different entries.
+/// Returns the hash from which this request searches. It differs between requests, so clients find different entries.
 fn read_start(step: &Step<'_>, request: RequestId) -> u64 {
     Hasher::new(Domain::ReadStart)
         .part(&step.shared.me.key.0)
@@ -410,7 +418,7 @@ impl Operation for Read {
     }
 
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        let outcome = match self.reading.candidates.present(step, wake) {
+        let outcome = match self.reading.candidates.first_present(step, wake) {
             Some(found) => Outcome::Found(found),
             None => match self.reading.advance(step, wake) {
                 Verdict::Pending => return None,

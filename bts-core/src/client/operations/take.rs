@@ -17,10 +17,12 @@ use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::message::{FoundEntry, ReadMode, Refused, Reply};
 use crate::template::Template;
 
+/// An `inp`, `in` or swap.
 pub(super) struct Take {
     reading: Reading,
     with: TakeCallback,
     stage: Stage,
+    /// The versions for which `f+1` replicas have refused a take request of this operation.
     refused: BTreeMap<VersionId, Refused>,
     /// Whether the operation was cancelled. It still finishes its current attempt.
     is_cancelled: bool,
@@ -74,7 +76,7 @@ impl Take {
     }
 
     /// Continues the read, because there is no candidate that the client could take.
-    fn look_further(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+    fn continue_reading(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let outcome = match self.reading.advance(step, wake) {
             Verdict::Refused(refused) => Outcome::Refused(refused),
             Verdict::Absent => Outcome::None,
@@ -112,7 +114,7 @@ impl Take {
         self.stage = Stage::Declining(Box::new(reading));
     }
 
-    fn on_end(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
+    fn on_attempt_ended(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
         let Stage::Taking(attempt, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
         else {
             return None;
@@ -136,7 +138,7 @@ impl Take {
         if self.is_cancelled {
             return Some(Outcome::Unknown);
         }
-        self.reading.hasten(step.now);
+        self.reading.retry_soon(step.now);
         None
     }
 
@@ -148,8 +150,8 @@ impl Take {
         at_once: bool,
     ) -> Option<Outcome> {
         if !self.is_cancelled {
-            let rest = self.reading.rest();
-            self.prefetch.on_won(step, rest, attempt, at_once);
+            let unused = self.reading.take_unused();
+            self.prefetch.on_won(step, unused, attempt, at_once);
         }
         if self.is_swap() {
             return self.finish(step, Outcome::Swapped(choice));
@@ -194,7 +196,7 @@ impl Operation for Take {
         match &mut self.stage {
             Stage::Taking(attempt, _) if attempt.owns(reply.request) => {
                 let end = attempt.on_reply(step, from, reply.body)?;
-                return self.on_end(step, end);
+                return self.on_attempt_ended(step, end);
             }
             Stage::Declining(reading) if reading.owns(reply.request) => {
                 reading.on_reply(step, from, reply);
@@ -215,7 +217,7 @@ impl Operation for Take {
                     return None;
                 }
                 Stage::Declining(reading) => {
-                    if let Some(found) = reading.candidates.present(step, wake) {
+                    if let Some(found) = reading.candidates.first_present(step, wake) {
                         return self.finish(step, Outcome::Declined(found));
                     }
                     match reading.advance(step, wake) {
@@ -227,12 +229,12 @@ impl Operation for Take {
                     }
                     reading.close(step);
                     self.stage = Stage::Choosing;
-                    self.reading.renew(step);
+                    self.reading.start_over(step);
                 }
                 Stage::Choosing => {
                     let candidates = &mut self.reading.candidates;
                     let Some(choice) = candidates.choose(step, &self.refused, wake) else {
-                        return self.look_further(step, wake);
+                        return self.continue_reading(step, wake);
                     };
                     if let Some(outcome) = self.try_take(step, choice) {
                         return self.finish(step, outcome);

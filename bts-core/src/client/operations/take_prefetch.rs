@@ -59,7 +59,11 @@ impl TakePrefetch {
             return;
         }
         let (now, timeout) = (step.now, step.timeout());
-        if let Some(count) = step.shared.prefetch.wants(&self.query, now, timeout) {
+        if let Some(count) = step
+            .shared
+            .prefetch
+            .count_to_request(&self.query, now, timeout)
+        {
             let (space, template) = self.query.clone();
             let mode = ReadMode::Inp;
             self.next = Some(Reading::begin_with(step, space, template, mode, count));
@@ -80,7 +84,7 @@ impl TakePrefetch {
         if let Some(next) = &mut self.next {
             next.on_reply(step, from, reply);
         }
-        if let Some(next) = self.next.take_if(|next| next.is_answered(step)) {
+        if let Some(next) = self.next.take_if(|next| next.is_answered_by_all(step)) {
             let (asked_at, candidates) = next.into_candidates(step);
             let ready = candidates.into_ready(step);
             self.share(step, asked_at, ready, Origin::Reported);
@@ -94,12 +98,12 @@ impl TakePrefetch {
         }
     }
 
-    /// Keeps the unused candidates and the replacement of this client's own swap for the next takes. `rest` contains the unused
-    /// candidates of the take's own read, and the time when the client asked for them.
+    /// Keeps the unused candidates and the replacement of this client's own swap for the next takes. `unused` comes from the take's
+    /// own read, with the time at which the client sent that read.
     pub(super) fn on_won(
         &mut self,
         step: &mut Step<'_>,
-        rest: (Time, Candidates),
+        unused: (Time, Candidates),
         attempt: &Attempt,
         at_once: bool,
     ) {
@@ -108,7 +112,7 @@ impl TakePrefetch {
             .prefetch
             .on_won(&self.query, now, was_prefetched);
         let next = self.next.take().map(|next| next.into_candidates(step));
-        for (asked_at, candidates) in next.into_iter().chain([rest]) {
+        for (asked_at, candidates) in next.into_iter().chain([unused]) {
             let ready = candidates.into_ready(step);
             self.share(step, asked_at, ready, Origin::Reported);
         }

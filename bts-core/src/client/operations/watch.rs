@@ -14,13 +14,14 @@ use crate::message::{ClientBody, Cursor, JournalPage, Reply, ReplyBody, WatchReq
 use crate::quorum::reached_by;
 use crate::time::{Span, Time};
 
-/// How long the start of a watch waits for the other replicas after `q` have answered. A later answer counts as a gap.
+/// How long a watch waits for the other replicas before it starts, after `q` have answered. A later answer counts as a gap.
 const START_WAIT: Span = Span::from_millis(100);
 /// Minimum time between two requests to a replica. It lets events form batches, and limits the work that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);
 /// Maximum time between two requests to a replica, because a `NewEvents` message may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
-/// Maximum time by which unread journal pages can delay the event `Missed`. Malicious clients could otherwise delay it forever.
+/// Maximum time by which unread journal pages can delay the event `Missed`. Otherwise malicious clients could delay it forever, by
+/// writing faster than the watch reads.
 const LAG_MAX: Span = Span::from_millis(30_000);
 /// Maximum number of unconsumed events before fetching pauses.
 const UNCONSUMED_MAX: usize = 256;
@@ -39,6 +40,7 @@ pub(super) struct Watch {
     /// Whether the watch had started in an earlier configuration.
     is_resumed: bool,
     tally: WatchTally,
+    /// Number of events that the caller has received but not consumed.
     unconsumed: usize,
     refusals: Refusals,
 }
@@ -49,7 +51,7 @@ struct Progress {
     cursor: Cursor,
     asked_at: Time,
     is_answered: bool,
-    /// Whether the last page was not the end of the journal.
+    /// Whether the journal continues after the last page.
     is_behind: bool,
     /// Whether the replica has said since `asked_at` that there is more to read.
     has_more: bool,

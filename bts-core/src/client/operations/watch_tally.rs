@@ -19,18 +19,19 @@ const DELAYED_REMOVALS_MAX: usize = 1024;
 /// Identifies an event: the hash of its id, author and tuple, and whether the tuple was taken.
 type EventId = (Digest, bool);
 
+/// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
 #[derive(Debug)]
 pub(super) struct WatchTally {
     size: ClusterSize,
     /// The events that the caller has not received yet.
     pub(super) events: Vec<WatchEvent>,
     /// For each replica, the events that it has reported and that were not delivered.
-    unconfirmed: BTreeMap<ReplicaId, Recent<()>>,
-    /// Delivered events with the replicas that have reported them, until all have.
-    delivered: Recent<ReplicaSet>,
+    unconfirmed: BTreeMap<ReplicaId, ByAge<()>>,
+    /// The delivered events that some replica has not reported yet, each with the replicas that have.
+    delivered: ByAge<ReplicaSet>,
     /// Confirmed removals that wait until the write of their tuple is confirmed. A faulty replica could otherwise reverse the two
     /// events.
-    delayed_removals: Recent<JournalEvent>,
+    delayed_removals: ByAge<JournalEvent>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
     /// The last `Missed` event covers all events that were reported before this time.
@@ -45,8 +46,8 @@ impl WatchTally {
             size,
             events: Vec::new(),
             unconfirmed: BTreeMap::new(),
-            delivered: Recent::new(),
-            delayed_removals: Recent::new(),
+            delivered: ByAge::new(),
+            delayed_removals: ByAge::new(),
             gaps: ReplicaSet::default(),
             warned_until: Time::ZERO,
             checked_until: Time::ZERO,
@@ -64,7 +65,7 @@ impl WatchTally {
             // The event keeps its age. Otherwise a faulty replica could choose which event is evicted next.
             return self.remember(id, reporters, delivered_at);
         }
-        let own = self.unconfirmed.entry(from).or_insert_with(Recent::new);
+        let own = self.unconfirmed.entry(from).or_insert_with(ByAge::new);
         own.insert(id, (), now);
         let reporters = self.reporters(&id);
         if reporters.len() >= self.size.weak_quorum() {
@@ -88,7 +89,8 @@ impl WatchTally {
         }
     }
 
-    /// Stops waiting for overdue reports. The client expects no more events from before `read_until`.
+    /// Delivers overdue removals, and warns if an overdue event may have been missed. The client expects no more events from before
+    /// `read_until`.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
         while let Some(event) = self.delayed_removals.pop_if(is_overdue) {
@@ -148,14 +150,14 @@ impl WatchTally {
     }
 }
 
-/// A map from events to values, which knows when each value was inserted.
+/// A map from events to values, ordered by the time of insertion.
 #[derive(Debug)]
-struct Recent<V> {
+struct ByAge<V> {
     values: BTreeMap<EventId, (Time, V)>,
     order: BTreeSet<(Time, EventId)>,
 }
 
-impl<V> Recent<V> {
+impl<V> ByAge<V> {
     fn new() -> Self {
         Self {
             values: BTreeMap::new(),

@@ -123,7 +123,10 @@ impl Instances {
         shown: &ValidQuorumCertificate,
     ) {
         let pending = self.pending.get(&shown.statement().id);
-        for rivals in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
+        for rivals in pending
+            .into_iter()
+            .flat_map(|it| it.votes.conflicts_in(shown))
+        {
             ctx.report_rival_votes(rivals);
         }
     }

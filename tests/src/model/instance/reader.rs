@@ -77,7 +77,7 @@ fn reads(material: &Material, content: u8, uncontested: usize) -> bool {
             client.handle(now, Input::Tick, &mut out);
         }
     }
-    assert!(out.events.is_empty(), "nobody lied: {:?}", out.events);
+    assert!(out.faults.is_empty(), "nobody lied: {:?}", out.faults);
     out.done
         .iter()
         .any(|(_, outcome)| matches!(outcome, Outcome::Found(_)))

@@ -1,4 +1,4 @@
-//! The identity of an entry.
+//! The id of one version of an entry.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -11,13 +11,12 @@ use crate::hash::Digest;
 /// The id of one version of an entry. An `out` writes version 0, and each swap replaces the version that it takes by the
 /// next one. At any time at most one version is present.
 ///
-/// Ids are ordered by entry, and then by version.
+/// All fields except `version` identify the entry. Ids are ordered by entry, and then by version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VersionId {
-    /// The space. Votes name the id, so a vote for an entry of one space does not count in another (E1).
+    /// Votes name the whole id, so a vote in one space does not count in another (E1).
     space: SpaceName,
-    /// The client key that wrote version 0. The id of a key has no creator. It stores its [`EntryKind`] in this field and the next
-    /// two.
+    /// The client key that wrote version 0. A key has no creator: its id stores a [`KeyId`] in this field and the next two.
     creator: PublicKey,
     session: Session,
     seq: Seq,
@@ -45,7 +44,7 @@ pub(crate) struct KeyId {
 const HASH_FACTOR: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl VersionId {
-    /// Returns the id of an entry that `creator` writes with `out`.
+    /// Returns the id of version 0 of an entry that `creator` writes with `out`.
     pub fn written(space: SpaceName, creator: PublicKey, session: Session, seq: Seq) -> Self {
         Self {
             space,
@@ -91,7 +90,7 @@ impl VersionId {
         }
     }
 
-    /// Returns a fast hash of the id. Clients can create ids with equal hashes.
+    /// Returns a fast hash of the id. It is not collision resistant.
     pub(crate) fn short_hash(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.creator.0;
         let creator = u64::from_le_bytes([a, b, c, d, e, f, g, h]);
@@ -118,12 +117,12 @@ impl VersionId {
         self.session
     }
 
-    /// Returns the number of the entry within that session.
+    /// Returns the number of the entry within the session that created it.
     pub fn seq(&self) -> Seq {
         self.seq
     }
 
-    /// Returns the version, which is the number of swaps since the `out`.
+    /// Returns the version number, which counts the swaps since version 0.
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -137,7 +136,7 @@ impl VersionId {
         }
     }
 
-    /// Returns the version that a swap of this one creates. Saturates, because a malicious client can name the last version.
+    /// Returns the version that a swap of this one creates. Saturates, because a malicious client can name version `u64::MAX`.
     #[must_use]
     pub fn next(&self) -> Self {
         self.at(self.version.saturating_add(1))
@@ -173,7 +172,7 @@ pub(crate) struct IdParts<'a> {
 
 impl Ord for IdParts<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // In a large space, most of the ids to compare share the space and the creator in memory.
+        // A shortcut: in a large space, most ids point to the same space name and creator in memory.
         let same_names =
             std::ptr::eq(self.space, other.space) && std::ptr::eq(self.creator, other.creator);
         let by_names = match same_names {
