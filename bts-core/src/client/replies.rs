@@ -1,4 +1,4 @@
-//! Keeps the replies of each replica: its latest answer to a read, its report about an entry, and its refusal of an operation.
+//! What the client remembers of each replica's replies: its answer to a read, its report about an entry, and its refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,47 +11,13 @@ use crate::quorum::ClusterSize;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Answer {
     /// Whether the answer may change: the replica reported an entry, or could not tell whether there is one.
-    pub(super) is_open: bool,
+    pub(super) may_change: bool,
     /// The absence check that began with the answer, if nothing matches.
     pub(super) empty: Option<AbsenceCheckId>,
 }
 
 /// The newest answer of each replica.
-#[derive(Debug, Default)]
-pub(super) struct Replies {
-    newest: BTreeMap<ReplicaId, Answer>,
-}
-
-impl Replies {
-    /// Records an answer, which replaces the replica's earlier one.
-    pub(super) fn record(&mut self, from: ReplicaId, answer: Answer) {
-        self.newest.insert(from, answer);
-    }
-
-    pub(super) fn forget(&mut self, replica: ReplicaId) {
-        self.newest.remove(&replica);
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.newest.clear();
-    }
-
-    /// Returns whether a quorum has answered.
-    pub(super) fn are_enough(&self, size: ClusterSize) -> bool {
-        self.newest.len() >= size.quorum()
-    }
-
-    pub(super) fn all(&self) -> &BTreeMap<ReplicaId, Answer> {
-        &self.newest
-    }
-
-    /// Notes that a replica has reported a new match.
-    pub(super) fn on_new_match(&mut self, from: ReplicaId) {
-        if let Some(answer) = self.newest.get_mut(&from) {
-            answer.is_open = true;
-        }
-    }
-}
+pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 
 /// The replicas that refuse an operation permanently. Temporary refusals do not count, because the client repeats the request.
 #[derive(Debug, Default)]
@@ -62,7 +28,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Counts a refusal. Returns the reason if `f+1` replicas refuse.
+    /// Counts a refusal. Returns the reason once `f+1` replicas refuse.
     pub(super) fn count(
         &mut self,
         from: ReplicaId,
@@ -74,8 +40,7 @@ impl Refusals {
         }
         if refused == Refused::SessionEnded {
             self.ended.insert(from);
-            let is_fact = self.ended.len() >= size.weak_quorum();
-            return is_fact.then_some(refused);
+            return (self.ended.len() >= size.weak_quorum()).then_some(refused);
         }
         self.by.insert(from, refused);
         (self.by.len() >= size.weak_quorum()).then(|| self.reason())?
@@ -101,11 +66,11 @@ pub(super) fn temporary_refusal(body: &ReplyBody) -> Option<Refused> {
     }
 }
 
-/// The state of an entry at one replica, as this replica reports it.
+/// The state of a version at one replica, as this replica reports it.
 #[derive(Clone, Debug)]
 pub(super) struct EntryReport {
     pub(super) contents: BTreeSet<ContentHash>,
-    /// Whether the replica has voted or promised in the instance, so that the entry may be taken already.
+    /// Whether the replica has voted or promised in the instance, so that the version may be taken already.
     pub(super) is_contested: bool,
     pub(super) is_reserved: bool,
 }

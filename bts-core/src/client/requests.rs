@@ -1,5 +1,5 @@
-//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. An answer
-//! counts only if the client has asked the replica.
+//! Open requests. Messages may be lost, so the client repeats a request until it is answered or no longer needed. A reply counts
+//! only if the client has asked its sender.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,43 +19,45 @@ const COUNTED_MAX: usize = 512;
 /// A message to one replica.
 pub(super) type Addressed = (ReplicaId, RequestId, Arc<ClientBody>);
 
+/// The open requests of all operations.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    drawn: u64,
+    last_id: u64,
     operation_of: BTreeMap<RequestId, OperationId>,
-    open: BTreeMap<(OperationId, RequestId), Exchange>,
+    open: BTreeMap<(OperationId, RequestId), OpenRequest>,
 }
 
 /// The time at which a replica was asked, and the kind of the request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     pub(super) at: Time,
-    /// Whether the replica may have had to log something before it could answer.
-    pub(super) is_logged: bool,
+    /// Whether the replica may have had to sync its write-ahead log before it could answer.
+    pub(super) may_sync: bool,
 }
 
-/// An open request.
 #[derive(Debug)]
-struct Exchange {
+struct OpenRequest {
+    /// The replicas that were asked, each with the body that it gets.
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
-    /// Whether this is a blocked `rd` or `in`. Replicas drop it when the connection ends. So the client sends it again on the next
-    /// connection, even if it was answered.
+    /// Whether this is a blocked operation or a watch. A replica drops these when the connection ends, so the client sends the
+    /// request again on the next connection, even if it was answered.
     stays_registered: bool,
-    /// When it was first sent, or `None` if the RTT is no longer measured. Automatic repetitions do not end the measurement,
-    /// because some replicas may always need longer.
+    /// When the request was first sent, or `None` if its RTT is no longer measured. Repetitions by the timer do not end the
+    /// measurement. Otherwise a replica that is always slower than the timer would never be measured.
     sent_at: Option<Time>,
     /// Replicas whose RTT is not measured, because they were asked later.
     asked_later: Vec<ReplicaId>,
-    /// When to repeat it, and the shortest time between repetitions.
+    /// When to repeat the request.
     repeat: Backoff,
-    every: Span,
+    /// The shortest time between repetitions.
+    interval: Span,
 }
 
 impl Requests {
-    pub(super) fn draw(&mut self) -> RequestId {
-        self.drawn += 1;
-        RequestId(self.drawn)
+    pub(super) fn new_id(&mut self) -> RequestId {
+        self.last_id += 1;
+        RequestId(self.last_id)
     }
 
     /// Opens a request. Returns the messages to send.
@@ -64,63 +66,63 @@ impl Requests {
         operation: OperationId,
         request: RequestId,
         bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
-        every: Span,
+        interval: Span,
         now: Time,
     ) -> Vec<Addressed> {
         let messages = messages(request, &bodies, |_| true);
         let stays_registered = bodies.values().any(|body| body.stays_registered());
-        let exchange = Exchange {
+        let open = OpenRequest {
             bodies,
             answered: ReplicaSet::default(),
             stays_registered,
             sent_at: Some(now),
             asked_later: Vec::new(),
-            repeat: repeat_after(every, now),
-            every,
+            repeat: repeat_after(interval, now),
+            interval,
         };
         self.operation_of.insert(request, operation);
-        self.open.insert((operation, request), exchange);
+        self.open.insert((operation, request), open);
         messages
     }
 
-    /// Sends a request to one replica again, and marks it as unanswered there.
+    /// Marks a request as unanswered by this replica. Returns the message to send.
     pub(super) fn ask_again(
         &mut self,
         request: RequestId,
         replica: ReplicaId,
         now: Time,
     ) -> Option<Addressed> {
-        let exchange = self.exchange(request)?;
-        let body = Arc::clone(exchange.bodies.get(&replica)?);
-        exchange.sent_at = None;
-        if exchange.is_complete() {
-            exchange.repeat = repeat_after(exchange.every, now);
+        let open = self.get_mut(request)?;
+        let body = Arc::clone(open.bodies.get(&replica)?);
+        open.sent_at = None;
+        if open.is_complete() {
+            open.repeat = repeat_after(open.interval, now);
         }
-        exchange.answered.remove(replica);
+        open.answered.remove(replica);
         Some((replica, request, body))
     }
 
-    /// Sends an open request to further replicas.
+    /// Adds replicas to an open request. Returns the messages to send.
     pub(super) fn ask_also(
         &mut self,
         request: RequestId,
         replicas: &[ReplicaId],
         now: Time,
     ) -> Vec<Addressed> {
-        let Some(exchange) = self.exchange(request) else {
+        let Some(open) = self.get_mut(request) else {
             return Vec::new();
         };
-        let Some(body) = exchange.bodies.values().next().cloned() else {
+        let Some(body) = open.bodies.values().next().cloned() else {
             return Vec::new();
         };
-        if exchange.is_complete() {
-            exchange.repeat = repeat_after(exchange.every, now);
+        if open.is_complete() {
+            open.repeat = repeat_after(open.interval, now);
         }
-        exchange.asked_later.extend(replicas);
+        open.asked_later.extend(replicas);
         let message = |replica: &ReplicaId| (*replica, request, Arc::clone(&body));
         let messages: Vec<_> = replicas.iter().map(message).collect();
         let bodies = replicas.iter().map(|replica| (*replica, Arc::clone(&body)));
-        exchange.bodies.extend(bodies);
+        open.bodies.extend(bodies);
         messages
     }
 
@@ -132,39 +134,35 @@ impl Requests {
         self.operation_of.len()
     }
 
-    /// Returns how many operations wait for the answers of a quorum. Blocked `rd`s and `in`s do not count, because they wait for
-    /// other clients.
+    /// Returns how many operations wait for the answers of a quorum. Blocked operations and watches do not count, because they wait
+    /// for other clients.
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
         let waiting =
-            newest.filter(|(_, asked)| !asked.stays_registered && asked.answered.len() < quorum);
+            newest.filter(|(_, open)| !open.stays_registered && open.answered.len() < quorum);
         let mut operations: Vec<OperationId> =
             waiting.map(|((operation, _), _)| *operation).collect();
         operations.dedup();
         operations.len()
     }
 
-    /// Notes that a new request waited in a batch until now.
+    /// Starts the RTT measurement of a new request, which has waited in a batch until now.
     pub(super) fn on_sent(&mut self, request: RequestId, now: Time) {
-        if let Some(exchange) = self.exchange(request) {
-            exchange.sent_at = exchange.sent_at.map(|_| now);
+        if let Some(open) = self.get_mut(request) {
+            open.sent_at = open.sent_at.map(|_| now);
         }
     }
 
-    /// Replaces the body of a request for one replica, and sends it. Returns `None` if the body is the same.
-    pub(super) fn ask_instead(
-        &mut self,
-        request: RequestId,
-        replica: ReplicaId,
-        body: ClientBody,
-        now: Time,
-    ) -> Option<Addressed> {
-        let asked = self.exchange(request)?.bodies.get_mut(&replica)?;
-        if **asked == body {
-            return None;
-        }
-        *asked = Arc::new(body);
-        self.ask_again(request, replica, now)
+    /// Replaces the body of a request for one replica. Returns whether the body has changed.
+    pub(super) fn set_body(&mut self, request: RequestId, to: ReplicaId, body: ClientBody) -> bool {
+        let old = self
+            .get_mut(request)
+            .and_then(|open| open.bodies.get_mut(&to));
+        let Some(old) = old.filter(|old| ***old != body) else {
+            return false;
+        };
+        *old = Arc::new(body);
+        true
     }
 
     /// Records a reply. Returns the operation that sent the request. If the RTT can be measured, also returns when the replica was
@@ -174,34 +172,20 @@ impl Requests {
         replica: ReplicaId,
         reply: &Reply,
     ) -> Option<(OperationId, Option<Asked>)> {
-        let operation = self.operation_of.get(&reply.request).copied()?;
-        let exchange = self.exchange(reply.request)?;
-        if !exchange.bodies.contains_key(&replica) {
-            return None;
-        }
-        let is_first = is_final(&reply.body) && exchange.answered.insert(replica);
-        let tells = is_first && !exchange.asked_later.contains(&replica);
-        let is_logged = exchange
-            .bodies
-            .get(&replica)
-            .is_some_and(|body| body.mutates());
-        let asked = |at| Asked { at, is_logged };
-        Some((operation, exchange.sent_at.filter(|_| tells).map(asked)))
-    }
-
-    /// Returns whether all replicas that were asked have answered, or the request is not open.
-    pub(super) fn is_complete(&self, request: RequestId) -> bool {
-        self.unanswered(request) == 0
+        let operation = self.operation_of(reply.request)?;
+        let open = self.get_mut(reply.request)?;
+        let may_sync = open.bodies.get(&replica)?.mutates();
+        let is_first = is_answer(&reply.body) && open.answered.insert(replica);
+        let is_measured = is_first && !open.asked_later.contains(&replica);
+        let sent_at = open.sent_at.filter(|_| is_measured);
+        Some((operation, sent_at.map(|at| Asked { at, may_sync })))
     }
 
     /// Returns how many of the replicas that were asked have not answered, or 0 if the request is not open.
     pub(super) fn unanswered(&self, request: RequestId) -> usize {
-        self.open_exchange(request).map_or(0, Exchange::unanswered)
-    }
-
-    fn open_exchange(&self, request: RequestId) -> Option<&Exchange> {
-        let operation = self.operation_of.get(&request)?;
-        self.open.get(&(*operation, request))
+        let operation = self.operation_of(request);
+        let open = operation.and_then(|operation| self.open.get(&(operation, request)));
+        open.map_or(0, OpenRequest::unanswered)
     }
 
     pub(super) fn close(&mut self, request: RequestId) {
@@ -213,7 +197,7 @@ impl Requests {
     /// Returns an empty set of requests whose ids continue after those of `old`.
     pub(super) fn after(old: &Self) -> Self {
         Self {
-            drawn: old.drawn,
+            last_id: old.last_id,
             ..Self::default()
         }
     }
@@ -226,15 +210,15 @@ impl Requests {
     /// Returns the messages to send to a replica that has just connected.
     pub(super) fn on_connected(&mut self, replica: ReplicaId) -> Vec<Addressed> {
         let mut messages = Vec::new();
-        for ((_, request), exchange) in &mut self.open {
-            let Some(body) = exchange.bodies.get(&replica) else {
+        for ((_, request), open) in &mut self.open {
+            let Some(body) = open.bodies.get(&replica) else {
                 continue;
             };
-            if exchange.stays_registered {
-                exchange.answered.remove(replica);
+            if open.stays_registered {
+                open.answered.remove(replica);
             }
-            if !exchange.answered.contains(replica) {
-                exchange.sent_at = None;
+            if !open.answered.contains(replica) {
+                open.sent_at = None;
                 messages.push((replica, *request, Arc::clone(body)));
             }
         }
@@ -245,38 +229,36 @@ impl Requests {
     pub(super) fn repeat(&mut self, operation: OperationId, now: Time) -> Vec<Addressed> {
         let mut repeated = Vec::new();
         let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
-        for ((_, request), exchange) in self.open.range_mut(all) {
-            if exchange.is_complete() || !exchange.repeat.fires(now, exchange.every) {
+        for ((_, request), open) in self.open.range_mut(all) {
+            if open.is_complete() || !open.repeat.fires(now, open.interval) {
                 continue;
             }
-            let unanswered = |replica| !exchange.answered.contains(replica);
-            repeated.extend(messages(*request, &exchange.bodies, unanswered));
+            let unanswered = |replica| !open.answered.contains(replica);
+            repeated.extend(messages(*request, &open.bodies, unanswered));
         }
         repeated
     }
 
     /// Returns when an operation must next repeat a message.
     pub(super) fn repeat_at(&self, operation: OperationId) -> Option<Time> {
-        let waiting = self
-            .of(operation)
-            .filter(|(_, exchange)| !exchange.is_complete());
-        waiting.map(|(_, exchange)| exchange.repeat.due_at()).min()
+        let waiting = self.of(operation).filter(|(_, open)| !open.is_complete());
+        waiting.map(|(_, open)| open.repeat.due_at()).min()
     }
 
-    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &Exchange)> {
+    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &OpenRequest)> {
         let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
         self.open
             .range(all)
-            .map(|((_, request), exchange)| (*request, exchange))
+            .map(|((_, request), open)| (*request, open))
     }
 
-    fn exchange(&mut self, request: RequestId) -> Option<&mut Exchange> {
+    fn get_mut(&mut self, request: RequestId) -> Option<&mut OpenRequest> {
         let operation = *self.operation_of.get(&request)?;
         self.open.get_mut(&(operation, request))
     }
 }
 
-impl Exchange {
+impl OpenRequest {
     fn is_complete(&self) -> bool {
         self.unanswered() == 0
     }
@@ -297,13 +279,13 @@ fn messages(
         .collect()
 }
 
-/// Returns a timer that is due after `every`, then after twice this time, and so on.
-fn repeat_after(every: Span, now: Time) -> Backoff {
-    Backoff::starting(now + every, every.doubled(1))
+/// Returns a timer that is due after `interval`, then after twice this time, and so on.
+fn repeat_after(interval: Span, now: Time) -> Backoff {
+    Backoff::starting(now + interval, interval.doubled(1))
 }
 
 /// Returns whether a reply answers the request. Temporary refusals do not, and a new match may arrive before the answer.
-fn is_final(body: &ReplyBody) -> bool {
+fn is_answer(body: &ReplyBody) -> bool {
     match body {
         ReplyBody::NewMatch(_) | ReplyBody::NewEvents => false,
         ReplyBody::Refused(refused) => !refused.is_temporary(),

@@ -1,6 +1,8 @@
 //! The context of an operation: the time, the outputs, and the state that all operations of a client share.
+//!
+//! An operation sends a request with [`Step::ask`]. The request is then *open*: the client repeats it to the replicas that have not
+//! answered, and passes all replies to the operation, until [`Step::close`] or the end of the operation.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -36,14 +38,16 @@ pub(super) struct Shared {
     pub(super) requests: Requests,
     pub(super) takes: TakeNumbers,
     pub(super) rtt: RttEstimates,
-    pub(super) stragglers: StragglerDetector,
+    /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
+    pub(super) late_voters: StragglerDetector,
     pub(super) taken_entries: TakenEntries,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     /// Whether an operation that ends the sessions of crashed clients is in progress.
-    pub(super) is_ending: bool,
+    pub(super) is_ending_sessions: bool,
     pub(super) batcher: Batcher,
+    /// Number of entries that the session has written.
     written: u64,
 }
 
@@ -63,11 +67,11 @@ impl Shared {
             requests: Requests::default(),
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
-            stragglers: StragglerDetector::default(),
+            late_voters: StragglerDetector::default(),
             taken_entries: TakenEntries::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
-            is_ending: false,
+            is_ending_sessions: false,
             batcher: Batcher::default(),
             written: 0,
         }
@@ -78,36 +82,31 @@ impl Shared {
         let mut options = self.options.clone();
         options.configuration = next;
         let old = std::mem::replace(self, Self::new(options));
-        // Only the state of the session is kept.
+        // The state of the session survives the change.
         (self.takes, self.taken_entries, self.written) =
             (old.takes, old.taken_entries, old.written);
-        (self.background, self.is_ending, self.batcher) =
-            (old.background, old.is_ending, old.batcher);
+        (self.background, self.is_ending_sessions, self.batcher) =
+            (old.background, old.is_ending_sessions, old.batcher);
         self.requests = Requests::after(&old.requests);
     }
 
-    /// Returns the time within which a quorum usually answers.
-    pub(super) fn timeout(&self) -> Span {
-        let quorum = self.options.configuration.size().quorum();
-        self.rtt.timeout(quorum)
-    }
-
-    /// Returns how long a request waits in the queues until a quorum has answered.
+    /// Returns how long a request waits in the replicas' queues until a quorum has answered.
     pub(super) fn queueing(&self) -> Span {
         let quorum = self.options.configuration.size().quorum();
         self.rtt.queueing(quorum)
     }
 
+    /// Notes that the driver sends the current batch now.
     pub(super) fn on_sent(&mut self, now: Time) {
         if self.batcher.is_empty() {
             return;
         }
-        for request in self.batcher.take_asked() {
+        for request in self.batcher.take_new_requests() {
             self.requests.on_sent(request, now);
         }
-        let queues = batcher::delay(self.queueing()).is_some();
+        let is_batching = batcher::delay(self.queueing()).is_some();
         let quorum = self.options.configuration.size().quorum();
-        let busy = queues.then(|| self.requests.operations_waiting(quorum));
+        let busy = is_batching.then(|| self.requests.operations_waiting(quorum));
         self.batcher.clear(busy.unwrap_or_default());
     }
 
@@ -133,23 +132,20 @@ impl Shared {
             .collect()
     }
 
-    /// Adds messages to the outputs. Repeated messages also contain the current `settled_below`.
+    /// Adds messages to the outputs. Each carries the current watermark `settled_below`, even if it is a repetition.
     pub(super) fn post(&self, messages: Vec<Addressed>, out: &mut Outputs) {
         let settled_below = self.takes.settled_below();
-        let mut messages = messages.into_iter().peekable();
-        while let Some((first, request, body)) = messages.next() {
-            let is_same =
-                |(_, other, same): &Addressed| *other == request && Arc::ptr_eq(same, &body);
-            let mut to = vec![first];
-            while let Some((next, _, _)) = messages.next_if(is_same) {
-                to.push(next);
-            }
+        let is_same = |(_, one, body): &Addressed, (_, other, other_body): &Addressed| {
+            one == other && Arc::ptr_eq(body, other_body)
+        };
+        for same in messages.chunk_by(is_same) {
+            let (_, request, body) = &same[0];
             let request = Arc::new(ClientRequest {
-                request,
+                request: *request,
                 settled_below,
-                body: Arc::unwrap_or_clone(body),
+                body: ClientBody::clone(body),
             });
-            let all = to.into_iter().map(|to| (to, Arc::clone(&request)));
+            let all = same.iter().map(|(to, ..)| (*to, Arc::clone(&request)));
             out.send.extend(all);
         }
     }
@@ -168,111 +164,82 @@ impl Step<'_> {
         self.shared.options.configuration.size()
     }
 
+    /// Returns the time within which a quorum usually answers.
     pub(super) fn timeout(&self) -> Span {
-        self.shared.timeout()
+        self.shared.rtt.timeout(self.size().quorum())
     }
 
+    /// Returns all replicas.
     pub(super) fn everyone(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         self.shared.options.configuration.replicas()
     }
 
-    pub(super) fn ask_all(&mut self, body: ClientBody) -> RequestId {
-        self.ask(self.everyone(), body)
-    }
-
+    /// Opens a request, and sends it to these replicas.
     pub(super) fn ask(
         &mut self,
         to: impl IntoIterator<Item = ReplicaId>,
         body: ClientBody,
     ) -> RequestId {
-        let request = self.shared.requests.draw();
-        self.ask_as(request, to, body);
+        let (request, body) = (self.new_request_id(), Arc::new(body));
+        self.ask_each(request, to.into_iter().map(|to| (to, Arc::clone(&body))));
         request
     }
 
-    /// Sends a request with an id that was allocated before.
-    pub(super) fn ask_as(
+    /// The general form of [`Step::ask`]: each replica has its own body, and the caller gets the id from [`Step::new_request_id`].
+    pub(super) fn ask_each(
+        &mut self,
+        request: RequestId,
+        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
+    ) {
+        let interval = self.shared.options.resend.max(self.timeout());
+        let (requests, bodies) = (&mut self.shared.requests, bodies.into_iter().collect());
+        let messages = requests.open(self.op_id, request, bodies, interval, self.now);
+        self.shared.batcher.add_new_request(request);
+        self.post(messages);
+    }
+
+    /// Sends an open request again to replicas that were asked before, and expects new answers from them.
+    pub(super) fn ask_again(
         &mut self,
         request: RequestId,
         to: impl IntoIterator<Item = ReplicaId>,
-        body: ClientBody,
     ) {
-        let body = Arc::new(body);
-        let bodies = to.into_iter().map(|to| (to, Arc::clone(&body))).collect();
-        self.open(request, bodies);
-    }
-
-    /// Sends a request with a body for each replica.
-    pub(super) fn ask_each(
-        &mut self,
-        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
-    ) -> RequestId {
-        let request = self.shared.requests.draw();
-        self.ask_each_as(request, bodies);
-        request
-    }
-
-    /// Sends a request with a body for each replica, and with an id that was allocated before.
-    pub(super) fn ask_each_as(
-        &mut self,
-        request: RequestId,
-        bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
-    ) {
-        self.open(request, bodies.into_iter().collect());
-    }
-
-    pub(super) fn ask_again(&mut self, request: RequestId, replica: ReplicaId) {
-        let messages = self
-            .shared
-            .requests
-            .ask_again(request, replica, self.now)
-            .into_iter()
-            .collect();
+        let (requests, now) = (&mut self.shared.requests, self.now);
+        let message = |to| requests.ask_again(request, to, now);
+        let messages = to.into_iter().filter_map(message).collect();
         self.post(messages);
     }
 
-    /// Sends an open request to further replicas.
-    pub(super) fn ask_also(&mut self, request: RequestId, replicas: &[ReplicaId]) {
-        let requests = &mut self.shared.requests;
-        let messages = requests.ask_also(request, replicas, self.now);
+    /// Sends an open request to replicas that were not asked yet.
+    pub(super) fn ask_also(&mut self, request: RequestId, to: &[ReplicaId]) {
+        let messages = self.shared.requests.ask_also(request, to, self.now);
         self.post(messages);
     }
 
-    /// Replaces the body of a request for one replica, and sends it. Returns false if the body is the same.
-    pub(super) fn ask_instead(
-        &mut self,
-        request: RequestId,
-        replica: ReplicaId,
-        body: ClientBody,
-    ) -> bool {
-        let requests = &mut self.shared.requests;
-        let message = requests.ask_instead(request, replica, body, self.now);
-        let is_new = message.is_some();
-        self.post(message.into_iter().collect());
-        is_new
+    /// Replaces the body of an open request for one replica, without sending it. Returns whether the body has changed.
+    pub(super) fn set_body(&mut self, request: RequestId, to: ReplicaId, body: ClientBody) -> bool {
+        self.shared.requests.set_body(request, to, body)
     }
 
-    pub(super) fn ask_all_again(&mut self, request: RequestId) {
-        for replica in self.everyone() {
-            self.ask_again(request, replica);
-        }
+    pub(super) fn new_request_id(&mut self) -> RequestId {
+        self.shared.requests.new_id()
     }
 
-    /// Sends a message that has no reply.
+    /// Sends a message that has no reply, and is not repeated.
     pub(super) fn tell(&mut self, to: impl IntoIterator<Item = ReplicaId>, body: ClientBody) {
-        let request = self.shared.requests.draw();
-        let body = Arc::new(body);
+        let (request, body) = (self.new_request_id(), Arc::new(body));
         let messages = to.into_iter().map(|to| (to, request, Arc::clone(&body)));
         self.post(messages.collect());
     }
 
+    /// Stops repeating a request, and ignores further replies to it.
     pub(super) fn close(&mut self, request: RequestId) {
         self.shared.requests.close(request);
     }
 
     /// Reports a fault of a replica, to be logged.
     pub(super) fn accuse(&mut self, replica: ReplicaId, what: impl Display) {
-        self.out.events.push((replica, what.to_string()));
+        self.out.faults.push((replica, what.to_string()));
     }
 
     /// Returns the verified value, or reports a fault of the replica that sent it.
@@ -290,7 +257,7 @@ impl Step<'_> {
         }
     }
 
-    /// Adds a new entry to the messages to be signed. Returns its id.
+    /// Adds a new entry to the messages to be signed. Returns the id of its version 0.
     pub(super) fn sign_entry(
         &mut self,
         space: SpaceName,
@@ -308,7 +275,7 @@ impl Step<'_> {
         Ok(payload.id)
     }
 
-    /// Adds a new take request to the messages to be signed. Other operations of this client skip the entry until
+    /// Adds a new take request to the messages to be signed. Other operations of this client skip the version until
     /// [`Step::end_take`].
     pub(super) fn begin_take(
         &mut self,
@@ -316,7 +283,7 @@ impl Step<'_> {
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<TakePayload, Malformed> {
-        let (me, number) = (self.shared.me, self.shared.takes.draw());
+        let (me, number) = (self.shared.me, self.shared.takes.allocate());
         let take = TakePayload {
             client: me.key,
             session: me.session,
@@ -340,6 +307,7 @@ impl Step<'_> {
         self.shared.taken_entries.end_attempt(&take.id);
     }
 
+    /// Adds the end of a session to the messages to be signed.
     pub(super) fn sign_end(&mut self, session: Session) {
         let key = self.shared.me.key;
         self.sign(
@@ -350,7 +318,7 @@ impl Step<'_> {
 
     /// Begins to end the sessions of crashed clients with this client key, in the background.
     pub(super) fn end_crashed_sessions(&mut self) {
-        if !std::mem::replace(&mut self.shared.is_ending, true) {
+        if !std::mem::replace(&mut self.shared.is_ending_sessions, true) {
             self.shared.background.push(Op::End { own: false });
         }
     }
@@ -358,30 +326,14 @@ impl Step<'_> {
     fn sign(&mut self, kind: Kind, payload: Vec<u8>) {
         self.shared
             .batcher
-            .sign(self.op_id, self.now, kind, payload);
-    }
-
-    /// Returns the replicas that are not among these.
-    pub(super) fn others<V>(&self, known: &BTreeMap<ReplicaId, V>) -> Vec<ReplicaId> {
-        let missing = self.everyone().filter(|r| !known.contains_key(r));
-        missing.collect()
+            .add_unsigned(self.op_id, self.now, kind, payload);
     }
 
     fn post(&mut self, messages: Vec<Addressed>) {
         if messages.is_empty() {
             return;
         }
-        self.shared.batcher.on_sent(self.op_id, self.now);
+        self.shared.batcher.add(self.op_id, self.now);
         self.shared.post(messages, self.out);
-    }
-
-    fn open(&mut self, request: RequestId, bodies: BTreeMap<ReplicaId, Arc<ClientBody>>) {
-        let every = self.shared.options.resend.max(self.timeout());
-        let messages = self
-            .shared
-            .requests
-            .open(self.op_id, request, bodies, every, self.now);
-        self.shared.batcher.on_asked(request);
-        self.post(messages);
     }
 }

@@ -16,14 +16,14 @@ use crate::message::{ClientBody, Disclosed, Reply, ReplyBody};
 pub(super) struct Get {
     id: VersionId,
     answered: ReplicaSet,
-    /// The versions above 0 that replicas have reported.
+    /// The versions above 0 that replicas have reported, by version number and sender.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
     refusals: Refusals,
 }
 
 impl Get {
     pub(super) fn begin(step: &mut Step<'_>, id: VersionId) -> Self {
-        step.ask_all(ClientBody::Get { id: id.clone() });
+        step.ask(step.everyone(), ClientBody::Get { id: id.clone() });
         Self {
             id,
             answered: ReplicaSet::default(),
@@ -80,7 +80,7 @@ impl Operation for Get {
                 Some(content) => drop(self.written.insert((version, from), content)),
                 None => step.accuse(
                     from,
-                    format_args!("sent a content that is not that of {id}"),
+                    format_args!("sent a content that does not belong to {id}"),
                 ),
             }
         }

@@ -123,7 +123,10 @@ impl Instances {
         shown: &ValidQuorumCertificate,
     ) {
         let pending = self.pending.get(&shown.statement().id);
-        for conflict in pending.into_iter().flat_map(|it| it.votes.rivals_in(shown)) {
+        for conflict in pending
+            .into_iter()
+            .flat_map(|it| it.votes.conflicts_in(shown))
+        {
             ctx.report_conflicting_votes(conflict);
         }
     }
