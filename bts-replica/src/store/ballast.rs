@@ -1,5 +1,5 @@
 //! The ballast: a file that the store deletes when the disk is full, so that the replica can continue. Other programs cannot use
-//! up this part of the reserve. The store accepts new entries again when it has restored the file.
+//! up this part of the reserve. The replica accepts new entries again when the store has restored the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -34,7 +34,7 @@ impl Ballast {
         Ok(())
     }
 
-    /// Writes the file again if the disk has room for twice its size.
+    /// Writes the file again if twice its size is free on the disk.
     pub(super) fn recreate(&mut self) -> io::Result<()> {
         if self.exists {
             return Ok(());
@@ -43,11 +43,11 @@ impl Ballast {
         recreated.inspect_err(|_| self.delete())
     }
 
-    /// Finds out whether there is room for a file of this size.
+    /// Writes and deletes a test file of the same size. Fails if the file does not fit.
     pub(super) fn probe(&self) -> io::Result<()> {
-        let more = self.path.with_extension("more");
-        let filled = fill(&more);
-        let removed = fs::remove_file(&more);
+        let test_file = self.path.with_extension("more");
+        let filled = fill(&test_file);
+        let removed = fs::remove_file(&test_file);
         filled.and(removed)
     }
 

@@ -1,14 +1,16 @@
 //! Compaction: copies the live records of several old files to a new one, in small steps, so that no batch waits for it.
 //!
-//! The new file does not belong to the write-ahead log until a batch replaces the old files by it. So a crash before this batch
-//! loses nothing.
+//! The new file does not belong to the write-ahead log until a batch lists it in place of the old files. So a crash before this
+//! batch loses nothing.
 
 use super::StoreError;
 use super::directory::{Blob, OpenMode};
 use super::format::{
     self, CompleteFile, FileId, FrameHash, Kind, SEGMENT_BYTES, State, split_record,
 };
-use super::frame::{self, Binding, FRAME_BYTES, FrameReader, HEADER_BYTES, Salt, header};
+use super::frame::{
+    self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FrameReader, Salt, header,
+};
 use super::live_records::LiveRecords;
 use super::segments::WalDir;
 use super::wal_files::WalFiles;
@@ -18,7 +20,7 @@ use bts_core::ids::Lsn;
 /// Minimum number of bytes that one step reads.
 pub(super) const STEP_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 64 << 10 };
 /// Bytes of records in one frame of a new file.
-const PIECE_BYTES: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
+const FRAME_RECORDS_BYTES: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
 /// Maximum number of bytes that are written between two syncs, except for the last frame.
 const SYNC_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 512 << 10 };
 
@@ -28,7 +30,7 @@ pub(super) struct Compaction {
     salt: Salt,
     sources: Vec<CompleteFile>,
     /// The index of the old file that is being read, and its reader.
-    at: usize,
+    source: usize,
     reader: Option<FrameReader>,
     output: Option<Output>,
     done: Vec<(CompleteFile, LiveRecords)>,
@@ -39,8 +41,8 @@ pub(super) struct Compaction {
 struct Output {
     file: FileId,
     blob: Box<dyn Blob>,
-    /// The next frame: room for its header, and its records.
-    piece: Vec<u8>,
+    /// The next frame: a placeholder for its header, and its records.
+    pending: Vec<u8>,
     end: u64,
     synced: u64,
     frames: u64,
@@ -53,7 +55,7 @@ impl Compaction {
         Self {
             salt,
             sources,
-            at: 0,
+            source: 0,
             reader: None,
             output: None,
             done: Vec::new(),
@@ -83,7 +85,7 @@ impl Compaction {
     ) -> Result<bool, StoreError> {
         let mut read = 0;
         while read < bytes {
-            let Some(count) = self.read_frame(log_dir, files, state)? else {
+            let Some(count) = self.copy_frame(log_dir, files, state)? else {
                 self.end_output(log_dir, state)?;
                 log_dir.sync(state)?;
                 return Ok(true);
@@ -99,13 +101,13 @@ impl Compaction {
     }
 
     /// Copies the live records of the next frame. Returns its length, or `None` if there are no more frames.
-    fn read_frame(
+    fn copy_frame(
         &mut self,
         log_dir: &WalDir,
         files: &WalFiles,
         state: &State,
     ) -> Result<Option<u64>, StoreError> {
-        let Some(CompleteFile { file, end, .. }) = self.sources.get(self.at) else {
+        let Some(CompleteFile { file, end, .. }) = self.sources.get(self.source) else {
             return Ok(None);
         };
         let (file, end) = (*file, *end);
@@ -122,7 +124,7 @@ impl Compaction {
         let at = reader.at();
         let frame = read.ok_or_else(|| broken(log_dir, file, at))?;
         if frame.end >= end {
-            self.at += 1;
+            self.source += 1;
         }
         let records = format::split_body(reader.body(&frame));
         let (mut rest, _) = records.ok_or_else(|| broken(log_dir, file, at))?;
@@ -131,7 +133,7 @@ impl Compaction {
                 split_record(rest).ok_or_else(|| broken(log_dir, file, at))?;
             rest = after;
             if files.is_live(lsn) {
-                self.keep(log_dir, state, lsn, record)?;
+                self.copy_record(log_dir, state, lsn, record)?;
             }
         }
         if frame.end < end {
@@ -140,7 +142,7 @@ impl Compaction {
         Ok(Some(frame.end - frame.at))
     }
 
-    fn keep(
+    fn copy_record(
         &mut self,
         log_dir: &WalDir,
         state: &State,
@@ -148,7 +150,7 @@ impl Compaction {
         record: &[u8],
     ) -> Result<(), StoreError> {
         let fits = |output: &Output| {
-            output.live.admits(lsn) && output.end + (output.piece.len() as u64) < SEGMENT_BYTES
+            output.live.admits(lsn) && output.end + (output.pending.len() as u64) < SEGMENT_BYTES
         };
         if self.output.as_ref().is_some_and(|output| !fits(output)) {
             self.end_output(log_dir, state)?;
@@ -158,8 +160,8 @@ impl Compaction {
             none => none.insert(Output::new(log_dir, &self.salt)?),
         };
         output.live.push(lsn, record.len());
-        format::push_record(&mut output.piece, lsn, record);
-        if output.piece.len() >= PIECE_BYTES {
+        format::push_record(&mut output.pending, lsn, record);
+        if output.pending.len() >= FRAME_RECORDS_BYTES {
             output.write(log_dir, self.salt, state)?;
         }
         Ok(())
@@ -189,16 +191,16 @@ impl Compaction {
 
 impl Output {
     fn new(log_dir: &WalDir, salt: &Salt) -> Result<Self, StoreError> {
-        let file = FileId::draw(Kind::Kept);
+        let file = FileId::random(Kind::Compacted);
         let made = log_dir.dir.create(&file.to_string());
-        let mut blob = made.map_err(log_dir.error(file, "make"))?;
+        let mut blob = made.map_err(log_dir.error(file, "create"))?;
         let written = blob.write(0, &header(salt));
         written.map_err(log_dir.error(file, "write"))?;
         Ok(Self {
             file,
             blob,
-            piece: new_body(),
-            end: HEADER_BYTES as u64,
+            pending: new_frame(),
+            end: FILE_HEADER_BYTES as u64,
             synced: 0,
             frames: 0,
             hash: 0,
@@ -207,19 +209,19 @@ impl Output {
     }
 
     fn write(&mut self, log_dir: &WalDir, salt: Salt, state: &State) -> Result<(), StoreError> {
-        if self.piece.len() == new_body().len() {
+        if self.pending.len() == new_frame().len() {
             return Ok(());
         }
-        let mut piece = std::mem::replace(&mut self.piece, new_body());
-        set_records_length(&mut piece, FRAME_BYTES);
+        let mut pending = std::mem::replace(&mut self.pending, new_frame());
+        set_records_length(&mut pending, FRAME_HEADER_BYTES);
         let file = self.file;
         let binding = Binding { salt, file };
         self.frames += 1;
         let number = (self.frames, self.hash);
-        self.hash = frame::finish(&mut piece, 0, &binding, self.end, number);
-        let written = self.blob.write(self.end, &piece);
+        self.hash = frame::finish(&mut pending, 0, &binding, self.end, number);
+        let written = self.blob.write(self.end, &pending);
         written.map_err(log_dir.error(file, "write"))?;
-        self.end += piece.len() as u64;
+        self.end += pending.len() as u64;
         match self.end - self.synced >= SYNC_BYTES {
             true => self.sync(log_dir, state),
             false => Ok(()),
@@ -234,9 +236,9 @@ impl Output {
     }
 }
 
-/// Returns a buffer with room for the header of a frame, and for the length of its records.
-fn new_body() -> Vec<u8> {
-    vec![0; FRAME_BYTES + 4]
+/// Returns a buffer with placeholders for the header of a frame, and for the length of its records.
+fn new_frame() -> Vec<u8> {
+    vec![0; FRAME_HEADER_BYTES + 4]
 }
 
 /// Writes the length of the records at `start`, where the body begins. The buffer must end with the records.
@@ -249,5 +251,5 @@ pub(super) fn set_records_length(buffer: &mut [u8], start: usize) {
 }
 
 fn broken(log_dir: &WalDir, file: FileId, at: u64) -> StoreError {
-    log_dir.damaged(file, format!("the data at byte {at} has disappeared"))
+    log_dir.damaged(file, format!("the data at byte {at} can no longer be read"))
 }

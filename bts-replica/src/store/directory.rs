@@ -28,6 +28,7 @@ pub(super) enum OpenMode {
     Write,
 }
 
+/// An open file.
 pub(super) trait Blob: Debug + Send + Sync {
     fn length(&self) -> io::Result<u64>;
     /// Reads until the buffer is full or the file ends. Returns the number of bytes.

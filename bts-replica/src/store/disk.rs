@@ -16,7 +16,7 @@ use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
 use super::directory::{Directory, OsDirectory};
 use super::format::{self, Changes, CompleteFile, FileId, State, StoreIdentity};
-use super::frame::{self, FRAME_BYTES, HEADER_BYTES, Salt};
+use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
 use super::locked_dir::{Closed, LockedDir, io_error};
 use super::open::{Examined, create, examine};
@@ -31,7 +31,7 @@ const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// Maximum capacity of the buffer that is kept for the next batch.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
 /// Where the body of the frame begins in the buffer of a batch.
-const BODY: usize = HEADER_BYTES + FRAME_BYTES;
+const BODY: usize = FILE_HEADER_BYTES + FRAME_HEADER_BYTES;
 
 #[derive(Debug)]
 pub(crate) struct DiskStore {
@@ -44,8 +44,9 @@ pub(crate) struct DiskStore {
     files: WalFiles,
     log: Writing,
     buffer: Vec<u8>,
-    /// The compaction that is under way. Its files then wait in `compacted`, until the next batch replaces the old files by them.
+    /// The compaction that is under way.
     compaction: Option<Compaction>,
+    /// The files of a complete compaction. The next batch lists them in place of the old files.
     compacted: Option<Vec<(CompleteFile, LiveRecords)>>,
     /// A file without records, which is obsolete after the next batch.
     emptied: Option<FileId>,
@@ -57,7 +58,7 @@ pub(crate) struct DiskStore {
 #[derive(Debug)]
 enum Writing {
     /// The store was opened for reading, or is closed.
-    Never,
+    ReadOnly,
     /// An operation failed, and the write-ahead log must be replayed first.
     Failed,
     Open(Box<Segments>),
@@ -70,7 +71,7 @@ pub(crate) enum StateAtOpen {
     Created,
     /// The store had been closed.
     Clean,
-    /// The store had not been closed, because the process crashed. Records that were not durable are lost.
+    /// The store had not been closed, because the process crashed. Records that were not synced are lost.
     Unclean,
 }
 
@@ -80,7 +81,7 @@ impl DiskStore {
         path: &Path,
         identity: &StoreIdentity,
     ) -> Result<(Self, StateAtOpen), StoreError> {
-        let dir = LockedDir::take(path)?;
+        let dir = LockedDir::create_and_lock(path)?;
         let directory = Arc::new(OsDirectory(path.to_owned()));
         Self::open_in(dir, directory, identity)
     }
@@ -96,7 +97,7 @@ impl DiskStore {
         let (examined, is_new) = match examine(&log_dir)? {
             Some(examined) => (examined, false),
             None if closed.is_some() => {
-                return Err(log_dir.damaged("log-*", "the write-ahead log is gone"));
+                return Err(log_dir.damaged("log-*", "the write-ahead log is missing"));
             }
             None => (Self::create(&log_dir, identity)?, true),
         };
@@ -108,10 +109,12 @@ impl DiskStore {
             });
         }
         let mut store = Self::of_log(dir, log_dir, &examined)?;
-        store.compare(closed.as_ref())?;
+        store.check_unchanged(closed.as_ref())?;
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
-            tracing::warn!("{path}: cannot reserve disk space for a full disk: {error}");
+            tracing::warn!(
+                "{path}: cannot create the file `ballast`, which reserves disk space: {error}"
+            );
         }
         store.dir.set_closed(None)?;
         store.prepare_for_writing(examined)?;
@@ -125,13 +128,13 @@ impl DiskStore {
 
     /// Opens the store of any replica for reading.
     pub(crate) fn inspect(path: &Path) -> Result<(Self, StateAtOpen), StoreError> {
-        let dir = LockedDir::hold(path)?;
+        let dir = LockedDir::lock(path)?;
         let log_dir = WalDir::new(Arc::new(OsDirectory(path.to_owned())), path);
         let closed = dir.closed()?;
         let examined =
             examine(&log_dir)?.ok_or_else(|| log_dir.damaged("", "there is no write-ahead log"))?;
         let store = Self::of_log(dir, log_dir, &examined)?;
-        store.compare(closed.as_ref())?;
+        store.check_unchanged(closed.as_ref())?;
         let found = closed.map_or(StateAtOpen::Unclean, |_| StateAtOpen::Clean);
         Ok((store, found))
     }
@@ -151,7 +154,7 @@ impl DiskStore {
             salt: examined.salt,
             state: examined.state.clone(),
             files: WalFiles::default(),
-            log: Writing::Never,
+            log: Writing::ReadOnly,
             buffer: new_buffer(),
             compaction: None,
             compacted: None,
@@ -160,7 +163,7 @@ impl DiskStore {
         })
     }
 
-    /// Limits the disk space of the store. Returns how much it may use at most.
+    /// Limits the disk space of the store. Returns the resulting limit, which also depends on the disk.
     pub(crate) fn limit_space(&mut self, limit: Option<u64>) -> Result<u64, StoreError> {
         self.space = measure(&self.log_dir, &self.state, limit)?;
         Ok(self.space.total())
@@ -189,14 +192,14 @@ impl DiskStore {
         self.salt = examined.salt;
         self.state = examined.state;
         let log_dir = self.log_dir.clone();
-        let mut log = Segments::take(log_dir, self.salt, self.state.tail, examined.others)?;
+        let mut log = Segments::open(log_dir, self.salt, self.state.tail, examined.others)?;
         log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
         self.log = Writing::Open(Box::new(log));
         Ok(())
     }
 
     /// Fails if the log has changed since it was closed.
-    fn compare(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
+    fn check_unchanged(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
         if closed.is_none_or(|closed| *closed == self.closed()) {
             return Ok(());
         }
@@ -206,7 +209,7 @@ impl DiskStore {
 
     /// Closes the store after its last batch.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
-        match std::mem::replace(&mut self.log, Writing::Never) {
+        match std::mem::replace(&mut self.log, Writing::ReadOnly) {
             Writing::Open(_) => match self.dir.set_closed(Some(&self.closed())) {
                 // The next start reads the log as after a crash, which loses nothing.
                 Err(error @ StoreError::Full { .. }) => {
@@ -215,7 +218,7 @@ impl DiskStore {
                 }
                 done => done,
             },
-            Writing::Failed | Writing::Never => Ok(()),
+            Writing::Failed | Writing::ReadOnly => Ok(()),
         }
     }
 
@@ -256,14 +259,14 @@ impl DiskStore {
     fn segments(&mut self) -> Result<&mut Segments, StoreError> {
         match &mut self.log {
             Writing::Open(log) => Ok(log),
-            Writing::Failed | Writing::Never => Err(self
+            Writing::Failed | Writing::ReadOnly => Err(self
                 .log_dir
                 .failed("the write-ahead log is not open for writing")),
         }
     }
 
-    /// Prevents further writes until the log has been replayed. Deletes the ballast if the disk is full.
-    fn failed(&mut self, error: StoreError) -> StoreError {
+    /// Handles an error: prevents further writes until the log has been replayed. Deletes the ballast if the disk is full.
+    fn on_error(&mut self, error: StoreError) -> StoreError {
         self.log = Writing::Failed;
         if matches!(error, StoreError::Full { .. }) {
             self.ballast.delete();
@@ -315,7 +318,7 @@ impl DiskStore {
         let last = records.last().map(|(lsn, _)| Lsn(*lsn));
         changes.last = last.unwrap_or(self.state.last);
         changes.accepted |= self.state.accepted;
-        let gone = self.forget(changes.last);
+        let gone = self.remove_obsolete_files(changes.last);
         let is_first = self.segments()?.is_fresh();
         if is_first || !gone.is_empty() {
             changes.complete_files = Some(self.files.list());
@@ -338,8 +341,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Returns the files that this batch makes obsolete.
-    fn forget(&mut self, last: Lsn) -> Vec<FileId> {
+    /// Removes the files that the next batch makes obsolete from the list of files, and returns them.
+    fn remove_obsolete_files(&mut self, last: Lsn) -> Vec<FileId> {
         let mut gone = match self.compacted.take() {
             Some(new) => self.files.replace(new),
             None => Vec::new(),
@@ -359,7 +362,7 @@ impl DiskStore {
         buffer.extend(codec::encode(&changes));
         let number = (state.batches + 1, state.hash);
         let at = log.tail().end;
-        let hash = frame::finish(buffer, HEADER_BYTES, &log.binding(), at, number);
+        let hash = frame::finish(buffer, FILE_HEADER_BYTES, &log.binding(), at, number);
         log.append(buffer, state)?;
         (state.batches, state.hash) = (number.0, hash);
         (state.last, state.accepted) = (changes.last, changes.accepted);
@@ -412,7 +415,7 @@ fn measure(log_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSp
     measured.map_err(log_dir.error("", "measure the free space"))
 }
 
-/// Returns a buffer with room for the header of a file, the header of a frame, and the length of its records.
+/// Returns a buffer with placeholders for the header of a file, the header of a frame, and the length of its records.
 fn new_buffer() -> Vec<u8> {
     vec![0; BODY + 4]
 }
@@ -420,14 +423,14 @@ fn new_buffer() -> Vec<u8> {
 impl Store for DiskStore {
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
         if matches!(self.log, Writing::Failed) {
-            self.discard();
+            self.discard_compaction();
             let found = examine(&self.log_dir)?;
             let examined =
-                found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is gone"))?;
+                found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is missing"))?;
             self.prepare_for_writing(examined)?;
         }
         self.buffer = new_buffer();
-        self.discard();
+        self.discard_compaction();
         let mut files = WalFiles::default();
         let mut replay = Replay::new(&self.log_dir, self.salt, &self.state, &mut files);
         read(&mut replay);
@@ -443,21 +446,21 @@ impl Store for DiskStore {
         }
         match self.try_write(batch) {
             Ok(()) => Ok(Some(self.state.last).filter(|last| *last > Lsn(0))),
-            Err(error) => Err(self.failed(error)),
+            Err(error) => Err(self.on_error(error)),
         }
     }
 
     fn maintain(&mut self) -> Result<bool, StoreError> {
-        self.try_maintain().map_err(|error| self.failed(error))
+        self.try_maintain().map_err(|error| self.on_error(error))
     }
 
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
-        let was_short = self.space.is_short();
+        let was_low = self.space.is_low();
         let (dir, has_ballast) = (&*self.log_dir.dir, self.ballast.exists());
-        let disk = self.space.look(dir, &self.state, has_ballast);
+        let disk = self.space.check(dir, &self.state, has_ballast);
         let disk = disk.map_err(self.log_dir.error("", "measure the free space"))?;
-        if self.space.is_short() && !was_short {
-            self.files.look_again();
+        if self.space.is_low() && !was_low {
+            self.files.recheck_all();
         }
         Ok(disk)
     }

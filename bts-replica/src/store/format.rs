@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// The first bytes of each file. Increase the number when the layout of the log or the meaning of a record changes.
 pub(super) const FORMAT: &str = "bts log 8";
-/// The first bytes of each file in any version.
+/// The prefix that all versions of `FORMAT` share.
 pub(super) const ANY_FORMAT: &str = "bts log ";
 
 /// Maximum length of a segment, unless its first batch is longer.
@@ -34,10 +34,10 @@ pub(crate) struct StoreIdentity {
 /// The kind of a file in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(super) enum Kind {
-    /// A segment, to which batches are appended.
-    Log,
-    /// The live records of several old segments.
-    Kept,
+    /// A segment (`log-*`), to which batches are appended.
+    Segment,
+    /// The result of a compaction (`kept-*`): the live records of several old files.
+    Compacted,
 }
 
 /// A file of the log. It gets a new random number each time it is reused, so that its old content cannot be mistaken for batches.
@@ -97,8 +97,8 @@ impl State {
     }
 }
 
-/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a file contains everything, so
-/// that no earlier file is needed to read it.
+/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a file contains the whole state,
+/// so that no earlier file is needed to read it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Changes {
     pub(super) last: Lsn,
@@ -111,8 +111,8 @@ pub(super) struct Changes {
 }
 
 impl FileId {
-    /// Returns a new random id.
-    pub(super) fn draw(kind: Kind) -> Self {
+    /// Returns a new id.
+    pub(super) fn random(kind: Kind) -> Self {
         let number = rand::random();
         Self { kind, number }
     }
@@ -120,8 +120,8 @@ impl FileId {
     /// Parses the name of a file. Returns `None` if the file does not belong to the log.
     pub(super) fn of_name(name: &str) -> Option<Self> {
         let (kind, number) = match name.strip_prefix("log-") {
-            Some(number) => (Kind::Log, number),
-            None => (Kind::Kept, name.strip_prefix("kept-")?),
+            Some(number) => (Kind::Segment, number),
+            None => (Kind::Compacted, name.strip_prefix("kept-")?),
         };
         let number = u64::from_str_radix(number, 16).ok()?;
         let file = Self { kind, number };
@@ -132,8 +132,8 @@ impl FileId {
 impl fmt::Display for FileId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
-            Kind::Log => "log",
-            Kind::Kept => "kept",
+            Kind::Segment => "log",
+            Kind::Compacted => "kept",
         };
         write!(f, "{kind}-{:016x}", self.number)
     }
@@ -162,7 +162,8 @@ pub(super) fn push_record(body: &mut Vec<u8>, lsn: u64, record: &[u8]) {
     body.extend(record);
 }
 
-/// Splits the next record from the records of a frame. Returns `None` if the record is incomplete.
+/// Splits off the first record of a frame. Returns its number, its bytes and the remaining records, or `None` if the record is
+/// incomplete.
 pub(super) fn split_record(rest: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (lsn, rest) = rest.split_first_chunk::<8>()?;
     let (length, rest) = rest.split_first_chunk::<4>()?;

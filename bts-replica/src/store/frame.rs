@@ -1,4 +1,5 @@
-//! Frames. Each batch is one frame. The hash of a frame proves that it belongs to its file and position.
+//! The frames of which the log files consist. Each batch is one frame. The hash of a frame proves that it belongs to its file and
+//! position.
 //!
 //! | bytes | content |
 //! |---|---|
@@ -25,16 +26,16 @@ use super::format::{FORMAT, FileId, FrameHash, Kind};
 pub(super) type Salt = [u8; 16];
 
 /// Bytes before the first frame of a file: the format and the salt.
-pub(super) const HEADER_BYTES: usize = 32;
+pub(super) const FILE_HEADER_BYTES: usize = 32;
 /// Bytes of a frame before its body.
-pub(super) const FRAME_BYTES: usize = 64;
+pub(super) const FRAME_HEADER_BYTES: usize = 64;
 /// Frames begin at multiples of this.
 const ALIGNMENT: usize = 8;
 /// Bytes read at once.
 const WINDOW_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 const MAGIC: [u8; 4] = *b"btsf";
 
-/// The values on which the hashes in a file depend.
+/// The values that bind the hash of a frame to its store and its file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Binding {
     pub(super) salt: Salt,
@@ -64,9 +65,9 @@ struct FrameHeader {
 }
 
 /// Returns the first bytes of a file.
-pub(super) fn header(salt: &Salt) -> [u8; HEADER_BYTES] {
-    let mut header = [0; HEADER_BYTES];
-    let (text, own_salt) = header.split_at_mut(HEADER_BYTES - salt.len());
+pub(super) fn header(salt: &Salt) -> [u8; FILE_HEADER_BYTES] {
+    let mut header = [0; FILE_HEADER_BYTES];
+    let (text, own_salt) = header.split_at_mut(FILE_HEADER_BYTES - salt.len());
     let format = text.iter_mut().zip(FORMAT.as_bytes());
     format.for_each(|(byte, format)| *byte = *format);
     own_salt.copy_from_slice(salt);
@@ -74,13 +75,13 @@ pub(super) fn header(salt: &Salt) -> [u8; HEADER_BYTES] {
 }
 
 /// Returns the salt of a file, or `None` if the file has another format.
-pub(super) fn salt_of(found: &[u8; HEADER_BYTES]) -> Option<Salt> {
+pub(super) fn salt_of(found: &[u8; FILE_HEADER_BYTES]) -> Option<Salt> {
     let salt: &Salt = found.last_chunk()?;
     (header(salt) == *found).then_some(*salt)
 }
 
-/// Fills in the header of the frame that begins at `start` in `buffer`. The caller has left room for the header before the body.
-/// `at` is the position of the frame in the file. Returns the hash of the frame.
+/// Fills in the header of the frame that begins at `start` in `buffer`. The caller has put a placeholder for the header before the
+/// body. `at` is the position of the frame in the file. Returns the hash of the frame.
 pub(super) fn finish(
     buffer: &mut Vec<u8>,
     start: usize,
@@ -89,9 +90,9 @@ pub(super) fn finish(
     (number, previous): (u64, FrameHash),
 ) -> FrameHash {
     let (_, frame) = buffer.split_at_mut(start);
-    let (head, body) = frame.split_at_mut(FRAME_BYTES);
+    let (head, body) = frame.split_at_mut(FRAME_HEADER_BYTES);
     let length = u32::try_from(body.len()).expect("frames are shorter than 4 GiB");
-    let (fields, hash_field) = head.split_at_mut(FRAME_BYTES - 16);
+    let (fields, hash_field) = head.split_at_mut(FRAME_HEADER_BYTES - 16);
     let parts: [&[u8]; 5] = [
         &MAGIC,
         &length.to_le_bytes(),
@@ -110,15 +111,15 @@ pub(super) fn finish(
 impl Binding {
     fn hash(&self, at: u64, fields: &[u8]) -> [u8; 16] {
         let kind = match self.file.kind {
-            Kind::Log => b'l',
-            Kind::Kept => b'k',
+            Kind::Segment => b'l',
+            Kind::Compacted => b'k',
         };
         let number = self.file.number.to_le_bytes();
         digest(&[&self.salt, &[kind], &number, &at.to_le_bytes(), fields])
     }
 
     /// Returns the content of a header, if its hash is valid at this position.
-    fn header(&self, at: u64, head: &[u8; FRAME_BYTES]) -> Option<FrameHeader> {
+    fn header(&self, at: u64, head: &[u8; FRAME_HEADER_BYTES]) -> Option<FrameHeader> {
         let (magic, rest) = head.split_first_chunk::<4>()?;
         if *magic != MAGIC {
             return None;
@@ -168,15 +169,15 @@ impl FrameReader {
         Self {
             blob,
             binding,
-            at: HEADER_BYTES as u64,
+            at: FILE_HEADER_BYTES as u64,
             window: Vec::new(),
             start: 0,
         }
     }
 
     /// Returns the first bytes of the file, or `None` if it is shorter.
-    pub(super) fn header(&mut self) -> io::Result<Option<[u8; HEADER_BYTES]>> {
-        let range = self.load(0, HEADER_BYTES)?;
+    pub(super) fn header(&mut self) -> io::Result<Option<[u8; FILE_HEADER_BYTES]>> {
+        let range = self.load(0, FILE_HEADER_BYTES)?;
         Ok(range.and_then(|range| self.window[range].first_chunk().copied()))
     }
 
@@ -184,7 +185,7 @@ impl FrameReader {
         self.binding.file
     }
 
-    pub(super) fn bind(&mut self, salt: Salt) {
+    pub(super) fn set_salt(&mut self, salt: Salt) {
         self.binding.salt = salt;
     }
 
@@ -200,13 +201,13 @@ impl FrameReader {
         };
         let length = header.length as usize;
         let at = self.at;
-        let Some(body) = self.load(at + FRAME_BYTES as u64, length)? else {
+        let Some(body) = self.load(at + FRAME_HEADER_BYTES as u64, length)? else {
             return Ok(None);
         };
         if digest(&[&self.window[body.clone()]]) != header.digest {
             return Ok(None);
         }
-        let end = at + (FRAME_BYTES + length).next_multiple_of(ALIGNMENT) as u64;
+        let end = at + (FRAME_HEADER_BYTES + length).next_multiple_of(ALIGNMENT) as u64;
         self.at = end;
         Ok(Some(Frame {
             number: header.number,
@@ -236,12 +237,12 @@ impl FrameReader {
         Ok(self.window[range].iter().any(|byte| *byte != 0))
     }
 
-    /// Returns where a batch after `number` begins, if there is one further on. Then the batch at the current position is damaged,
-    /// not incomplete: no batch begins before the previous one is durable.
-    pub(super) fn later(&mut self, number: u64) -> io::Result<Option<u64>> {
+    /// Searches the rest of the file for a batch with a number above `number`, and returns its position. If there is one, the
+    /// batch at the current position is damaged, not incomplete: no write begins before the previous one is durable.
+    pub(super) fn find_later_batch(&mut self, number: u64) -> io::Result<Option<u64>> {
         let mut at = self.at.next_multiple_of(ALIGNMENT as u64);
         let length = self.blob.length()?;
-        while at + FRAME_BYTES as u64 <= length {
+        while at + FRAME_HEADER_BYTES as u64 <= length {
             let later = self
                 .frame_header(at)?
                 .is_some_and(|header| header.number > number);
@@ -254,7 +255,7 @@ impl FrameReader {
     }
 
     fn frame_header(&mut self, at: u64) -> io::Result<Option<FrameHeader>> {
-        let Some(range) = self.load(at, FRAME_BYTES)? else {
+        let Some(range) = self.load(at, FRAME_HEADER_BYTES)? else {
             return Ok(None);
         };
         let head = self.window[range].first_chunk();
@@ -288,13 +289,13 @@ mod tests {
         let file = |number, kind| FileId { kind, number };
         let own = Binding {
             salt: [1; 16],
-            file: file(2, Kind::Log),
+            file: file(2, Kind::Segment),
         };
         let mut bytes = header(&own.salt).to_vec();
-        bytes.resize(HEADER_BYTES + FRAME_BYTES, 0);
+        bytes.resize(FILE_HEADER_BYTES + FRAME_HEADER_BYTES, 0);
         bytes.extend(b"what it says");
-        let at = HEADER_BYTES as u64;
-        let hash = finish(&mut bytes, HEADER_BYTES, &own, at, (7, 3));
+        let at = FILE_HEADER_BYTES as u64;
+        let hash = finish(&mut bytes, FILE_HEADER_BYTES, &own, at, (7, 3));
         let read = |bytes: &[u8], binding| {
             let sim = Sim::of([("file".to_owned(), bytes.to_vec())]);
             let blob = sim.open("file", OpenMode::Read);
@@ -311,25 +312,25 @@ mod tests {
                 ..own
             },
             Binding {
-                file: file(3, Kind::Log),
+                file: file(3, Kind::Segment),
                 ..own
             },
             Binding {
-                file: file(2, Kind::Kept),
+                file: file(2, Kind::Compacted),
                 ..own
             },
         ];
         for other in others {
             assert_eq!(read(&bytes, other), None, "{other:?}");
         }
-        let frame = bytes.split_off(HEADER_BYTES);
+        let frame = bytes.split_off(FILE_HEADER_BYTES);
         bytes.extend([0; 8]);
         bytes.extend(frame);
         let sim = Sim::of([("file".to_owned(), bytes)]);
         let blob = sim.open("file", OpenMode::Read);
         let mut reader = FrameReader::new(blob.expect("it is there"), own);
         assert_eq!(
-            reader.later(0).expect("it can be read"),
+            reader.find_later_batch(0).expect("it can be read"),
             None,
             "it was moved"
         );

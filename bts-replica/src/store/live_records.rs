@@ -5,12 +5,12 @@
 pub(super) struct LiveRecords {
     first: u64,
     /// The number of each record, minus the first number.
-    distances: Vec<u32>,
+    offsets: Vec<u32>,
     /// One bit per record, which is 1 if the record is live.
     live: Vec<u64>,
     /// The binary logarithm of each record's length, rounded down.
     sizes: Vec<u8>,
-    count: u64,
+    live_count: u64,
     /// The total length of the live records, and of all records. Each length is rounded down to a power of two.
     live_bytes: u64,
     bytes: u64,
@@ -30,11 +30,11 @@ impl LiveRecords {
         if !self.admits(lsn) {
             return false;
         }
-        if self.distances.is_empty() {
+        if self.offsets.is_empty() {
             self.first = lsn;
         }
-        let index = self.distances.len();
-        self.distances.push((lsn - self.first) as u32);
+        let index = self.offsets.len();
+        self.offsets.push((lsn - self.first) as u32);
         if index.is_multiple_of(64) {
             self.live.push(0);
         }
@@ -45,26 +45,26 @@ impl LiveRecords {
         self.sizes.push(size);
         self.bytes += 1 << size;
         self.live_bytes += 1 << size;
-        self.count += 1;
+        self.live_count += 1;
         true
     }
 
     /// Frees unused memory after the last record was added.
     pub(super) fn shrink(&mut self) {
-        self.distances.shrink_to_fit();
+        self.offsets.shrink_to_fit();
         self.live.shrink_to_fit();
         self.sizes.shrink_to_fit();
     }
 
     /// Returns the first and the last number.
     pub(super) fn span(&self) -> Option<(u64, u64)> {
-        let last = self.distances.last()?;
+        let last = self.offsets.last()?;
         Some((self.first, self.first + u64::from(*last)))
     }
 
     /// Returns the number of records.
     pub(super) fn records(&self) -> u64 {
-        self.distances.len() as u64
+        self.offsets.len() as u64
     }
 
     /// Returns how many bytes of a file with this length belong to live records.
@@ -79,18 +79,18 @@ impl LiveRecords {
     }
 
     /// Returns the number of live records.
-    pub(super) fn count(&self) -> u64 {
-        self.count
+    pub(super) fn live_count(&self) -> u64 {
+        self.live_count
     }
 
     fn index_of(&self, lsn: u64) -> Option<usize> {
-        let distance = u32::try_from(lsn.checked_sub(self.first)?).ok()?;
-        // If no number is missing before the record, its distance is its index.
-        let guess = distance as usize;
-        if self.distances.get(guess) == Some(&distance) {
+        let offset = u32::try_from(lsn.checked_sub(self.first)?).ok()?;
+        // If no number is missing before the record, its offset is its index.
+        let guess = offset as usize;
+        if self.offsets.get(guess) == Some(&offset) {
             return Some(guess);
         }
-        self.distances.binary_search(&distance).ok()
+        self.offsets.binary_search(&offset).ok()
     }
 
     /// Returns whether a record exists and is live.
@@ -115,7 +115,7 @@ impl LiveRecords {
     fn mark_index_obsolete(&mut self, index: usize) -> bool {
         if let (Some(bits), Some(size)) = (self.live.get_mut(index / 64), self.sizes.get(index)) {
             *bits &= !(1 << (index % 64));
-            self.count -= 1;
+            self.live_count -= 1;
             self.live_bytes -= 1 << *size;
         }
         true
@@ -123,8 +123,8 @@ impl LiveRecords {
 
     /// Marks all records as obsolete for which `is_live` returns false.
     pub(super) fn retain(&mut self, is_live: impl Fn(u64) -> bool) {
-        for index in 0..self.distances.len() {
-            let lsn = self.first + u64::from(self.distances[index]);
+        for index in 0..self.offsets.len() {
+            let lsn = self.first + u64::from(self.offsets[index]);
             if self.is_index_live(index) && !is_live(lsn) {
                 self.mark_index_obsolete(index);
             }
@@ -149,7 +149,7 @@ mod tests {
         assert!(!live.is_live(1003) && live.is_live(1004));
         live.retain(|lsn| lsn % 2 == 0);
         let left: Vec<u64> = (0..2000).filter(|lsn| live.is_live(*lsn)).collect();
-        assert_eq!(live.count(), left.len() as u64);
+        assert_eq!(live.live_count(), left.len() as u64);
         assert!(left.iter().all(|lsn| lsn % 2 == 0 && lsns.contains(lsn)));
         assert_eq!(live.records(), lsns.len() as u64);
     }

@@ -29,7 +29,7 @@ pub(super) struct Closed {
 }
 
 impl Closed {
-    /// Adds a hash, which reveals accidental changes.
+    /// Encodes the state after a checksum, which reveals accidental changes.
     fn encode(&self) -> Vec<u8> {
         let body = codec::encode(self);
         [&digest(&[b"closed", &body]), &*body].concat()
@@ -44,24 +44,24 @@ impl Closed {
 
 impl LockedDir {
     /// Creates the directory if necessary, and locks it.
-    pub(super) fn take(path: &Path) -> Result<Self, StoreError> {
-        create(path).map_err(io_error(path, "make the directory"))?;
-        Self::hold(path)
+    pub(super) fn create_and_lock(path: &Path) -> Result<Self, StoreError> {
+        create(path).map_err(io_error(path, "create the directory"))?;
+        Self::lock(path)
     }
 
     /// Creates a data directory if necessary, and keeps other replicas out of it. This lock is separate from that of a store,
-    /// because a replica has no open store during a change.
+    /// because a replica has no open store during a change of the configuration.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
-        create(path).map_err(io_error(path, "make the directory"))?;
-        Self::hold_by(path, path.join("process.lock"))
+        create(path).map_err(io_error(path, "create the directory"))?;
+        Self::lock_file(path, path.join("process.lock"))
     }
 
     /// Locks an existing directory.
-    pub(super) fn hold(path: &Path) -> Result<Self, StoreError> {
-        Self::hold_by(path, path.join("lock"))
+    pub(super) fn lock(path: &Path) -> Result<Self, StoreError> {
+        Self::lock_file(path, path.join("lock"))
     }
 
-    fn hold_by(path: &Path, name: PathBuf) -> Result<Self, StoreError> {
+    fn lock_file(path: &Path, name: PathBuf) -> Result<Self, StoreError> {
         let mut options = File::options();
         let options = options.read(true).write(true).create(true).truncate(false);
         let mut lock = options

@@ -35,7 +35,7 @@ pub(crate) use locked_dir::{LockedDir, io_error};
 pub(crate) use memory::MemoryStore;
 pub(crate) use wal_files::Totals;
 
-/// Returns the length of the files that contain a store's records, and the free space beside them.
+/// Returns the total length of a store's log files, and the free space on their disk.
 pub(crate) fn sizes(dir: &Path) -> io::Result<(u64, u64)> {
     let directory = OsDirectory(dir.to_owned());
     let mut names = directory.names()?;
@@ -83,8 +83,8 @@ pub(crate) trait Store: Send + 'static {
     /// Writes and syncs a batch, and returns the number of the last record in the log.
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError>;
 
-    /// Does a small part of the background work, such as preparing files for the next batches. Returns whether the caller should
-    /// call this again without waiting for the next batch.
+    /// Does a small part of the background work, such as preparing the next segment. Returns whether the caller should call this
+    /// again without waiting for the next batch.
     fn maintain(&mut self) -> Result<bool, StoreError> {
         Ok(false)
     }

@@ -1,7 +1,7 @@
 //! Examines a write-ahead log at the start without changing it, and creates new logs.
 //!
-//! An incomplete batch at the end of the log is cut off, because it was not durable when the process or the host stopped. If a
-//! later batch follows, the batch was durable, and has been damaged since.
+//! An incomplete batch at the end of the log is cut off, because it was not durable when the process or the host stopped. But if a
+//! later batch follows, the invalid one was durable, and has been damaged since.
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
@@ -14,12 +14,14 @@ use super::format::{
     self, ANY_FORMAT, Changes, CompleteFile, FORMAT, FileId, FrameHash, Kind, State, StoreIdentity,
     Tail,
 };
-use super::frame::{self, Binding, FRAME_BYTES, Frame, FrameReader, HEADER_BYTES, Salt};
+use super::frame::{
+    self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, FrameReader, Salt,
+};
 use super::segments::{PAGE_BYTES, RECYCLED_PREFIX, WalDir};
 
 /// The name of a new log while it is incomplete.
 const UNFINISHED: &str = "log.new";
-/// The file of an older version, and the name of its format.
+/// The file that an older version of the program used, and the name of its format.
 const OLD_FILE: &str = "store.redb";
 const OLD_FORMAT: &str = "bts store 1";
 
@@ -33,7 +35,7 @@ pub(super) struct Examined {
     pub(super) last_begins: u64,
     /// Where an incomplete batch begins.
     pub(super) torn: Option<Tail>,
-    /// Files that are not part of the log.
+    /// Files of the store that the log no longer needs.
     pub(super) others: Vec<String>,
 }
 
@@ -44,7 +46,7 @@ struct NewestFile {
     first: Frame,
 }
 
-/// The last batch of a file names the file of the next one.
+/// The end of a segment: the file that its last batch names as the next one, and its records.
 struct Rotation {
     next: FileId,
     records: Records,
@@ -108,7 +110,7 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
     };
     let (mut examined, rotation) = read_batches(log_dir, newest)?;
     if let Some(rotation) = rotation {
-        follow(log_dir, &files, &mut examined, rotation)?;
+        follow_rotation(log_dir, &files, &mut examined, rotation)?;
     }
     let State {
         complete_files,
@@ -121,7 +123,7 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
         }
         let length = open(log_dir, complete.file)?.length();
         if length.map_err(log_dir.error(complete.file, "open"))? < complete.end {
-            return Err(log_dir.damaged(complete.file, "the file is cut off"));
+            return Err(log_dir.damaged(complete.file, "the file is truncated"));
         }
     }
     let last = examined.last.file;
@@ -140,7 +142,7 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
     Ok(Some(examined))
 }
 
-/// Returns whether a file of this name shows that there was a log.
+/// Returns whether a file of this name proves that the directory has had a log.
 fn is_of_log(name: &str) -> bool {
     name.starts_with(RECYCLED_PREFIX) || FileId::of_name(name).is_some()
 }
@@ -154,14 +156,14 @@ fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn Blob>, StoreError> {
 fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
-    for file in files.iter().filter(|file| file.kind == Kind::Log) {
+    for file in files.iter().filter(|file| file.kind == Kind::Segment) {
         let binding = Binding {
             salt: Salt::default(),
             file: *file,
         };
         let mut reader = FrameReader::new(open(log_dir, *file)?, binding);
-        let wrong = log_dir.error(file, "read");
-        let Some(header) = reader.header().map_err(wrong.clone())? else {
+        let read_error = log_dir.error(file, "read");
+        let Some(header) = reader.header().map_err(read_error.clone())? else {
             continue;
         };
         let Some(salt) = frame::salt_of(&header) else {
@@ -172,8 +174,8 @@ fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
             }
             continue;
         };
-        reader.bind(salt);
-        let Some(first) = reader.read().map_err(wrong)? else {
+        reader.set_salt(salt);
+        let Some(first) = reader.read().map_err(read_error)? else {
             continue;
         };
         let is_newer = |newest: &NewestFile| first.number > newest.first.number;
@@ -206,18 +208,18 @@ fn read_batches(
         first,
     } = newest;
     let file = reader.file();
-    let wrong = log_dir.error(file, "read");
+    let read_error = log_dir.error(file, "read");
     let mut records = Records::default();
     let changes = read_changes(log_dir, &reader, &first, &mut records)?;
     let mut next_file = changes.next_file;
-    let mut state = begin(changes, &first, file).ok_or_else(|| {
+    let mut state = first_state(changes, &first, file).ok_or_else(|| {
         log_dir.damaged(
             file,
             "its first batch does not describe the write-ahead log",
         )
     })?;
     let mut last_begins = first.at;
-    while let Some(frame) = reader.read().map_err(wrong.clone())? {
+    while let Some(frame) = reader.read().map_err(read_error.clone())? {
         let follows = (frame.number, frame.previous) == (state.batches + 1, state.hash);
         if next_file.is_some() || !follows {
             let what = format!("the batch at byte {} is out of order", frame.at);
@@ -231,9 +233,9 @@ fn read_batches(
         state.peers = changes.peers.unwrap_or(state.peers);
         (next_file, last_begins) = (changes.next_file, frame.at);
     }
-    refuse_later(log_dir, &mut reader, state.batches)?;
+    check_no_later_batch(log_dir, &mut reader, state.batches)?;
     let last = state.tail;
-    let is_torn = next_file.is_none() && reader.is_torn(PAGE_BYTES).map_err(wrong)?;
+    let is_torn = next_file.is_none() && reader.is_torn(PAGE_BYTES).map_err(read_error)?;
     let rotation = next_file.map(|next| Rotation { next, records });
     let examined = Examined {
         salt,
@@ -246,7 +248,8 @@ fn read_batches(
     Ok((examined, rotation))
 }
 
-fn begin(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
+/// Returns the state that the first batch of a segment describes, or `None` if a part is missing.
+fn first_state(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
     let (identity, incarnation) = changes.identity?;
     Some(State {
         identity,
@@ -264,8 +267,8 @@ fn begin(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
     })
 }
 
-/// Continues in the next file if it has no batch yet.
-fn follow(
+/// Moves the tail to the next segment, which the last batch names and which has no batch yet.
+fn follow_rotation(
     log_dir: &WalDir,
     files: &[FileId],
     examined: &mut Examined,
@@ -280,8 +283,8 @@ fn follow(
         file: next,
     };
     let mut reader = FrameReader::new(open(log_dir, next)?, binding);
-    refuse_later(log_dir, &mut reader, examined.state.batches)?;
-    let end = HEADER_BYTES as u64;
+    check_no_later_batch(log_dir, &mut reader, examined.state.batches)?;
+    let end = FILE_HEADER_BYTES as u64;
     let tail = Tail { file: next, end };
     // If the file was reused, old bytes follow. So only an intact header shows that a batch is incomplete.
     let is_torn = reader.is_torn(1).map_err(log_dir.error(next, "read"))?;
@@ -296,14 +299,17 @@ fn follow(
     Ok(())
 }
 
-/// Fails if there is a later batch, because the batch at the position of the reader is damaged then.
-fn refuse_later(
+/// Fails if a later batch follows the position of the reader, because the batch at this position is then damaged.
+fn check_no_later_batch(
     log_dir: &WalDir,
     reader: &mut FrameReader,
     batches: u64,
 ) -> Result<(), StoreError> {
     let (file, bad) = (reader.file(), reader.at());
-    match reader.later(batches).map_err(log_dir.error(file, "read"))? {
+    match reader
+        .find_later_batch(batches)
+        .map_err(log_dir.error(file, "read"))?
+    {
         Some(at) => {
             let what =
                 format!("the batch at byte {bad} is damaged, but a later one follows at byte {at}");
@@ -344,12 +350,12 @@ pub(super) fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
         peers: Some(Peers::new()),
         ..Changes::default()
     };
-    let (salt, file) = (rand::random(), FileId::draw(Kind::Log));
-    let mut frame = vec![0; FRAME_BYTES + 4];
-    set_records_length(&mut frame, FRAME_BYTES);
+    let (salt, file) = (rand::random(), FileId::random(Kind::Segment));
+    let mut frame = vec![0; FRAME_HEADER_BYTES + 4];
+    set_records_length(&mut frame, FRAME_HEADER_BYTES);
     frame.extend(codec::encode(&changes));
     let binding = Binding { salt, file };
-    frame::finish(&mut frame, 0, &binding, HEADER_BYTES as u64, (1, 0));
+    frame::finish(&mut frame, 0, &binding, FILE_HEADER_BYTES as u64, (1, 0));
     let mut bytes = frame::header(&salt).to_vec();
     bytes.extend(frame);
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);

@@ -9,7 +9,7 @@ use bts_core::replica::Record;
 use super::StoreError;
 use super::directory::OpenMode;
 use super::format::{self, CompleteFile, FileId, FrameHash, Kind, State};
-use super::frame::{Binding, Frame, FrameReader, HEADER_BYTES, Salt, header};
+use super::frame::{Binding, FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
 use super::segments::WalDir;
 use super::wal_files::WalFiles;
 
@@ -23,7 +23,7 @@ pub(super) struct Replay<'a> {
     files: &'a mut WalFiles,
     last: u64,
     count: u64,
-    bad: Option<StoreError>,
+    error: Option<StoreError>,
 }
 
 /// A file to be read.
@@ -40,6 +40,7 @@ struct Source {
 struct Open {
     source: Source,
     reader: FrameReader,
+    /// The number and the hash of the last frame that was read.
     seen: Option<(u64, FrameHash)>,
     frame: Option<Frame>,
     /// The part of the frame's body with the records that were not read yet.
@@ -75,7 +76,7 @@ impl<'a> Replay<'a> {
             files,
             last: 0,
             count: 0,
-            bad: None,
+            error: None,
         }
     }
 
@@ -83,12 +84,12 @@ impl<'a> Replay<'a> {
     pub(super) fn finish(mut self) -> Result<u64, StoreError> {
         // The replica may have stopped at a record that it could not replay.
         while self.next().is_some() {}
-        if let Some(bad) = self.bad {
-            return Err(bad);
+        if let Some(error) = self.error {
+            return Err(error);
         }
         let (found, written) = (Lsn(self.last), self.state.last);
         if found != written {
-            let what = format!("it ends with record {found}, but record {written} was written too");
+            let what = format!("its last record is {found}, but should be {written}");
             return Err(self.log_dir.damaged(self.state.tail.file, what));
         }
         Ok(self.count)
@@ -105,7 +106,7 @@ impl<'a> Replay<'a> {
             };
             if let Some((lsn, length, record)) = open.record(self.log_dir)? {
                 if lsn <= self.last || !self.files.push(lsn, length) {
-                    return Err(open.bad(self.log_dir, "has a record out of order"));
+                    return Err(open.damaged(self.log_dir, "has a record out of order"));
                 }
                 self.last = lsn;
                 self.count += 1;
@@ -123,7 +124,7 @@ impl<'a> Replay<'a> {
         let blob = opened.map_err(self.log_dir.error(file, "open"))?;
         let salt = self.salt;
         let mut reader = FrameReader::new(blob, Binding { salt, file });
-        let is_fresh = source.complete.is_none() && source.end == HEADER_BYTES as u64;
+        let is_fresh = source.complete.is_none() && source.end == FILE_HEADER_BYTES as u64;
         let found = reader.header().map_err(self.log_dir.error(file, "read"))?;
         if !is_fresh && found != Some(header(&salt)) {
             let what = "its header is damaged";
@@ -159,7 +160,7 @@ impl<'a> Replay<'a> {
 }
 
 impl Open {
-    fn bad(&self, log_dir: &WalDir, what: &str) -> StoreError {
+    fn damaged(&self, log_dir: &WalDir, what: &str) -> StoreError {
         let at = self.frame.as_ref().map_or(0, |frame| frame.at);
         log_dir.damaged(self.source.file, format!("the batch at byte {at} {what}"))
     }
@@ -172,10 +173,10 @@ impl Open {
         let body = self.reader.body(frame);
         let rest = body.get(self.records.clone()).unwrap_or_default();
         let (lsn, bytes, after) =
-            format::split_record(rest).ok_or_else(|| self.bad(log_dir, "is cut off"))?;
+            format::split_record(rest).ok_or_else(|| self.damaged(log_dir, "is truncated"))?;
         let length = bytes.len();
         let record = format::decode_record(bytes)
-            .map_err(|error| self.bad(log_dir, &format!("has an invalid record: {error}")))?;
+            .map_err(|error| self.damaged(log_dir, &format!("has an invalid record: {error}")))?;
         self.records.start = self.records.end - after.len();
         Ok(Some((lsn, length, record)))
     }
@@ -189,8 +190,8 @@ impl Open {
         let read = self.reader.read().map_err(log_dir.error(file, "read"))?;
         let expected = match (self.seen, file.kind) {
             (Some((number, hash)), _) => Some((number + 1, hash)),
-            (None, Kind::Kept) => Some((1, 0)),
-            (None, Kind::Log) => None,
+            (None, Kind::Compacted) => Some((1, 0)),
+            (None, Kind::Segment) => None,
         };
         let fits = |frame: &Frame| {
             let found = (frame.number, frame.previous);
@@ -204,7 +205,7 @@ impl Open {
         let records =
             format::split_body(self.reader.body(&frame)).map(|(records, _)| records.len());
         self.frame = Some(frame);
-        let records = records.ok_or_else(|| self.bad(log_dir, "is cut off"))?;
+        let records = records.ok_or_else(|| self.damaged(log_dir, "is truncated"))?;
         self.records = 4..4 + records;
         Ok(true)
     }
@@ -214,11 +215,11 @@ impl Iterator for Replay<'_> {
     type Item = (Lsn, Record);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.bad.is_some() {
+        if self.error.is_some() {
             return None;
         }
-        self.read().unwrap_or_else(|bad| {
-            self.bad = Some(bad);
+        self.read().unwrap_or_else(|error| {
+            self.error = Some(error);
             None
         })
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::StoreError;
 use super::directory::{Blob, Directory, OpenMode};
 use super::format::{FileId, Kind, SEGMENT_BYTES, State, Tail};
-use super::frame::{Binding, HEADER_BYTES, Salt, header};
+use super::frame::{Binding, FILE_HEADER_BYTES, Salt, header};
 use super::locked_dir::io_error;
 
 /// The page size of file systems and of the page cache. Each write ends at the end of a page, so that the system need not read
@@ -20,8 +20,8 @@ pub(super) const PAGE_BYTES: u64 = 4096;
 const FILL_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 256 << 10 };
 /// When fewer zeros than this follow the last batch, more are written.
 const AHEAD_BYTES: u64 = FILL_BYTES / 2;
-/// After `maintain` has found no room to prepare files, it does not try again for this number of calls.
-const PAUSE: u32 = 64;
+/// If the disk is too full to prepare a segment, `maintain` skips the preparation for this number of calls.
+const SKIPPED_CALLS: u32 = 64;
 /// Names of recycled segments begin with this.
 pub(super) const RECYCLED_PREFIX: &str = "recycled-";
 /// Maximum number of recycled segments.
@@ -56,6 +56,7 @@ pub(super) struct Segments {
     recycled: Vec<String>,
     /// Names of old files that are not needed any more.
     retired: Vec<String>,
+    /// The number of calls of `maintain` that still skip the preparation.
     pause: u32,
 }
 
@@ -117,7 +118,7 @@ impl Segment {
     }
 
     fn is_fresh(&self) -> bool {
-        self.end == HEADER_BYTES as u64
+        self.end == FILE_HEADER_BYTES as u64
     }
 
     /// Returns whether more zeros are needed.
@@ -140,7 +141,7 @@ impl Segment {
 
 impl Segments {
     /// Opens the current segment. `retired` are the files in the directory that do not belong to the log.
-    pub(super) fn take(
+    pub(super) fn open(
         log_dir: WalDir,
         salt: Salt,
         tail: Tail,
@@ -180,17 +181,22 @@ impl Segments {
         self.active.is_fresh()
     }
 
-    /// Returns whether the current segment has room for a batch of this length.
+    /// Returns whether a batch of this length fits into the current segment.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.is_fresh() || self.active.end + bytes as u64 <= SEGMENT_BYTES - 2 * PAGE_BYTES
     }
 
-    /// Writes a frame after the last one, and makes it durable. `buffer` has room for the header of a file before the frame.
+    /// Writes a frame after the last one, and makes it durable. `buffer` has a placeholder for the header of a file before the
+    /// frame.
     pub(super) fn append(&mut self, buffer: &mut Vec<u8>, state: &State) -> Result<(), StoreError> {
         let active = &mut self.active;
-        let frame_bytes = (buffer.len() - HEADER_BYTES) as u64;
-        let skip = if active.is_fresh() { 0 } else { HEADER_BYTES };
-        let begin = active.end - (HEADER_BYTES - skip) as u64;
+        let frame_bytes = (buffer.len() - FILE_HEADER_BYTES) as u64;
+        let skip = if active.is_fresh() {
+            0
+        } else {
+            FILE_HEADER_BYTES
+        };
+        let begin = active.end - (FILE_HEADER_BYTES - skip) as u64;
         if let Some(start) = buffer.first_chunk_mut() {
             *start = header(&self.salt);
         }
@@ -212,16 +218,20 @@ impl Segments {
         if let Some(next) = &self.next {
             return Ok(next.file);
         }
-        let file = FileId::draw(Kind::Log);
+        let file = FileId::random(Kind::Segment);
         let dir = &*self.log_dir.dir;
         let made = match self.recycled.last() {
             Some(old) => dir.rename(old, &file.to_string()),
             None => dir.create(&file.to_string()).map(drop),
         };
-        made.map_err(self.log_dir.error(file, "make"))?;
+        made.map_err(self.log_dir.error(file, "create"))?;
         self.recycled.pop();
         self.log_dir.sync(state)?;
-        self.next = Some(Segment::open(&self.log_dir, file, HEADER_BYTES as u64)?);
+        self.next = Some(Segment::open(
+            &self.log_dir,
+            file,
+            FILE_HEADER_BYTES as u64,
+        )?);
         Ok(file)
     }
 
@@ -238,9 +248,9 @@ impl Segments {
             .extend(files.into_iter().map(|file| file.to_string()));
     }
 
-    /// Prepares segments for the next batches. Deletes old files, or recycles them if the disk is not full.
-    pub(super) fn maintain(&mut self, state: &State, is_full: bool) -> Result<(), StoreError> {
-        let prepared = match (self.delete_retired(is_full), self.pause) {
+    /// Prepares segments for the next batches. Deletes old files, or recycles them unless the disk is low.
+    pub(super) fn maintain(&mut self, state: &State, is_low: bool) -> Result<(), StoreError> {
+        let prepared = match (self.delete_retired(is_low), self.pause) {
             (Ok(()), 0) => self.prepare_segments(state),
             (cleared, pause) => {
                 self.pause = pause.saturating_sub(1);
@@ -248,19 +258,19 @@ impl Segments {
             }
         };
         match prepared {
-            // The next batches may find room. If not, they report it themselves.
-            Err(StoreError::Full { .. }) => self.pause = PAUSE,
+            // The next batches may still fit. If one does not, its write reports the full disk.
+            Err(StoreError::Full { .. }) => self.pause = SKIPPED_CALLS,
             other => return other,
         }
         Ok(())
     }
 
-    fn delete_retired(&mut self, is_full: bool) -> Result<(), StoreError> {
-        if is_full {
+    fn delete_retired(&mut self, is_low: bool) -> Result<(), StoreError> {
+        if is_low {
             self.retired.append(&mut self.recycled);
         }
         while let Some(name) = self.retired.last().cloned() {
-            self.recycle_or_delete(&name, is_full)?;
+            self.recycle_or_delete(&name, is_low)?;
             self.retired.pop();
         }
         Ok(())
@@ -277,9 +287,9 @@ impl Segments {
         }
     }
 
-    fn recycle_or_delete(&mut self, name: &str, is_full: bool) -> Result<(), StoreError> {
+    fn recycle_or_delete(&mut self, name: &str, is_low: bool) -> Result<(), StoreError> {
         let dir = &*self.log_dir.dir;
-        let is_wanted = !is_full && name.starts_with("log-") && self.recycled.len() < RECYCLED_MAX;
+        let is_wanted = !is_low && name.starts_with("log-") && self.recycled.len() < RECYCLED_MAX;
         let is_recycled = is_wanted && {
             let length = dir
                 .open(name, OpenMode::Read)

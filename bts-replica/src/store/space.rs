@@ -16,7 +16,7 @@ const RESERVE_MAX: u64 = 128 * SEGMENT_BYTES;
 /// Hysteresis: after a shortage, writes resume when the free space exceeds `reserve + reserve / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
-/// The space of one store.
+/// The total and the free disk space of one store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskSpace {
     /// The maximum length of the write-ahead log, if there is a limit besides the size of the disk.
@@ -24,7 +24,7 @@ pub(super) struct DiskSpace {
     total: u64,
     /// The free space at the last check.
     free: u64,
-    is_short: bool,
+    is_low: bool,
 }
 
 impl DiskSpace {
@@ -40,7 +40,7 @@ impl DiskSpace {
             limit,
             total,
             free: total.saturating_sub(state.bytes()),
-            is_short: false,
+            is_low: false,
         })
     }
 
@@ -49,7 +49,7 @@ impl DiskSpace {
         self.total
     }
 
-    /// Returns the space for new entries at the last check.
+    /// Returns the free space for new entries at the last check.
     pub(super) fn free_besides_reserve(&self) -> u64 {
         self.free.saturating_sub(self.reserve())
     }
@@ -59,13 +59,13 @@ impl DiskSpace {
     }
 
     /// Returns whether only the reserve was left at the last check.
-    pub(super) fn is_short(&self) -> bool {
-        self.is_short
+    pub(super) fn is_low(&self) -> bool {
+        self.is_low
     }
 
     /// Measures the free space. If the ballast is gone, the result is `Low`: a write has found the disk full, even if the file
     /// system reports free space.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         dir: &dyn Directory,
         state: &State,
@@ -74,12 +74,12 @@ impl DiskSpace {
         let within = |limit: u64| limit.saturating_sub(state.bytes());
         self.free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
         let reserve = self.reserve();
-        let margin = match self.is_short {
+        let margin = match self.is_low {
             true => reserve / MARGIN_FRACTION,
             false => 0,
         };
-        self.is_short = !has_ballast || self.free < reserve + margin;
-        Ok(match self.is_short {
+        self.is_low = !has_ballast || self.free < reserve + margin;
+        Ok(match self.is_low {
             true => DiskState::Low(format!(
                 "the store is full except for the last {} MiB, which are reserved for taking tuples",
                 reserve >> 20

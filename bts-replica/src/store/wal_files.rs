@@ -6,7 +6,7 @@
 use bts_core::ids::Lsn;
 
 use super::format::{CompleteFile, FileId, SEGMENT_BYTES};
-use super::frame::HEADER_BYTES;
+use super::frame::FILE_HEADER_BYTES;
 use super::live_records::LiveRecords;
 
 /// Files with fewer bytes of live records are compacted together with their neighbours.
@@ -16,7 +16,7 @@ const SMALL_MAX: usize = 8;
 
 /// A complete file, and its live records.
 #[derive(Debug)]
-struct Held {
+struct TrackedFile {
     complete: CompleteFile,
     live: LiveRecords,
 }
@@ -24,12 +24,12 @@ struct Held {
 /// The records of all files, in the order of their numbers.
 #[derive(Debug, Default)]
 pub(super) struct WalFiles {
-    held: Vec<Held>,
+    tracked: Vec<TrackedFile>,
     /// The records of the current segment.
     active: LiveRecords,
     active_bytes: u64,
-    /// Files that are being compacted. They are removed when this is done.
-    busy: Vec<FileId>,
+    /// The files that are being compacted. They are removed when the compaction ends.
+    compacting: Vec<FileId>,
     /// Whether records of complete files became obsolete since the last check.
     has_new_obsolete: bool,
 }
@@ -43,16 +43,16 @@ pub(crate) struct Totals {
     pub(crate) bytes: u64,
 }
 
-impl Held {
+impl TrackedFile {
     fn live_bytes(&self) -> u64 {
-        let bytes = self.complete.end - HEADER_BYTES as u64;
+        let bytes = self.complete.end - FILE_HEADER_BYTES as u64;
         self.live.share_of(bytes)
     }
 
     /// Returns whether the file should be compacted: more than half of its bytes are obsolete, or more than a sixteenth if the
-    /// disk is full.
-    fn is_sparse(&self, is_short: bool) -> bool {
-        self.live.has_obsolete_bytes(if is_short { 16 } else { 2 })
+    /// disk is low.
+    fn is_sparse(&self, is_low: bool) -> bool {
+        self.live.has_obsolete_bytes(if is_low { 16 } else { 2 })
     }
 }
 
@@ -81,20 +81,23 @@ impl WalFiles {
         })
     }
 
-    /// Completes the current segment. `complete` is `None` if it has no records.
+    /// Turns the current segment into a complete file. `complete` is `None` if it has no records.
     pub(super) fn complete(&mut self, complete: Option<CompleteFile>) {
         let mut live = std::mem::take(&mut self.active);
         live.shrink();
         self.active_bytes = 0;
         self.has_new_obsolete = true;
         if let Some(complete) = complete {
-            self.held.push(Held { complete, live });
+            self.tracked.push(TrackedFile { complete, live });
         }
     }
 
     /// Returns all complete files.
     pub(super) fn list(&self) -> Vec<CompleteFile> {
-        self.held.iter().map(|held| held.complete.clone()).collect()
+        self.tracked
+            .iter()
+            .map(|tracked| tracked.complete.clone())
+            .collect()
     }
 
     /// Returns the index of the file that may contain a record, or `None` for the current segment.
@@ -102,16 +105,16 @@ impl WalFiles {
         if self.active.span().is_some_and(|(first, _)| lsn >= first) {
             return None;
         }
-        let behind = self
-            .held
-            .partition_point(|held| held.complete.first.0 <= lsn);
-        behind.checked_sub(1)
+        let after = self
+            .tracked
+            .partition_point(|tracked| tracked.complete.first.0 <= lsn);
+        after.checked_sub(1)
     }
 
     /// Marks a record as obsolete. Ignores records that do not exist.
     pub(super) fn mark_obsolete(&mut self, lsn: u64) {
         match self.index_of(lsn) {
-            Some(index) => self.has_new_obsolete |= self.held[index].live.mark_obsolete(lsn),
+            Some(index) => self.has_new_obsolete |= self.tracked[index].live.mark_obsolete(lsn),
             None => drop(self.active.mark_obsolete(lsn)),
         }
     }
@@ -119,7 +122,7 @@ impl WalFiles {
     /// Returns whether a record is live.
     pub(super) fn is_live(&self, lsn: u64) -> bool {
         match self.index_of(lsn) {
-            Some(index) => self.held[index].live.is_live(lsn),
+            Some(index) => self.tracked[index].live.is_live(lsn),
             None => self.active.is_live(lsn),
         }
     }
@@ -132,85 +135,89 @@ impl WalFiles {
     /// Removes the files without live records, and returns them. The file with the last record stays, so that the numbers of
     /// records also increase after a restart.
     pub(super) fn remove_obsolete(&mut self, last: Lsn) -> Vec<FileId> {
-        let Self { held, busy, .. } = self;
-        let is_obsolete = |held: &mut Held| {
-            let Held { complete, live } = held;
-            live.count() == 0 && complete.last != last && !busy.contains(&complete.file)
+        let Self {
+            tracked,
+            compacting,
+            ..
+        } = self;
+        let is_obsolete = |tracked: &mut TrackedFile| {
+            let TrackedFile { complete, live } = tracked;
+            live.live_count() == 0 && complete.last != last && !compacting.contains(&complete.file)
         };
-        let obsolete = held.extract_if(.., is_obsolete);
-        obsolete.map(|held| held.complete.file).collect()
+        let obsolete = tracked.extract_if(.., is_obsolete);
+        obsolete.map(|tracked| tracked.complete.file).collect()
     }
 
-    /// Causes another check of all files, because the disk is full.
-    pub(super) fn look_again(&mut self) {
+    /// Makes the next compaction consider all files again, because the disk has become low.
+    pub(super) fn recheck_all(&mut self) {
         self.has_new_obsolete = true;
     }
 
     /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest file, because its records may soon be
     /// obsolete.
-    pub(super) fn choose(&mut self, is_short: bool) -> Vec<CompleteFile> {
+    pub(super) fn choose(&mut self, is_low: bool) -> Vec<CompleteFile> {
         self.has_new_obsolete = false;
-        let mut run = Run::default();
-        let old = self.held.split_last().map_or(&[][..], |(_, old)| old);
-        for held in old {
-            let live = held.live_bytes();
-            let is_sparse = held.is_sparse(is_short);
-            let is_light = is_sparse || live < SMALL_BYTES;
-            if !is_light || run.bytes + live > SEGMENT_BYTES {
-                if run.is_worth() {
+        let mut chosen = Candidates::default();
+        let old = self.tracked.split_last().map_or(&[][..], |(_, old)| old);
+        for tracked in old {
+            let live = tracked.live_bytes();
+            let is_sparse = tracked.is_sparse(is_low);
+            let is_candidate = is_sparse || live < SMALL_BYTES;
+            if !is_candidate || chosen.bytes + live > SEGMENT_BYTES {
+                if chosen.is_worth_compacting() {
                     break;
                 }
-                run = Run::default();
+                chosen = Candidates::default();
             }
-            if is_light {
-                run.files.push(held.complete.clone());
-                run.bytes += live;
-                run.has_sparse |= is_sparse;
+            if is_candidate {
+                chosen.files.push(tracked.complete.clone());
+                chosen.bytes += live;
+                chosen.has_sparse |= is_sparse;
             }
         }
-        if !run.is_worth() {
+        if !chosen.is_worth_compacting() {
             return Vec::new();
         }
-        self.busy = run.files.iter().map(|complete| complete.file).collect();
-        run.files
+        self.compacting = chosen.files.iter().map(|complete| complete.file).collect();
+        chosen.files
     }
 
     /// Cancels the compaction of the chosen files.
-    pub(super) fn give_up(&mut self) {
-        self.busy.clear();
+    pub(super) fn cancel_compaction(&mut self) {
+        self.compacting.clear();
     }
 
     /// Replaces the chosen files by compacted ones. Returns the old files.
     pub(super) fn replace(&mut self, with: Vec<(CompleteFile, LiveRecords)>) -> Vec<FileId> {
-        let busy = std::mem::take(&mut self.busy);
-        let is_old = |held: &Held| busy.contains(&held.complete.file);
-        let Some(from) = self.held.iter().position(is_old) else {
+        let compacting = std::mem::take(&mut self.compacting);
+        let is_old = |tracked: &TrackedFile| compacting.contains(&tracked.complete.file);
+        let Some(from) = self.tracked.iter().position(is_old) else {
             return Vec::new();
         };
-        let mut new: Vec<Held> = with
+        let mut new: Vec<TrackedFile> = with
             .into_iter()
-            .map(|(complete, live)| Held { complete, live })
+            .map(|(complete, live)| TrackedFile { complete, live })
             .collect();
         // Some records became obsolete during the compaction.
-        for held in &mut new {
-            held.live.retain(|lsn| self.is_live(lsn));
+        for tracked in &mut new {
+            tracked.live.retain(|lsn| self.is_live(lsn));
         }
         self.has_new_obsolete = true;
-        let old = self.held.splice(from..from + busy.len(), new);
-        old.map(|held| held.complete.file).collect()
+        let old = self.tracked.splice(from..from + compacting.len(), new);
+        old.map(|tracked| tracked.complete.file).collect()
     }
 
     pub(super) fn totals(&self) -> Totals {
         let mut totals = Totals {
-            files: self.held.len() as u64 + 1,
+            files: self.tracked.len() as u64 + 1,
             records: self.active.records(),
-            live: self.active.count(),
+            live: self.active.live_count(),
             bytes: self.active_bytes,
         };
-        for held in &self.held {
-            totals.records += held.complete.records;
-            totals.live += held.live.count();
-            totals.bytes += held.complete.end;
+        for tracked in &self.tracked {
+            totals.records += tracked.complete.records;
+            totals.live += tracked.live.live_count();
+            totals.bytes += tracked.complete.end;
         }
         totals
     }
@@ -218,14 +225,14 @@ impl WalFiles {
 
 /// Neighbouring files with few live records.
 #[derive(Debug, Default)]
-struct Run {
+struct Candidates {
     files: Vec<CompleteFile>,
     bytes: u64,
     has_sparse: bool,
 }
 
-impl Run {
-    fn is_worth(&self) -> bool {
+impl Candidates {
+    fn is_worth_compacting(&self) -> bool {
         self.has_sparse || self.files.len() >= SMALL_MAX
     }
 }

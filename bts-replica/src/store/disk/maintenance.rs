@@ -1,5 +1,5 @@
-//! Background work between two batches: compacts old files, and prepares files for the next batches. If the disk is full, it frees
-//! as much space as possible.
+//! Background work between two batches: compacts old files, and prepares the next segment. If the disk is low, this work frees as
+//! much space as possible.
 
 use super::{DiskStore, Writing};
 use crate::store::compact::{Compaction, STEP_BYTES};
@@ -7,14 +7,14 @@ use crate::store::format::SEGMENT_BYTES;
 use crate::store::{StoreError, WriteBatch};
 
 impl DiskStore {
-    /// Does the next step of the compaction, or begins a new one if enough was written or the disk is full.
+    /// Does the next step of the compaction, or begins a new one if enough was written or the disk is low.
     fn compact(&mut self) -> Result<(), StoreError> {
-        let is_short = self.space.is_short();
+        let is_low = self.space.is_low();
         let Some(compaction) = &mut self.compaction else {
-            let is_due = is_short || self.added >= SEGMENT_BYTES / 16;
+            let is_due = is_low || self.added >= SEGMENT_BYTES / 16;
             if self.compacted.is_none() && is_due && self.files.has_new_obsolete() {
                 self.added = 0;
-                let chosen = self.files.choose(is_short);
+                let chosen = self.files.choose(is_low);
                 let new = Compaction::new(self.salt, chosen);
                 self.compaction = (!new.is_empty()).then_some(new);
             }
@@ -27,7 +27,7 @@ impl DiskStore {
             Err(error) => {
                 let made = compaction.files();
                 self.compaction = None;
-                self.files.give_up();
+                self.files.cancel_compaction();
                 if !matches!(error, StoreError::Full { .. }) {
                     return Err(error);
                 }
@@ -39,7 +39,7 @@ impl DiskStore {
     }
 
     /// Discards the results of the compaction.
-    pub(super) fn discard(&mut self) {
+    pub(super) fn discard_compaction(&mut self) {
         let under_way = self.compaction.take().map(|compaction| compaction.files());
         let done = self.compacted.take().unwrap_or_default();
         if let Writing::Open(log) = &mut self.log {
@@ -48,17 +48,17 @@ impl DiskStore {
         }
     }
 
-    /// Returns whether there is more to do that should not wait for the next batch.
+    /// Does one step of the background work. Returns whether more work should follow without waiting for the next batch.
     pub(super) fn try_maintain(&mut self) -> Result<bool, StoreError> {
         self.compact()?;
-        let is_short = self.space.is_short();
-        if is_short && self.compacted.is_some() {
+        let is_low = self.space.is_low();
+        if is_low && self.compacted.is_some() {
             // The old files can only be removed after a batch that does not list them.
             self.try_write(WriteBatch::default())?;
         }
         if let Writing::Open(log) = &mut self.log {
-            log.maintain(&self.state, is_short)?;
+            log.maintain(&self.state, is_low)?;
         }
-        Ok(is_short && (self.compaction.is_some() || self.files.has_new_obsolete()))
+        Ok(is_low && (self.compaction.is_some() || self.files.has_new_obsolete()))
     }
 }

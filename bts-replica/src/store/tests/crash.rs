@@ -1,5 +1,5 @@
 //! Crashes after every step of writes, of switches to another file, and of compactions. No acknowledged batch is lost. Other
-//! batches are there completely or not at all. The store can be used again.
+//! batches are stored completely or not at all. The store can be used again.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +21,11 @@ struct CrashRun {
 /// The records that the store must contain.
 #[derive(Clone, Debug, Default)]
 struct StoreModel {
-    living: BTreeSet<u64>,
+    live: BTreeSet<u64>,
     dead: BTreeSet<u64>,
     next: u64,
     /// The batch under way: its records, and those that it makes obsolete.
-    flight: Option<(std::ops::Range<u64>, Vec<Lsn>)>,
+    in_flight: Option<(std::ops::Range<u64>, Vec<Lsn>)>,
 }
 
 impl CrashRun {
@@ -51,14 +51,14 @@ impl CrashRun {
     }
 
     /// Writes this many batches. Returns early if one fails.
-    fn live(&mut self, batches: usize) -> Result<(), StoreError> {
+    fn write_batches(&mut self, batches: usize) -> Result<(), StoreError> {
         for _ in 0..batches {
             let batch = self.batch();
             let Some(store) = &mut self.store else {
                 return Ok(());
             };
             store.write(batch)?;
-            self.model.land();
+            self.model.apply_in_flight();
             store.maintain()?;
         }
         Ok(())
@@ -72,10 +72,10 @@ impl CrashRun {
         // Most records soon become obsolete.
         let bound = model.next.saturating_sub(rng.random_range(0..60));
         let share = rng.random_range(0.0..0.5);
-        let old = model.living.range(..bound);
+        let old = model.live.range(..bound);
         let dying = old.filter(|number| *number % 16 != 0 && rng.random_bool(share));
         batch.obsolete = dying.copied().map(Lsn).collect();
-        model.flight = Some((model.next..model.next + count, batch.obsolete.clone()));
+        model.in_flight = Some((model.next..model.next + count, batch.obsolete.clone()));
         batch
     }
 
@@ -87,8 +87,8 @@ impl CrashRun {
         let found = numbers(&mut store).expect("a crash is no damage");
         self.model.check(&found);
         // After a replay, the replica reports obsolete records again.
-        let there: BTreeSet<u64> = found.into_iter().collect();
-        let dead = self.model.dead.intersection(&there).copied();
+        let stored: BTreeSet<u64> = found.into_iter().collect();
+        let dead = self.model.dead.intersection(&stored).copied();
         store.write(obsolete(dead)).expect("it works again");
         self.store = Some(store);
     }
@@ -96,34 +96,34 @@ impl CrashRun {
 
 impl StoreModel {
     /// Adds the batch under way to the model.
-    fn land(&mut self) {
-        let Some((records, obsolete)) = self.flight.take() else {
+    fn apply_in_flight(&mut self) {
+        let Some((records, obsolete)) = self.in_flight.take() else {
             return;
         };
-        self.living.extend(records.clone());
+        self.live.extend(records.clone());
         self.next = records.end;
         for Lsn(number) in obsolete {
-            self.living.remove(&number);
+            self.live.remove(&number);
             self.dead.insert(number);
         }
     }
 
     fn check(&mut self, found: &[u64]) {
         assert!(found.is_sorted_by(|one, next| one < next), "{found:?}");
-        let there: BTreeSet<u64> = found.iter().copied().collect();
-        if let Some((records, _)) = &self.flight {
-            let added: Vec<u64> = there.range(self.next..).copied().collect();
+        let stored: BTreeSet<u64> = found.iter().copied().collect();
+        if let Some((records, _)) = &self.in_flight {
+            let added: Vec<u64> = stored.range(self.next..).copied().collect();
             let whole: Vec<u64> = records.clone().collect();
             assert!(added.is_empty() || added == whole, "{added:?} of {whole:?}");
             // A batch without records is only visible by the records that it removed.
-            let lost = self.living.iter().any(|lsn| !there.contains(lsn));
+            let lost = self.live.iter().any(|lsn| !stored.contains(lsn));
             match !added.is_empty() || lost {
-                true => self.land(),
-                false => self.flight = None,
+                true => self.apply_in_flight(),
+                false => self.in_flight = None,
             }
         }
         assert!(found.iter().all(|lsn| *lsn < self.next), "{found:?}");
-        let lost: Vec<_> = self.living.difference(&there).collect();
+        let lost: Vec<_> = self.live.difference(&stored).collect();
         assert!(lost.is_empty(), "lost: {lost:?}");
     }
 }
@@ -131,7 +131,7 @@ impl StoreModel {
 /// Returns the number of steps if nothing fails.
 fn steps(seed: u64, batches: usize) -> usize {
     let mut run = CrashRun::new(seed, Limits::default());
-    run.live(batches).expect("nothing fails");
+    run.write_batches(batches).expect("nothing fails");
     let totals = run.store.as_ref().expect("it is open").totals();
     let names = run.sim.files().into_keys().collect::<Vec<_>>();
     for kind in ["log-", "kept-"] {
@@ -143,7 +143,7 @@ fn steps(seed: u64, batches: usize) -> usize {
 
 fn stopped(seed: u64, batches: usize, limits: Limits) -> CrashRun {
     let mut run = CrashRun::new(seed, limits);
-    let ended = run.live(batches);
+    let ended = run.write_batches(batches);
     assert!(ended.is_err() || run.store.is_none(), "the power failed");
     run
 }
@@ -167,9 +167,9 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
                     ..Limits::default()
                 });
                 // This fails if the second crash comes before the end.
-                let _ = run.live(30);
+                let _ = run.write_batches(30);
                 run.restart(run.sim.crash(stop as u64));
-                run.live(3).expect("nothing fails");
+                run.write_batches(3).expect("nothing fails");
             }
         }
     }
@@ -202,7 +202,7 @@ fn store_accepts_no_batch_after_a_failed_sync() {
             ..Limits::default()
         };
         let mut run = CrashRun::new(seed, limits);
-        let ended = run.live(batches);
+        let ended = run.write_batches(batches);
         if run.store.is_none() {
             continue;
         }
@@ -210,9 +210,9 @@ fn store_accepts_no_batch_after_a_failed_sync() {
             continue;
         };
         assert!(matches!(error, StoreError::Sync { .. }), "{error}");
-        let store = run.store.as_mut().expect("it is there");
+        let store = run.store.as_mut().expect("it is stored");
         let again = store.write(batch([1_000_000], 10));
-        assert!(again.is_err(), "nobody knows what is on the disk");
+        assert!(again.is_err(), "the content of the disk is unknown");
         run.restart(run.sim.killed());
         run.restart(run.sim.crash(stop as u64));
     }

@@ -33,7 +33,7 @@ fn sample() -> Sample {
     }
     let before = numbers(&mut store).expect("intact");
     let begin = store.end();
-    store.write(batch([200], 900)).expect("room");
+    store.write(batch([200], 900)).expect("it fits");
     let found = numbers(&mut store).expect("intact");
     let tail = (store.tail_name(), begin);
     let needed = store.names();
@@ -71,13 +71,13 @@ fn read(dir: &Path) -> Option<Vec<u64>> {
     let mut store = match DiskStore::open(dir, &identity()) {
         Ok((store, _)) => store,
         Err(error) => {
-            assert!(checked.is_err(), "a check says the same");
+            assert!(checked.is_err(), "`inspect` and `open` agree");
             return refused(&error);
         }
     };
     match numbers(&mut store) {
         Ok(found) => {
-            assert_eq!(checked.expect("a check says the same"), found);
+            assert_eq!(checked.expect("`inspect` and `open` agree"), found);
             Some(found)
         }
         Err(error) => refused(&error),
@@ -87,7 +87,7 @@ fn read(dir: &Path) -> Option<Vec<u64>> {
 fn refused(error: &StoreError) -> Option<Vec<u64>> {
     match error {
         StoreError::Damaged { .. } | StoreError::Version { .. } => None,
-        other => panic!("no damage: {other}"),
+        other => panic!("an unexpected kind of error: {other}"),
     }
 }
 
@@ -203,16 +203,20 @@ fn damage_of_a_closed_file_from_another_run_is_noticed() {
     let (new, closed) = state(dir.path());
     for (log, closed) in [(&old, &closed), (&new, &closed_before)] {
         let dir = restore(log, Some(closed));
-        assert_eq!(read(dir.path()), None, "log and note are of two times");
+        assert_eq!(
+            read(dir.path()),
+            None,
+            "the log and `closed` are from different runs"
+        );
     }
     let dir = restore(&Files::new(), Some(&closed));
     let error = open(dir.path())
-        .expect_err("the write-ahead log is gone")
+        .expect_err("the write-ahead log is missing")
         .to_string();
-    assert!(error.contains("the write-ahead log is gone"), "{error}");
+    assert!(error.contains("the write-ahead log is missing"), "{error}");
     assert!(error.contains("docs/storage.md"), "{error}");
     let dir = restore(&new, Some(b"something else"));
-    assert_eq!(read(dir.path()), None, "the note was altered");
+    assert_eq!(read(dir.path()), None, "`closed` was altered");
 }
 
 /// Files of another version are reported as such, not as damage, and are not changed.

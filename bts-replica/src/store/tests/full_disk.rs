@@ -1,5 +1,5 @@
-//! Tests with a full disk. Only the batch that finds no room is lost, and the store continues when there is room again. Before
-//! that, it reports that only its reserve is left.
+//! Tests with a full disk. Only the batch that does not fit is lost, and the store continues when space is freed. Before the disk
+//! is full, the store reports that only its reserve is left.
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::KnownWal;
@@ -9,16 +9,16 @@ use super::sim::{Limits, Sim};
 use super::*;
 use crate::store::format::SEGMENT_BYTES;
 
-/// For each size of the disk, a batch that finds no room fails with the right error, and is there completely or not at all. All
-/// earlier batches are there. Later ones succeed when there is room again.
+/// For each size of the disk, a batch that does not fit fails with the right error, and is stored completely or not at all. All
+/// earlier batches are stored. Later ones succeed when space is freed.
 #[test]
 fn full_disk_fails_only_the_current_batch() {
-    for room in (8_000..60_000).step_by(331) {
+    for capacity in (8_000..60_000).step_by(331) {
         let lock = directory();
         let sim = Sim::default();
         let mut store = open_in(&sim, lock.path()).expect("a new store");
         let limited = Limits {
-            room: Some(room),
+            capacity: Some(capacity),
             ..Limits::default()
         };
         sim.limit(limited);
@@ -30,13 +30,13 @@ fn full_disk_fails_only_the_current_batch() {
             }
             store
                 .maintain()
-                .expect("what can wait does not fail for lack of room");
+                .expect("background work tolerates a full disk");
             next += 3;
         };
         assert!(matches!(error, StoreError::Full { .. }), "{error}");
         assert!(error.to_string().contains("cannot grow"), "{error}");
-        // The write-ahead log can be read while the disk is full. The failed batch is there if only the padding after it had no
-        // room.
+        // The write-ahead log can be read while the disk is full. The failed batch is stored if only the padding after it did not
+        // fit.
         let durable = numbers(&mut store).expect("intact");
         next = 1 + durable.len() as u64;
         let all = (1..next).collect::<Vec<u64>>();
@@ -47,7 +47,7 @@ fn full_disk_fails_only_the_current_batch() {
         assert_eq!(numbers(&mut store).expect("intact"), durable);
         let found = store
             .probe_disk()
-            .expect("the directory of the lock has room");
+            .expect("the test file goes to a real directory");
         assert!(
             matches!(found, DiskState::Low(_)),
             "the ballast is not there yet"
@@ -57,29 +57,29 @@ fn full_disk_fails_only_the_current_batch() {
         assert_eq!(numbers(&mut store).expect("intact"), all);
         drop(store);
         // The file may still contain an incomplete batch.
-        let mut store = open_in(&sim.crash(room as u64), lock.path()).expect("intact");
+        let mut store = open_in(&sim.crash(capacity as u64), lock.path()).expect("intact");
         assert_eq!(numbers(&mut store).expect("intact"), all);
     }
 }
 
-/// Creates a store on a disk with room for this many segments.
+/// Creates a store on a disk with the size of this many segments.
 fn small_disk(segments: u64, lock: &Path) -> (Sim, DiskStore) {
     let sim = Sim::default();
     sim.limit(Limits {
-        room: Some((segments * SEGMENT_BYTES) as usize),
+        capacity: Some((segments * SEGMENT_BYTES) as usize),
         ..Limits::default()
     });
     let store = open_in(&sim, lock).expect("a new store");
     (sim, store)
 }
 
-fn has_room(store: &mut DiskStore) -> bool {
+fn has_free_space(store: &mut DiskStore) -> bool {
     store.disk_state().expect("it is measured") == DiskState::Normal
 }
 
 /// Writes records until only the reserve is left. Returns the number of the last one.
 fn fill(store: &mut DiskStore, mut next: u64) -> u64 {
-    while has_room(store) {
+    while has_free_space(store) {
         put(store, batch([next], 700));
         next += 1;
     }
@@ -92,30 +92,30 @@ fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
         frees_space: true,
         ..obsolete(dead)
     };
-    store.write(batch).expect("there is the reserve");
-    while store.maintain().expect("there is the reserve") {}
+    store.write(batch).expect("the reserve suffices");
+    while store.maintain().expect("the reserve suffices") {}
 }
 
-/// if records of all files become obsolete, there is room for others without further batches.
+/// if records of all files become obsolete, space for others is freed without further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
     let lock = directory();
     let (sim, mut store) = small_disk(40, lock.path());
-    let mut living: std::collections::BTreeSet<u64> = (1..=fill(&mut store, 1)).collect();
+    let mut live: std::collections::BTreeSet<u64> = (1..=fill(&mut store, 1)).collect();
     for _ in 0..4 {
-        let last = *living.last().expect("some");
+        let last = *live.last().expect("some");
         free(&mut store, [last + 1]);
-        assert!(!has_room(&mut store), "nothing was removed");
-        let dead: Vec<u64> = living.iter().copied().step_by(4).collect();
-        living.retain(|lsn| !dead.contains(lsn));
+        assert!(!has_free_space(&mut store), "nothing was removed");
+        let dead: Vec<u64> = live.iter().copied().step_by(4).collect();
+        live.retain(|lsn| !dead.contains(lsn));
         free(&mut store, dead);
-        assert!(has_room(&mut store));
+        assert!(has_free_space(&mut store));
         let next = last + 1;
-        living.extend(next..=fill(&mut store, next));
+        live.extend(next..=fill(&mut store, next));
     }
     let there: std::collections::BTreeSet<u64> =
         numbers(&mut store).expect("intact").into_iter().collect();
-    assert!(living.is_subset(&there));
+    assert!(live.is_subset(&there));
     drop(store);
     open_in(&sim.crash(1), lock.path()).expect("intact");
 }
@@ -131,7 +131,7 @@ fn reserve_counts_against_the_configured_size() {
     let used = store.state().bytes();
     assert!((limit / 2..limit).contains(&used), "{used} of {limit}");
     free(&mut store, 1..last);
-    assert!(has_room(&mut store));
+    assert!(has_free_space(&mut store));
 }
 
 /// Compaction considers the length of the obsolete records, not their number. Otherwise a few live records could keep a large
@@ -162,9 +162,9 @@ fn on_disk(sim: &Sim, prefix: &str) -> (usize, usize) {
     (files.values().map(Vec::len).sum(), names.count())
 }
 
-fn limit_to(sim: &Sim, room: usize) {
+fn limit_to(sim: &Sim, capacity: usize) {
     sim.limit(Limits {
-        room: Some(room),
+        capacity: Some(capacity),
         ..Limits::default()
     });
 }
@@ -176,20 +176,20 @@ fn disk_may_fill_up_during_compaction() {
     let mut store = open_in(&sim, lock.path()).expect("a new store");
     (1..=400).for_each(|lsn| put(&mut store, batch([lsn], 700)));
     let dead = (1..=400).filter(|lsn| lsn % 10 != 0);
-    store.write(obsolete(dead)).expect("room");
+    store.write(obsolete(dead)).expect("it fits");
     let begins = (401..1000).find(|lsn| {
         put(&mut store, batch([*lsn], 700));
         on_disk(&sim, "kept-").1 > 0
     });
-    let next = begins.expect("files are written anew") + 1;
+    let next = begins.expect("a compaction begins") + 1;
     limit_to(&sim, on_disk(&sim, "").0);
     let error = (next..).find_map(|lsn| store.write(batch([lsn], 700)).err());
     assert!(matches!(error, Some(StoreError::Full { .. })), "{error:?}");
     let durable = numbers(&mut store).expect("intact");
     sim.limit(Limits::default());
-    store.probe_disk().expect("there is room");
+    store.probe_disk().expect("space is free");
     for _ in 0..20 {
-        store.maintain().expect("there is room");
+        store.maintain().expect("space is free");
     }
     assert_eq!(numbers(&mut store).expect("intact"), durable);
 }
@@ -221,8 +221,8 @@ fn files_without_records_are_removed() {
     assert!(files <= 3, "{files} files");
 }
 
-/// If there is no room for the first batch of a file, the state is in the last batch of the previous file, even if that file has
-/// no records.
+/// If the first batch of a file does not fit, the state is in the last batch of the previous file, even if that file has no
+/// records.
 #[test]
 fn disk_may_fill_up_at_the_first_batch_of_a_file() {
     for sixth in 0..18 {
@@ -232,19 +232,19 @@ fn disk_may_fill_up_at_the_first_batch_of_a_file() {
         let batches_in_a_file = |store: &mut DiskStore| {
             let file = store.tail_name();
             let batches = (0..).take_while(|_| {
-                store.write(of_peers(50)).expect("room");
+                store.write(of_peers(50)).expect("it fits");
                 store.tail_name() == file
             });
             batches.count()
         };
         batches_in_a_file(&mut store);
         let begin = store.end();
-        store.write(of_peers(50)).expect("room");
+        store.write(of_peers(50)).expect("it fits");
         let length = store.end() - begin;
-        // The last call ended with the first batch of a new file. After this loop, that file has room for one more.
+        // The last call ended with the first batch of a new file. After this loop, exactly one more batch fits into that file.
         let batches = batches_in_a_file(&mut store) + 1;
         for _ in 1..batches {
-            store.write(of_peers(50)).expect("room");
+            store.write(of_peers(50)).expect("it fits");
         }
         limit_to(&sim, on_disk(&sim, "").0 + sixth * length / 6);
         let error = (0..3).find_map(|_| store.write(of_peers(50)).err());
@@ -252,9 +252,9 @@ fn disk_may_fill_up_at_the_first_batch_of_a_file() {
             assert_eq!(numbers(&mut store).expect("intact"), [1]);
         }
         sim.limit(Limits::default());
-        store.probe_disk().expect("there is room");
+        store.probe_disk().expect("space is free");
         for _ in 0..4 {
-            store.maintain().expect("there is room");
+            store.maintain().expect("space is free");
         }
         open_in(&sim.crash(1), directory().path()).expect("intact");
         put(&mut store, batch([2], 700));

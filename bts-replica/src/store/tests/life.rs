@@ -28,16 +28,16 @@ fn store_opened_again_has_what_was_written() {
         peers: Some([(ReplicaId(1), known)].into()),
         ..batch(1..=3, 100)
     };
-    assert_eq!(store.write(first).expect("room"), Some(Lsn(3)));
+    assert_eq!(store.write(first).expect("it fits"), Some(Lsn(3)));
     let accepted = WriteBatch {
         accepted: true,
         ..WriteBatch::default()
     };
-    assert_eq!(store.write(accepted).expect("room"), Some(Lsn(3)));
+    assert_eq!(store.write(accepted).expect("it fits"), Some(Lsn(3)));
     // Many records at once, and a very long one.
-    store.write(batch(4..=1000, 300)).expect("room");
-    store.write(batch([1001], 200_000)).expect("room");
-    store.write(batch([1002], 20)).expect("room");
+    store.write(batch(4..=1000, 300)).expect("it fits");
+    store.write(batch([1001], 200_000)).expect("it fits");
+    store.write(batch([1002], 20)).expect("it fits");
     store.close().expect("closed");
     let (mut store, found) = DiskStore::open(&path, &identity()).expect("it was closed");
     assert_eq!(found, StateAtOpen::Clean);
@@ -47,7 +47,7 @@ fn store_opened_again_has_what_was_written() {
     let expected: Vec<u64> = (1..=1002).collect();
     assert_eq!(numbers(&mut store).expect("intact"), expected);
     drop(store);
-    let (mut store, found) = DiskStore::open(&path, &identity()).expect("it was left");
+    let (mut store, found) = DiskStore::open(&path, &identity()).expect("it was dropped");
     assert_eq!(found, StateAtOpen::Unclean);
     assert_eq!(numbers(&mut store).expect("intact"), expected);
 }
@@ -79,7 +79,7 @@ fn store_is_for_one_process_one_replica_and_one_configuration() {
         },
     ];
     for other in others {
-        let error = DiskStore::open(dir.path(), &other).expect_err("it is another's");
+        let error = DiskStore::open(dir.path(), &other).expect_err("it belongs to another replica");
         assert!(matches!(error, StoreError::Foreign { .. }), "{error}");
         assert!(error.to_string().contains(&other.to_string()), "{error}");
     }
@@ -103,7 +103,7 @@ fn store_reports_a_data_dir_that_is_not_a_directory() {
 fn store_is_created_again_after_an_interrupted_creation() {
     let dir = directory();
     fs::write(dir.path().join("log.new"), "half").expect("written");
-    open(dir.path()).expect("made anew");
+    open(dir.path()).expect("it is created again");
 }
 
 /// After random batches and restarts, the store contains all live records in order, and none that was never written.
@@ -113,22 +113,22 @@ fn store_keeps_live_records_across_random_batches_and_restarts() {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = directory();
         let mut store = open(dir.path()).expect("a new store");
-        let mut living = BTreeSet::new();
+        let mut live = BTreeSet::new();
         let mut next = 1;
         for _ in 0..400 {
             let count = rng.random_range(0..40);
             let mut batch = batch(next..next + count, rng.random_range(8..3000));
-            living.extend(next..next + count);
+            live.extend(next..next + count);
             next += count;
             // Older records become obsolete more often, and some are reported twice.
             let bound = rng.random_range(0..=next);
             let share = rng.random_range(0.0..1.0);
-            let dead: Vec<u64> = living.range(..bound).copied().collect();
+            let dead: Vec<u64> = live.range(..bound).copied().collect();
             let dead = dead.into_iter().filter(|_| rng.random_bool(share));
             batch.obsolete = dead.map(Lsn).collect();
             batch.obsolete.push(Lsn(rng.random_range(0..next)));
             batch.obsolete.iter().for_each(|lsn| {
-                living.remove(&lsn.0);
+                live.remove(&lsn.0);
             });
             put(&mut store, batch);
             if rng.random_bool(0.05) {
@@ -137,21 +137,21 @@ fn store_keeps_live_records_across_random_batches_and_restarts() {
                     false => drop(store),
                 }
                 store = open(dir.path()).expect("intact");
-                check(&mut store, &living, next);
-                let dead = (1..next).filter(|number| !living.contains(number));
-                store.write(obsolete(dead)).expect("room");
+                check(&mut store, &live, next);
+                let dead = (1..next).filter(|number| !live.contains(number));
+                store.write(obsolete(dead)).expect("it fits");
             }
         }
-        check(&mut store, &living, next);
+        check(&mut store, &live, next);
     }
 }
 
-fn check(store: &mut DiskStore, living: &BTreeSet<u64>, next: u64) {
+fn check(store: &mut DiskStore, live: &BTreeSet<u64>, next: u64) {
     let found = numbers(store).expect("intact");
     assert!(found.is_sorted_by(|one, other| one < other));
     assert!(found.iter().all(|number| (1..next).contains(number)));
     let found: BTreeSet<u64> = found.into_iter().collect();
-    let lost: Vec<_> = living.difference(&found).collect();
+    let lost: Vec<_> = live.difference(&found).collect();
     assert!(lost.is_empty(), "lost: {lost:?}");
 }
 
@@ -170,12 +170,12 @@ fn store_does_not_grow_under_a_steady_load() {
         batch.obsolete = before.map(Lsn).collect();
         put(&mut store, batch);
         if round == 1500 {
-            length = room_taken(dir.path());
+            length = log_bytes(dir.path());
         }
     }
     let totals = store.totals();
     assert!(totals.records < 3000 * 16 / 2, "{totals:?}");
-    let grown = room_taken(dir.path());
+    let grown = log_bytes(dir.path());
     assert!(grown <= length + length / 4, "from {length} to {grown}");
     put(&mut store, obsolete(1..=48_000));
     put(&mut store, obsolete([]));
@@ -185,6 +185,6 @@ fn store_does_not_grow_under_a_steady_load() {
     assert_eq!(found.last(), Some(&48_000));
 }
 
-fn room_taken(dir: &Path) -> usize {
+fn log_bytes(dir: &Path) -> usize {
     files(dir).values().map(Vec::len).sum()
 }

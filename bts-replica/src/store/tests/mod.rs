@@ -54,7 +54,7 @@ fn open(dir: &Path) -> Result<DiskStore, StoreError> {
 
 /// Opens a store in a simulated file system.
 fn open_in(sim: &Sim, lock: &Path) -> Result<DiskStore, StoreError> {
-    let dir = LockedDir::take(lock).expect("it was let go");
+    let dir = LockedDir::create_and_lock(lock).expect("it is not locked");
     let (mut store, _) = DiskStore::open_in(dir, Arc::new(sim.clone()), &identity())?;
     store.replay(&mut |log| log.for_each(drop))?;
     Ok(store)
@@ -92,15 +92,15 @@ fn batch(numbers: impl IntoIterator<Item = u64>, length: usize) -> WriteBatch {
 
 /// Writes a batch, and does a part of the background work.
 fn put(store: &mut DiskStore, batch: WriteBatch) {
-    store.write(batch).expect("room");
-    store.maintain().expect("room");
+    store.write(batch).expect("it fits");
+    store.maintain().expect("it fits");
 }
 
 /// Returns the files of the write-ahead log, with their contents.
 fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(dir).expect("it is there");
     let names = entries.map(|entry| entry.expect("it is there").file_name());
-    let names = names.map(|name| name.into_string().expect("a name of ours"));
+    let names = names.map(|name| name.into_string().expect("UTF-8"));
     let is_log = |name: &String| FileId::of_name(name).is_some();
     names
         .filter(is_log)

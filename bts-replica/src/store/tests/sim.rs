@@ -1,5 +1,5 @@
-//! A simulated file system that can crash after any step. It then loses any choice of the sectors that were not synced, and the
-//! latest changes of names.
+//! A simulated file system that can crash after any step. It then loses an arbitrary subset of the sectors that were not synced,
+//! and the latest changes of names.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -37,7 +37,7 @@ pub(super) struct Limits {
     /// If this step is a sync, it fails, and the data is lost.
     pub(super) bad_sync: Option<usize>,
     /// The capacity in bytes.
-    pub(super) room: Option<usize>,
+    pub(super) capacity: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -92,7 +92,7 @@ impl Sim {
             Some(last) => &world.changes[last],
             None => &world.durable_names,
         };
-        // The probability that a sector survives that was not synced.
+        // The probability that an unsynced sector survives.
         let share = [0.0, 0.5, 0.9, 1.0][rng.random_range(0..4)];
         let files = world.files.iter().map(|inode| {
             let mut now = inode.durable.clone();
@@ -162,7 +162,7 @@ impl World {
         there.map(|file| self.files[*file].now.len()).sum()
     }
 
-    fn rename_with(&mut self, change: impl FnOnce(&mut Names)) -> io::Result<()> {
+    fn change_names(&mut self, change: impl FnOnce(&mut Names)) -> io::Result<()> {
         self.step()?;
         change(&mut self.names);
         self.changes.push(self.names.clone());
@@ -194,7 +194,7 @@ impl World {
             None => {}
         }
         match is_bad {
-            true => Err(io::Error::other("the disk did not take it")),
+            true => Err(io::Error::other("the sync failed")),
             false => Ok(()),
         }
     }
@@ -213,7 +213,7 @@ impl Directory for Sim {
     fn create(&self, name: &str) -> io::Result<Box<dyn Blob>> {
         let mut world = self.world();
         let file = world.files.len();
-        world.rename_with(|names| {
+        world.change_names(|names| {
             names.insert(name.to_owned(), file);
         })?;
         world.files.push(Inode::default());
@@ -223,7 +223,7 @@ impl Directory for Sim {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut world = self.world();
         let file = world.find(from)?;
-        world.rename_with(|names| {
+        world.change_names(|names| {
             names.remove(from);
             names.insert(to.to_owned(), file);
         })
@@ -232,7 +232,7 @@ impl Directory for Sim {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut world = self.world();
         world.find(name)?;
-        world.rename_with(|names| {
+        world.change_names(|names| {
             names.remove(name);
         })
     }
@@ -245,8 +245,8 @@ impl Directory for Sim {
         let world = self.world();
         let free = world
             .limits
-            .room
-            .map(|room| room.saturating_sub(world.bytes()));
+            .capacity
+            .map(|capacity| capacity.saturating_sub(world.bytes()));
         Ok(free.map_or(u64::MAX, |free| free as u64))
     }
 }
@@ -275,9 +275,9 @@ impl Blob for Handle {
         let grows = (at + bytes.len()).saturating_sub(length);
         let left = world
             .limits
-            .room
-            .map(|room| room.saturating_sub(world.bytes()));
-        // If there is too little room, only the beginning is written.
+            .capacity
+            .map(|capacity| capacity.saturating_sub(world.bytes()));
+        // If the disk is too full, only the beginning is written.
         let cut = left.filter(|left| *left < grows).map(|left| grows - left);
         let cut = cut.map(|cut| cut.min(bytes.len()));
         let bytes = &bytes[..bytes.len() - cut.unwrap_or(0)];

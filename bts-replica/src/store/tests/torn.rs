@@ -17,13 +17,13 @@ struct Log {
 fn log(batches: u64, length: usize) -> Log {
     let (lock, sim) = (directory(), Sim::default());
     let mut store = open_in(&sim, lock.path()).expect("a new store");
-    let (mut next, mut begin, mut stands) = (1, store.end(), Vec::new());
+    let (mut next, mut begin, mut written) = (1, store.end(), Vec::new());
     for count in 1..=batches {
         let batch = batch(next..next + count, length);
-        store.write(batch).expect("room");
+        store.write(batch).expect("it fits");
         next += count;
         let end = store.end();
-        stands.push((begin..end, (1..next).collect()));
+        written.push((begin..end, (1..next).collect()));
         begin = end;
     }
     drop(store);
@@ -32,7 +32,7 @@ fn log(batches: u64, length: usize) -> Log {
         lock,
         name,
         bytes,
-        batches: stands,
+        batches: written,
     }
 }
 
@@ -44,7 +44,7 @@ impl Log {
         let found = numbers(&mut store)?;
         // The log continues where it was cut off.
         let next = found.last().map_or(1, |last| last + 1);
-        store.write(batch([next], 100)).expect("room");
+        store.write(batch([next], 100)).expect("it fits");
         drop(store);
         let mut store = open_in(&sim, self.lock.path())?;
         let grown = numbers(&mut store)?;
@@ -70,7 +70,7 @@ fn torn_tail_is_cut_off_at_the_last_whole_batch() {
             let mut garbage = log.bytes.clone();
             garbage[at..].iter_mut().for_each(|byte| *byte ^= 0xa5);
             for bytes in [cut, &zeros, &garbage] {
-                let found = log.read(bytes).expect("a torn batch is no damage");
+                let found = log.read(bytes).expect("a torn batch is not damage");
                 // The last bytes of a batch may be zeros anyway.
                 let is_whole =
                     bytes == zeros && log.bytes[at..range.end].iter().all(|byte| *byte == 0);
@@ -95,7 +95,7 @@ fn torn_batch_before_later_batches_is_damage() {
             bytes[at] ^= 1 << (at % 8);
             match log.read(&bytes) {
                 Err(StoreError::Damaged { path, what }) => {
-                    assert!(!is_last, "nobody knows");
+                    assert!(!is_last, "damage in the last batch looks like a torn write");
                     assert!(path.ends_with(&log.name), "{path:?}");
                     let said = format!("byte {} is damaged", range.start);
                     assert!(what.contains(&said), "{what}");
@@ -114,7 +114,7 @@ fn torn_batch_before_later_batches_is_damage() {
     assert!(refused > 900 && cut > 600, "{refused}, {cut}");
 }
 
-/// Any choice of the sectors of the last write may be missing.
+/// Any subset of the sectors of the last write may be missing.
 #[test]
 fn torn_sectors_are_no_damage() {
     let log = log(6, 900);
