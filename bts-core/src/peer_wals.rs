@@ -38,8 +38,9 @@ pub struct ReportedWal {
 /// The loss of a peer's WAL, or of a part of it.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum WalLoss {
+    /// The peer has a WAL with another incarnation.
     #[error(
-        "replica {0} has lost records: it uses another write-ahead log than before, and may have lost votes. \
+        "replica {0} has lost records: it uses a different write-ahead log than before, and may have lost votes. \
          `bts admin change` gives it a new copy of the data"
     )]
     Whole(ReplicaId),
@@ -77,12 +78,12 @@ impl PeerWals {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the length of the WAL.
-    pub(crate) fn check(&mut self, peer: ReplicaId, presented: ReportedWal) -> Result<(), WalLoss> {
+    pub(crate) fn check(&mut self, peer: ReplicaId, reported: ReportedWal) -> Result<(), WalLoss> {
         let ReportedWal {
             incarnation,
             position,
             run,
-        } = presented;
+        } = reported;
         let known = self.peers.get(&peer).copied();
         let is_other = known.is_some_and(|known| known.incarnation != incarnation);
         if is_other {
@@ -127,8 +128,8 @@ impl PeerWals {
     }
 }
 
-/// Whether the peers accept the WAL of this replica. The replica takes part in the protocol only if they do. Otherwise it handles
-/// no messages and no timers.
+/// Counts the peers that accept or reject the WAL of this replica. Until enough of them accept it, the replica handles no messages
+/// and no timers.
 #[derive(Debug)]
 pub(crate) struct WalAcceptance {
     size: ClusterSize,
@@ -140,7 +141,7 @@ pub(crate) struct WalAcceptance {
     state: WalVerdict,
 }
 
-/// The conclusion from the answers of the peers.
+/// Whether the peers accept the WAL of this replica, according to their answers so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalVerdict {
     /// Too few peers have answered since the replica started.
@@ -174,7 +175,7 @@ impl WalVerdict {
 }
 
 impl WalAcceptance {
-    /// Begins without any answer. `is_stored` says whether the WAL was accepted in an earlier run.
+    /// Begins without answers from peers. `is_stored` says whether the WAL was accepted in an earlier run.
     pub(crate) fn new(size: ClusterSize, is_stored: bool) -> Self {
         Self {
             size,
@@ -185,7 +186,7 @@ impl WalAcceptance {
         }
     }
 
-    /// Returns the conclusion so far.
+    /// Returns the current verdict.
     pub(crate) fn verdict(&self) -> WalVerdict {
         self.state
     }
@@ -217,7 +218,7 @@ impl WalAcceptance {
         }
     }
 
-    /// Draws the conclusion from the answers so far.
+    /// Updates the verdict from the answers so far.
     pub(crate) fn update(&mut self) {
         if self.rejected_by.len() >= self.size.weak_quorum() {
             self.state = WalVerdict::Rejected;
@@ -237,7 +238,7 @@ mod tests {
 
     const PEER: ReplicaId = ReplicaId(1);
 
-    fn presented(incarnation: u64, position: u64, run: u64) -> ReportedWal {
+    fn reported(incarnation: u64, position: u64, run: u64) -> ReportedWal {
         ReportedWal {
             incarnation: Incarnation(incarnation),
             position: Lsn(position),
@@ -248,29 +249,29 @@ mod tests {
     #[test]
     fn peer_wals_a8_shorter_wal_is_rejected_but_not_a_late_hello() {
         let mut wals = PeerWals::default();
-        assert_eq!(wals.check(PEER, presented(7, 10, 1)), Ok(()));
+        assert_eq!(wals.check(PEER, reported(7, 10, 1)), Ok(()));
         assert_eq!(
             wals.take_changes().expect("it is new")[&PEER].position,
             Lsn(10)
         );
-        assert_eq!(wals.check(PEER, presented(7, 30, 1)), Ok(()));
-        assert_eq!(wals.check(PEER, presented(7, 20, 1)), Ok(()), "said before");
+        assert_eq!(wals.check(PEER, reported(7, 30, 1)), Ok(()));
+        assert_eq!(wals.check(PEER, reported(7, 20, 1)), Ok(()), "a late Hello");
         assert_eq!(
             wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(30)
         );
         assert_eq!(wals.take_changes(), None);
-        let other = wals.check(PEER, presented(8, 40, 1));
+        let other = wals.check(PEER, reported(8, 40, 1));
         assert_eq!(other, Err(WalLoss::Whole(PEER)));
         let (peer, now, before) = (PEER, Lsn(20), Lsn(30));
         let rolled_back = Err(WalLoss::Part { peer, now, before });
-        assert_eq!(wals.check(PEER, presented(7, 20, 2)), rolled_back);
+        assert_eq!(wals.check(PEER, reported(7, 20, 2)), rolled_back);
         assert_eq!(
-            wals.check(PEER, presented(7, 20, 2)),
+            wals.check(PEER, reported(7, 20, 2)),
             rolled_back,
-            "it stays"
+            "the rejection is repeated"
         );
-        assert_eq!(wals.check(PEER, presented(7, 30, 2)), Ok(()));
+        assert_eq!(wals.check(PEER, reported(7, 30, 2)), Ok(()));
         assert_eq!(wals.take_changes(), None);
         wals.on_position(PEER, Lsn(20));
         wals.on_position(ReplicaId(2), Lsn(90));
@@ -280,8 +281,11 @@ mod tests {
             wals.take_changes().expect("it grew")[&PEER].position,
             Lsn(50)
         );
-        assert!(wals.check(PEER, presented(7, 40, 3)).is_err(), "it told 50");
-        assert_eq!(wals.check(PEER, presented(7, 50, 3)), Ok(()));
+        assert!(
+            wals.check(PEER, reported(7, 40, 3)).is_err(),
+            "it has reported 50"
+        );
+        assert_eq!(wals.check(PEER, reported(7, 50, 3)), Ok(()));
         wals.on_store_failed();
         assert_eq!(wals.take_changes().expect("again").len(), 1);
     }

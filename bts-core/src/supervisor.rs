@@ -21,8 +21,8 @@ use crate::time::{Span, Time};
 
 /// How often the supervisor checks for free space while the disk is low or full.
 const SPACE_CHECK_INTERVAL: Span = Span::from_millis(1000);
-/// Limits on the records that wait for the next batch. They also bound how much of the disk's reserve new entries can use before
-/// the replica refuses them.
+/// Limits on the records in the next batch, above which the driver stops receiving. These limits also bound how much of the disk's
+/// reserve new entries can use before the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
@@ -33,7 +33,7 @@ pub struct Supervisor<H> {
     peer_wals: PeerWals,
     /// When [`Self::save_peers`] last had an effect.
     peers_saved_at: Time,
-    /// The connected peers, and the number at which the stream of decisions to each of them continues.
+    /// The connected peers, each with the number of the next decision that it expects from this replica.
     connected: BTreeMap<ReplicaId, u64>,
     /// The last durable record.
     position: Lsn,
@@ -74,7 +74,7 @@ pub enum Job {
 /// The data that one write to the WAL makes durable.
 #[derive(Debug, Default)]
 pub struct WriteBatch {
-    /// Records with increasing numbers, also from batch to batch.
+    /// The records. Their numbers increase within the batch, and across batches.
     pub records: Vec<(Lsn, Record)>,
     /// Approximate length of all records.
     pub bytes: usize,
@@ -84,7 +84,7 @@ pub struct WriteBatch {
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether to delete obsolete records even if the batch has no new ones.
+    /// Whether the disk is low, and the batch is written to free space even if it has no records.
     pub frees_space: bool,
 }
 
@@ -142,7 +142,7 @@ impl<H> Supervisor<H> {
         (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_space_at)
     }
 
-    /// Returns the data that waits for the next batch.
+    /// Returns the batch that the next write will store.
     pub fn next_batch(&self) -> &WriteBatch {
         &self.next_batch
     }
@@ -151,7 +151,7 @@ impl<H> Supervisor<H> {
         self.actions.pop_front()
     }
 
-    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone cause no batch.
+    /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone do not start a write.
     pub fn next_job(&mut self, now: Time) -> Option<Job> {
         let checks_space = self.deadline().is_some_and(|at| at <= now);
         if !checks_space && (self.is_busy() || self.disk.is_full()) {
@@ -179,8 +179,8 @@ impl<H> Supervisor<H> {
         Some(Job::Write(std::mem::take(next)))
     }
 
-    /// Notes what an input says about a peer, and forwards the input if the replica may handle it. `PeerConnected` means that
-    /// the peer has accepted the WAL.
+    /// Tracks the connections and the WAL positions of peers, and forwards the input if the replica may handle it. `PeerConnected`
+    /// means that the peer has accepted the WAL.
     pub fn on_input(&mut self, input: Input) {
         let is_admitted = self.wal_verdict().admits(&input);
         match input {
@@ -211,8 +211,8 @@ impl<H> Supervisor<H> {
     }
 
     /// Checks that a peer still has its whole WAL, and remembers the state of that WAL.
-    pub fn check_peer(&mut self, peer: ReplicaId, presented: ReportedWal) -> Result<(), WalLoss> {
-        self.peer_wals.check(peer, presented)
+    pub fn check_peer(&mut self, peer: ReplicaId, reported: ReportedWal) -> Result<(), WalLoss> {
+        self.peer_wals.check(peer, reported)
     }
 
     /// Answers a handshake once the states of all peers' WALs are durable. If the disk is too full for that, drops the handle.
@@ -315,7 +315,8 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Tells a replica that has handled no messages yet which peers are connected.
+    /// Tells the replica which peers are connected. The replica has missed these inputs before its WAL was accepted, or was
+    /// restored.
     fn announce_peers(&mut self) {
         for (peer, stream_next) in &self.connected {
             let connected = Input::PeerConnected(*peer, *stream_next);

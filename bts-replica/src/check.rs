@@ -27,8 +27,8 @@ pub struct StoreSummary {
     report: Option<Box<StatusReport>>,
 }
 
-/// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at a
-/// start. The replica must not be running.
+/// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at
+/// startup. The replica must not be running.
 pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, StoreError> {
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
@@ -146,11 +146,11 @@ impl fmt::Display for StoreSummary {
         writeln!(f, "the store of {}", self.identity)?;
         let closed = match self.was_closed {
             true => "closed cleanly",
-            false => "not closed cleanly: records that were not synced are gone",
+            false => "not closed cleanly: records that were not synced are lost",
         };
         let used = match self.is_accepted {
-            true => "in use",
-            false => "new, not used yet",
+            true => "accepted by the peers",
+            false => "not yet accepted by the peers",
         };
         let Self {
             incarnation, peers, ..

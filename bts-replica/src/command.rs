@@ -1,4 +1,5 @@
-//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, or check its settings and data.
+//! The commands `bts-replica` and `bts replica`. They run one replica until SIGTERM or SIGINT, or check its settings, data or
+//! health.
 //!
 //! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
 //! stop, 1 if the replica failed, 2 for wrong usage or settings.
@@ -44,16 +45,16 @@ struct Cli {
 enum Command {
     /// Checks the settings of a replica, its data directory, or both.
     ///
-    /// Exit codes: 0 if all is well, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
+    /// Exit codes: 0 if the check passes, 1 if the data is damaged or cannot be read, 2 for wrong usage or settings.
     Check {
-        /// Data directory. Verifies and counts its records. The replica must not be running.
+        /// Data directory whose records are verified and counted. The replica must not be running.
         #[arg(required_unless_present = "config")]
         dir: Option<PathBuf>,
-        /// Settings file. Checks it and all files that it names. With DIR, also replays the records, as at a start.
+        /// Settings file to check, with all files that it names. If DIR is given too, its records are replayed as at startup.
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Asks a running replica whether it is ready, at the address `http` of its settings.
+    /// Asks a running replica whether it is ready. Uses the `http` address in its settings.
     ///
     /// Exit codes: 0 if it is ready, 1 if it is not ready or does not answer, 2 for wrong usage or settings.
     Health {
@@ -63,7 +64,7 @@ enum Command {
     },
 }
 
-/// Runs the command. Help and errors call it `name`. The first of the `arguments` is ignored.
+/// Runs the command. `name` is its name in help texts and errors. The first of the `arguments` is ignored.
 pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let matches = Cli::command().bin_name(name).get_matches_from(arguments);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
@@ -123,20 +124,20 @@ fn start(cli: Cli) -> Result<ExitCode, Failed> {
 /// exit at any point, because messages leave only after the records that they depend on are durable.
 pub fn end_with_stdin() {
     std::thread::spawn(|| {
-        let mut nothing = [0; 64];
-        while matches!(std::io::stdin().read(&mut nothing), Ok(1..)) {}
+        let mut ignored = [0; 64];
+        while matches!(std::io::stdin().read(&mut ignored), Ok(1..)) {}
         std::process::exit(1);
     });
 }
 
 fn describe(settings: &Settings) -> String {
     let size = settings.cluster.configuration().size();
+    let which = match settings.id() {
+        Some(id) => format!("{id} of {}", size.replicas()),
+        None => "on standby".into(),
+    };
     format!(
-        "the settings are valid: replica {} of {} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
-        settings
-            .id()
-            .map_or("on standby".into(), |id| id.to_string()),
-        size.replicas(),
+        "the settings are valid: replica {which} in cluster {}; tolerated faults: {}; certificate: {}; listens on {}",
         settings.cluster.id(),
         size.faults(),
         settings.identity.identity(),

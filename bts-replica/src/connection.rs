@@ -27,9 +27,9 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that a client waits for this replica to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a refusal may take to be read before the connection is closed.
-const GOODBYE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Every frame may take this long to arrive. The check runs at this interval, so a slow frame ends the connection after one
-/// to two minutes.
+const LAST_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time that a frame may take to arrive. The check runs at this interval, so a slow frame ends the connection after one to two
+/// minutes.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Serves a connection that has sent this Hello, until it ends.
@@ -44,8 +44,8 @@ pub(crate) async fn serve(
         Ok(Admitted::Client(client)) => {
             serve_client(shared, client, &identity, link, handshake).await;
         }
-        Ok(Admitted::Replica(peer, presented)) => {
-            serve_peer(shared, peer, presented, &identity, link, handshake).await;
+        Ok(Admitted::Replica(peer, reported)) => {
+            serve_peer(shared, peer, reported, &identity, link, handshake).await;
         }
         Err(error) => refuse(shared, &identity, link, error.reply()).await,
     }
@@ -58,7 +58,7 @@ async fn serve_client(
     link: Link,
     handshake: HandshakeGuard,
 ) {
-    let _guard = match shared.registry.enter(client) {
+    let _guard = match shared.registry.begin_session(client) {
         Ok(guard) => guard,
         Err(too_many) => {
             let reply = HelloReply::Refused(too_many.to_string());
@@ -84,25 +84,25 @@ async fn serve_client(
         writer,
         closer,
     };
-    lane.tell(Arrival::ClientOpened(client, connection));
+    lane.send_now(Arrival::ClientOpened(client, connection));
     let decode = |frame: &[u8]| {
         codec::decode_client(frame).map(|request| Arrival::Client(client, id, request))
     };
     let who = (client.key, &*identity.to_string());
     read(shared, &mut reader, &lane, who, decode).await;
-    lane.tell(Arrival::ClientClosed(client, id));
+    lane.send_now(Arrival::ClientClosed(client, id));
 }
 
 async fn serve_peer(
     shared: &Shared,
     peer: ReplicaId,
-    presented: ReportedWal,
+    reported: ReportedWal,
     identity: &Identity,
     link: Link,
     handshake: HandshakeGuard,
 ) {
     let lane = shared.inbox.lane(Sender::Replica(peer));
-    let Some(checked) = check_wal(&lane, peer, presented).await else {
+    let Some(checked) = check_wal(&lane, peer, reported).await else {
         return;
     };
     if let Err(loss) = checked {
@@ -130,10 +130,10 @@ async fn serve_peer(
 pub(crate) async fn check_wal(
     lane: &Lane<Arrival>,
     peer: ReplicaId,
-    presented: ReportedWal,
+    reported: ReportedWal,
 ) -> Option<Result<(), WalLoss>> {
     let (answer, answered) = oneshot::channel();
-    lane.tell(Arrival::WalPresented(peer, presented, answer));
+    lane.send_now(Arrival::WalReported(peer, reported, answer));
     answered.await.ok()
 }
 
@@ -141,7 +141,7 @@ pub(crate) async fn check_wal(
 /// stops or its disk is full.
 pub(crate) async fn wal_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
     let (answer, answered) = oneshot::channel();
-    lane.tell(Arrival::PositionsRequest(PositionsRequest { peer, answer }));
+    lane.send_now(Arrival::PositionsRequest(PositionsRequest { peer, answer }));
     answered.await.ok()
 }
 
@@ -153,8 +153,8 @@ async fn read(
     (key, who): (PublicKey, &str),
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
 ) {
-    let broke = |reader: &FrameReader, why: &str| {
-        shared.record_told(EventKind::Broke, key, &who, why);
+    let close_as_faulty = |reader: &FrameReader, why: &str| {
+        shared.record_sent_reason(EventKind::BrokeProtocol, key, &who, why);
         reader.close(why);
     };
     let mut checks = interval_at(Instant::now() + FRAME_TIMEOUT, FRAME_TIMEOUT);
@@ -163,27 +163,27 @@ async fn read(
     let (mut batch, mut frame_timer) = (Batch::new(), FrameTimer::default());
     let mut long_frame = None;
     loop {
-        let arrived = take_arrived(reader, &decode, &mut batch);
+        let decoded = decode_arrived(reader, &decode, &mut batch);
         frame_timer.on_frames(batch.len());
         if batch.len() > 0 {
             // Messages before an invalid one are handled.
             lane.send(&mut batch).await;
             long_frame = None;
         }
-        match arrived {
-            Ok(Arrived::Some) => continue,
-            Ok(Arrived::All) => {}
-            Err(Bad::Link(error)) => return shared.on_ended(key, who, &error),
-            Err(Bad::Message(error)) => {
-                return broke(reader, &format!("you sent an invalid message: {error}"));
+        match decoded {
+            Ok(Decoded::FullBatch) => continue,
+            Ok(Decoded::AllFrames) => {}
+            Err(ReadError::Link(error)) => return shared.on_ended(key, who, &error),
+            Err(ReadError::Message(error)) => {
+                return close_as_faulty(reader, &format!("you sent an invalid message: {error}"));
             }
         }
-        // Reserves room for a long frame before it arrives. This bounds the memory that all connections of one public key use for
-        // unfinished frames.
+        // Reserves memory for a long frame before it arrives. This bounds the memory that all connections of one public key use
+        // for unfinished frames.
         let long = reader.begun_bytes().filter(|bytes| *bytes > BATCH_BYTES);
         if let (None, Some(bytes)) = (&long_frame, long) {
             long_frame = tokio::select! {
-                room = lane.begin_long(bytes) => Some(room),
+                permit = lane.reserve_long_frame(bytes) => Some(permit),
                 error = reader.closed() => return shared.on_ended(key, who, &error),
             };
         }
@@ -195,7 +195,7 @@ async fn read(
                 Err(error) => return shared.on_ended(key, who, &error),
             },
             _ = checks.tick() => if frame_timer.check(reader.is_within_frame()) {
-                return broke(reader, "you did not complete a message in time");
+                return close_as_faulty(reader, "you did not complete a message in time");
             },
         }
     }
@@ -204,57 +204,57 @@ async fn read(
 /// Detects a frame that takes too long: a frame is unfinished at two checks in a row, and none was completed in between.
 #[derive(Debug, Default)]
 struct FrameTimer {
-    was_within: bool,
+    was_unfinished: bool,
 }
 
 impl FrameTimer {
     fn on_frames(&mut self, frames: usize) {
-        self.was_within &= frames == 0;
+        self.was_unfinished &= frames == 0;
     }
 
     /// Returns whether the unfinished frame has taken too long.
-    fn check(&mut self, is_within: bool) -> bool {
-        std::mem::replace(&mut self.was_within, is_within) && is_within
+    fn check(&mut self, is_unfinished: bool) -> bool {
+        std::mem::replace(&mut self.was_unfinished, is_unfinished) && is_unfinished
     }
 }
 
-/// Which of the arrived frames were decoded.
-enum Arrived {
-    All,
-    Some,
+/// Why decoding has stopped.
+enum Decoded {
+    AllFrames,
+    FullBatch,
 }
 
 /// Why a connection cannot be read any further.
-enum Bad {
+enum ReadError {
     Link(LinkError),
     Message(DecodeError),
 }
 
 /// Decodes the frames that have arrived, until the batch is full.
-fn take_arrived(
+fn decode_arrived(
     reader: &mut FrameReader,
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
     batch: &mut Batch<Arrival>,
-) -> Result<Arrived, Bad> {
+) -> Result<Decoded, ReadError> {
     while !batch.is_full() {
-        match reader.arrived().map_err(Bad::Link)? {
-            Some(frame) => batch.add(decode(frame).map_err(Bad::Message)?, frame.len()),
-            None => return Ok(Arrived::All),
+        match reader.arrived().map_err(ReadError::Link)? {
+            Some(frame) => batch.add(decode(frame).map_err(ReadError::Message)?, frame.len()),
+            None => return Ok(Decoded::AllFrames),
         }
     }
-    Ok(Arrived::Some)
+    Ok(Decoded::FullBatch)
 }
 
 /// The reason why a connection has no Hello.
 pub(crate) enum NoHello {
     /// The connection ended first, which is no fault of the other side.
     ConnectionEnded,
-    /// The other side broke the protocol. It is told this reason.
-    Broke(String),
+    /// The other side broke the protocol. The replica sends it this reason.
+    BrokeProtocol(String),
 }
 
 pub(crate) async fn read_hello(reader: &mut FrameReader) -> Result<Hello, NoHello> {
-    let broke = |why: String| Err(NoHello::Broke(why));
+    let broke = |why: String| Err(NoHello::BrokeProtocol(why));
     match timeout(HELLO_TIMEOUT, reader.next()).await {
         Ok(Ok(Some(frame))) => codec::decode_client(&frame)
             .or_else(|error| broke(format!("your first message is not a valid Hello: {error}"))),
@@ -269,14 +269,14 @@ pub(crate) fn send_hello(writer: &FrameWriter, message: &impl Serialize) {
     let _ = writer.try_send(codec::encode(message));
 }
 
-/// Notes that the other side was refused, tells it why, and closes the connection.
+/// Logs a refusal, tells the other side the reason, and closes the connection.
 async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloReply) {
     let key = PublicKey(identity.key);
     let why = match &reply {
         HelloReply::Refused(why) | HelloReply::WalRejected(why) => why.clone(),
         HelloReply::Ack { .. } | HelloReply::Ended(_) | HelloReply::Changing => String::new(),
     };
-    shared.record_told(EventKind::ConnectionRefused, key, identity, &why);
+    shared.record_sent_reason(EventKind::ConnectionRefused, key, identity, &why);
     reply_and_close(link, &reply, &why).await;
 }
 
@@ -285,7 +285,7 @@ pub(crate) async fn reply_and_close(link: Link, reply: &HelloReply, why: &str) {
     let (_reader, writer, closer) = link.split();
     send_hello(&writer, reply);
     drop(writer);
-    let _ = timeout(GOODBYE_TIMEOUT, closer.closed()).await;
+    let _ = timeout(LAST_REPLY_TIMEOUT, closer.closed()).await;
     closer.close(why);
 }
 

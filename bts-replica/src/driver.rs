@@ -1,8 +1,8 @@
 //! The driver: a loop that passes inputs to the replica, stores its records, and sends its messages.
 //!
 //! The [`Supervisor`] decides which inputs the replica handles, and what the store does. Sending never waits: the driver
-//! disconnects a client that does not read its answers. It drops messages for which a peer has no room, because the protocol
-//! repeats these.
+//! disconnects a client that does not read its answers. The driver drops messages if a peer's queue is full, because the protocol
+//! repeats them.
 
 mod answers;
 mod observing;
@@ -36,9 +36,9 @@ use observing::Observations;
 pub(crate) use storing::{MachineFactory, Opened};
 
 /// Maximum time for handling inputs before their outputs are sent.
-const BATCH_TIME: Duration = Duration::from_millis(2);
-/// The buffer for outgoing messages keeps at most this capacity.
-const KEPT_MAX: usize = 1024;
+const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
+/// Maximum number of outgoing messages for which the buffer stays allocated.
+const SEND_BUFFER_CAPACITY: usize = 1024;
 /// Maximum time to sleep, so that adding times cannot overflow.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
 
@@ -96,7 +96,7 @@ where
         let inbox = self.shared.inbox.clone();
         // The supervisor and a restored machine have outputs before any input arrives.
         self.execute_actions();
-        self.finish_batch()?;
+        self.flush_outputs()?;
         loop {
             let wake_at = self.wake_at();
             let wake_at = self.publish().map_or(wake_at, |next| next.min(wake_at));
@@ -111,7 +111,7 @@ where
                     Ok(())
                 }
             };
-            handled.and_then(|()| self.finish_batch())?;
+            handled.and_then(|()| self.flush_outputs())?;
             // The connections share this thread, so a busy driver must let them run. If the inbox is empty, the loop waits
             // anyway, and yielding would only cost an additional poll of the network.
             if !inbox.is_empty() {
@@ -124,7 +124,7 @@ where
     fn on_arrivals(&mut self) {
         let began = (self.clock)();
         let mut now = began;
-        while now.saturating_sub(began) < BATCH_TIME
+        while now.saturating_sub(began) < HANDLING_TIME_MAX
             && let Some((sender, arrival)) = self.shared.inbox.pop()
         {
             self.on_arrival(arrival);
@@ -137,29 +137,29 @@ where
     fn on_arrival(&mut self, arrival: Arrival) {
         match arrival {
             Arrival::ClientOpened(client, connection) => self.on_client_opened(client, connection),
-            Arrival::Client(client, on, request) => {
-                if is_current(&self.clients, &client, on) {
+            Arrival::Client(client, id, request) => {
+                if is_current(&self.clients, &client, id) {
                     self.observed.on_request(client, &request);
                     self.handle(Input::Client(client, request));
                 }
             }
-            Arrival::ClientClosed(client, on) => {
-                if is_current(&self.clients, &client, on) {
+            Arrival::ClientClosed(client, id) => {
+                if is_current(&self.clients, &client, id) {
                     self.drop_client(&client);
                 }
             }
             Arrival::PeerOpened(peer, connection, stream_next) => {
                 self.on_peer_opened(peer, connection, stream_next);
             }
-            Arrival::PeerClosed(peer, on) => {
-                if is_current(&self.peers, &peer, on) {
+            Arrival::PeerClosed(peer, id) => {
+                if is_current(&self.peers, &peer, id) {
                     self.drop_peer(peer);
                 }
             }
             Arrival::Peer(peer, message) => self.handle(Input::Peer(peer, message)),
-            Arrival::WalPresented(peer, presented, answer) => {
+            Arrival::WalReported(peer, reported, answer) => {
                 // The connection may have ended.
-                let _ = answer.send(self.supervisor.check_peer(peer, presented));
+                let _ = answer.send(self.supervisor.check_peer(peer, reported));
             }
             Arrival::PositionsRequest(request) => self.supervisor.on_handshake(request),
             Arrival::WalRejected(peer) => self.supervisor.on_rejected(peer),
@@ -177,14 +177,14 @@ where
         if !self.takes_part() {
             return connection.closer.close(WAL_REJECTED);
         }
-        self.note_client(EventKind::Connected, &client, &connection);
+        self.log_client(EventKind::Connected, &client, &connection);
         self.clients.insert(client, connection);
         self.handle(Input::ClientConnected(client));
     }
 
     fn drop_client(&mut self, client: &ClientRef) -> Option<Connection> {
         let connection = self.clients.remove(client)?;
-        self.note_client(EventKind::Left, client, &connection);
+        self.log_client(EventKind::Left, client, &connection);
         self.handle(Input::ClientGone(*client));
         Some(connection)
     }
@@ -202,18 +202,18 @@ where
             old.closer.close("you have opened a newer connection");
         }
         self.peers.insert(peer, connection);
-        self.note_peer(EventKind::Connected, peer);
+        self.log_peer(EventKind::Connected, peer);
         self.handle(Input::PeerConnected(peer, stream_next));
     }
 
     fn drop_peer(&mut self, peer: ReplicaId) -> Option<Connection> {
         let connection = self.peers.remove(&peer)?;
-        self.note_peer(EventKind::Left, peer);
+        self.log_peer(EventKind::Left, peer);
         self.handle(Input::PeerGone(peer));
         Some(connection)
     }
 
-    fn note_client(&self, kind: EventKind, client: &ClientRef, connection: &Connection) {
+    fn log_client(&self, kind: EventKind, client: &ClientRef, connection: &Connection) {
         let name = format!("client {}", connection.name);
         let session = format!("session {}", client.session);
         self.shared
@@ -221,7 +221,7 @@ where
             .record(kind, client.key, &name, &session);
     }
 
-    fn note_peer(&self, kind: EventKind, peer: ReplicaId) {
+    fn log_peer(&self, kind: EventKind, peer: ReplicaId) {
         let size = self.shared.configuration().size();
         let (n, quorum) = (size.replicas(), size.quorum());
         let connected = self.peers.len() + 1;
@@ -241,7 +241,7 @@ where
         self.supervisor.wal_verdict() == WalVerdict::Accepted
     }
 
-    /// Passes an input to the machine, unless the replica may have lost records (A8).
+    /// Passes an input to the machine. The supervisor drops it if the replica may have lost records (A8).
     fn handle(&mut self, input: Input) {
         self.supervisor.on_input(input);
         self.execute_actions();
@@ -286,7 +286,7 @@ where
 
     /// Starts to write a batch if the store is idle, and sends messages. Repeats this until no outputs are left, because
     /// disconnecting a slow client causes new outputs.
-    fn finish_batch(&mut self) -> Result<(), StoreError> {
+    fn flush_outputs(&mut self) -> Result<(), StoreError> {
         loop {
             self.start_job();
             while let Some(done) = self.writer.try_done() {
@@ -305,7 +305,7 @@ where
                 }
             }
             // Disconnecting a slow client may have caused further messages.
-            send.shrink_to(KEPT_MAX);
+            send.shrink_to(SEND_BUFFER_CAPACITY);
             send.append(&mut self.out.send);
             self.out.send = send;
             for event in events {
@@ -349,7 +349,7 @@ where
                 let (who, why) = match self.shared.configuration().replica_of(&key) {
                     Some(replica) => (
                         format!("replica {replica}"),
-                        "it signed two conflicting statements: `bts evidence` saves them",
+                        "it signed two conflicting statements: `bts evidence` saves the proof",
                     ),
                     None => (
                         format!("client ({key})"),
@@ -365,7 +365,7 @@ where
         match principal {
             Principal::Client(client) => {
                 let connection = self.clients.get(&client);
-                let name = connection.map_or("(gone)", |connection| &connection.name);
+                let name = connection.map_or("(disconnected)", |connection| &connection.name);
                 (client.key, format!("client {name} ({client})"))
             }
             Principal::Replica(replica) => (self.key_of(replica), format!("peer {replica}")),
@@ -396,11 +396,11 @@ where
 
 fn is_current<K: Ord>(
     connections: &BTreeMap<K, Connection>,
-    whose: &K,
+    owner: &K,
     connection: ConnectionId,
 ) -> bool {
     connections
-        .get(whose)
+        .get(owner)
         .is_some_and(|current| current.id == connection)
 }
 

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
 use crate::handshake::{CHANGING, HelloError};
-use crate::reconfiguration::{Handle, History, Turns};
+use crate::reconfiguration::{Handle, History, Throttle};
 use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
@@ -26,9 +26,9 @@ use crate::shared::Shared;
 /// How long a Hello waits for the end of a change, before its sender is told to try again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The configurations that the process knows, and the replica that it runs.
+/// The configurations that the process knows, and the replica that it currently runs.
 #[derive(Clone, Debug)]
-pub(crate) struct Stage {
+pub(crate) struct ServerState {
     pub(crate) history: Arc<History>,
     /// The replica, unless it has stopped for a change or is on standby.
     pub(crate) running: Option<Arc<Shared>>,
@@ -37,10 +37,10 @@ pub(crate) struct Stage {
 /// The state that all incoming connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
-    pub(crate) stage: watch::Receiver<Stage>,
+    pub(crate) state: watch::Receiver<ServerState>,
     /// Counts connections until they are served.
     pub(crate) handshakes: SessionRegistry,
-    pub(crate) turns: Arc<Turns>,
+    pub(crate) throttle: Arc<Throttle>,
     /// `None` if the replica stores nothing.
     pub(crate) reconfiguration: Option<Handle>,
 }
@@ -64,17 +64,17 @@ pub(crate) async fn stopped(stop: &mut watch::Receiver<Option<String>>) -> Strin
 }
 
 impl Endpoint {
-    /// Serves each connection in its own task, until the sender of `stage` is dropped.
+    /// Serves each connection in its own task, until the sender of `state` is dropped.
     pub(crate) async fn accept(mut self, mut listener: Listener) {
         let mut connections = JoinSet::new();
         loop {
             tokio::select! {
-                changed = self.stage.changed() => {
+                changed = self.state.changed() => {
                     if changed.is_err() {
                         break;
                     }
-                    // Without an authority, the configuration says whose handshakes succeed.
-                    if let Err(error) = listener.set_identity(&self.stage.borrow().history.settings.identity) {
+                    // Without a certificate authority, TLS accepts the public keys that the configuration lists.
+                    if let Err(error) = listener.set_identity(&self.state.borrow().history.settings.identity) {
                         tracing::error!("cannot accept the keys of the new configuration: {error}");
                     }
                 }
@@ -98,9 +98,9 @@ impl Endpoint {
         let hello = match read_hello(&mut peer.link.reader).await {
             Ok(hello) => hello,
             Err(NoHello::ConnectionEnded) => return,
-            Err(NoHello::Broke(why)) => {
-                if let Some(shared) = &self.stage.borrow().running {
-                    shared.record_told(EventKind::Broke, key, &peer.identity, &why);
+            Err(NoHello::BrokeProtocol(why)) => {
+                if let Some(shared) = &self.state.borrow().running {
+                    shared.record_sent_reason(EventKind::BrokeProtocol, key, &peer.identity, &why);
                 }
                 return closer.close(&why);
             }
@@ -109,12 +109,13 @@ impl Endpoint {
             // The connection keeps counting as a handshake, which limits the number of such connections.
             return self.serve_reconfiguration(key, &hello, peer.link).await;
         }
-        let has_ended = |stage: &Stage| stage.history.ended.contains_key(&hello.configuration);
+        let has_ended =
+            |state: &ServerState| state.history.ended.contains_key(&hello.configuration);
         let is_ready = self
-            .stage
-            .wait_for(|stage| stage.running.is_some() || has_ended(stage));
+            .state
+            .wait_for(|state| state.running.is_some() || has_ended(state));
         drop(timeout(CHANGE_TIMEOUT, is_ready).await);
-        let Stage { history, running } = self.stage.borrow().clone();
+        let ServerState { history, running } = self.state.borrow().clone();
         match (history.ended.get(&hello.configuration), running) {
             (Some(transition), _) => {
                 let reply = HelloReply::Ended(transition.to_vec());
@@ -132,7 +133,7 @@ impl Endpoint {
     }
 
     async fn serve_reconfiguration(&self, key: PublicKey, hello: &Hello, link: Link) {
-        let cluster = self.stage.borrow().history.settings.cluster.id();
+        let cluster = self.state.borrow().history.settings.cluster.id();
         if hello.version != PROTOCOL_VERSION {
             return link
                 .closer
@@ -146,12 +147,12 @@ impl Endpoint {
             return link.closer.close(why);
         };
         let is_trusted = || {
-            let stage = self.stage.borrow();
-            let current = stage.history.settings.cluster.configuration();
+            let state = self.state.borrow();
+            let current = state.history.settings.cluster.configuration();
             current.replica_of(&key).is_some() || current.policy().operators.contains(&key)
         };
         let ask = |request| {
-            let Stage { history, running } = self.stage.borrow().clone();
+            let ServerState { history, running } = self.state.borrow().clone();
             let condition = Condition {
                 has_lost_records: running
                     .is_some_and(|it| *it.wal_verdict.borrow() == WalVerdict::Rejected),
@@ -159,6 +160,6 @@ impl Endpoint {
             };
             handle.ask(key, request, condition)
         };
-        self.turns.serve(link, (key, is_trusted), ask).await;
+        self.throttle.serve(link, (key, is_trusted), ask).await;
     }
 }

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use bts_core::ids::PublicKey;
 use bts_core::message::StatusReport;
 
-/// Limit on the lines for one kind of event and one public key: the burst, and the time after which one more line is allowed.
-const OWN_BUDGET: (u32, Duration) = (5, Duration::from_secs(10));
-/// Limit on all lines together.
-const ALL_BUDGET: (u32, Duration) = (100, Duration::from_millis(200));
+/// Rate limit for one kind of event and one public key: the burst in lines, and the interval between further lines.
+const PER_KEY_LIMIT: (u32, Duration) = (5, Duration::from_secs(10));
+/// Rate limit for all lines together.
+const TOTAL_LIMIT: (u32, Duration) = (100, Duration::from_millis(200));
 /// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Each kind has its
 /// own limit, so a flood of one kind cannot hide the senders of another kind.
 const KEYS_MAX: usize = 1024;
@@ -26,12 +26,13 @@ const REPORTED_KEYS_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EventKind {
     /// Sent an invalid frame or message, or did not finish one in time.
-    Broke,
+    BrokeProtocol,
     Connected,
     /// Signed two statements that contradict each other.
     Contradicted,
     /// Relayed something forged or altered.
     Forged,
+    /// Disconnected.
     Left,
     /// Sent a request that was refused.
     RequestRefused,
@@ -42,7 +43,7 @@ pub(crate) enum EventKind {
     /// Refused this replica at the Hello.
     RefusedUs,
     /// Could not be reached.
-    Unreached,
+    Unreachable,
 }
 
 /// The counters of all events.
@@ -54,19 +55,19 @@ pub(crate) struct EventLog {
 #[derive(Debug)]
 struct Counters {
     by_kind: BTreeMap<EventKind, BTreeMap<Option<PublicKey>, Counter>>,
-    all: Budget,
+    all: TokenBucket,
 }
 
 #[derive(Debug)]
 struct Counter {
     total: u64,
     suppressed: u64,
-    budget: Budget,
+    bucket: TokenBucket,
 }
 
 /// A token bucket for log lines.
 #[derive(Debug)]
-struct Budget {
+struct TokenBucket {
     lines: u32,
     lines_max: u32,
     interval: Duration,
@@ -77,7 +78,7 @@ impl EventLog {
     pub(crate) fn new() -> Self {
         let counters = Counters {
             by_kind: BTreeMap::new(),
-            all: Budget::new(ALL_BUDGET, Instant::now()),
+            all: TokenBucket::new(TOTAL_LIMIT, Instant::now()),
         };
         Self {
             counters: Mutex::new(counters),
@@ -97,12 +98,12 @@ impl EventLog {
             return;
         };
         drop(counters);
-        let did = kind.did();
+        let phrase = kind.phrase();
         let key = bts_link::hex(&key.0);
-        if kind.is_usual() {
-            tracing::info!(%key, suppressed, "{who} {did}: {why}");
+        if kind.is_normal() {
+            tracing::info!(%key, suppressed, "{who} {phrase}: {why}");
         } else {
-            tracing::warn!(%key, suppressed, "{who} {did}: {why}");
+            tracing::warn!(%key, suppressed, "{who} {phrase}: {why}");
         }
     }
 
@@ -125,10 +126,10 @@ impl EventLog {
         for kind in EventKind::ALL {
             let of_kind = counters.by_kind.get(&kind).into_iter().flatten();
             let total = of_kind.clone().map(|(_, counter)| counter.total).sum();
-            report.counters.push((kind.did().into(), total));
+            report.counters.push((kind.phrase().into(), total));
             for (key, counter) in of_kind.take(REPORTED_KEYS_MAX) {
                 let whose = key.map_or("others".into(), |key| key.to_string());
-                let name = format!("{} ({whose})", kind.did());
+                let name = format!("{} ({whose})", kind.phrase());
                 report.counters.push((name, counter.total));
             }
         }
@@ -145,11 +146,11 @@ impl Counters {
             .or_insert_with(|| Counter {
                 total: 0,
                 suppressed: 0,
-                budget: Budget::new(OWN_BUDGET, now),
+                bucket: TokenBucket::new(PER_KEY_LIMIT, now),
             });
         counter.total += 1;
-        if counter.budget.has_line(now) && self.all.has_line(now) {
-            counter.budget.lines -= 1;
+        if counter.bucket.has_line(now) && self.all.has_line(now) {
+            counter.bucket.lines -= 1;
             self.all.lines -= 1;
             Some(std::mem::take(&mut counter.suppressed))
         } else {
@@ -159,7 +160,7 @@ impl Counters {
     }
 }
 
-impl Budget {
+impl TokenBucket {
     fn new((lines_max, interval): (u32, Duration), now: Instant) -> Self {
         Self {
             lines: lines_max,
@@ -184,7 +185,7 @@ impl Budget {
 
 impl EventKind {
     const ALL: [Self; 10] = [
-        Self::Broke,
+        Self::BrokeProtocol,
         Self::Connected,
         Self::Contradicted,
         Self::Forged,
@@ -193,12 +194,13 @@ impl EventKind {
         Self::TooSlow,
         Self::ConnectionRefused,
         Self::RefusedUs,
-        Self::Unreached,
+        Self::Unreachable,
     ];
 
-    fn did(self) -> &'static str {
+    /// Returns what the client or peer did, as a part of a log line.
+    fn phrase(self) -> &'static str {
         match self {
-            Self::Broke => "broke the protocol",
+            Self::BrokeProtocol => "broke the protocol",
             Self::Connected => "connected",
             Self::Contradicted => "contradicted itself",
             Self::Forged => "relayed a forged message",
@@ -207,13 +209,14 @@ impl EventKind {
             Self::TooSlow => "was too slow",
             Self::ConnectionRefused => "was refused a connection",
             Self::RefusedUs => "refused a connection from this replica",
-            Self::Unreached => "cannot be reached",
+            Self::Unreachable => "cannot be reached",
         }
     }
 
+    /// Returns the value of the label `kind` in the metrics.
     fn label(self) -> &'static str {
         match self {
-            Self::Broke => "broke_protocol",
+            Self::BrokeProtocol => "broke_protocol",
             Self::Connected => "connected",
             Self::Contradicted => "contradicted",
             Self::Forged => "forged",
@@ -222,13 +225,13 @@ impl EventKind {
             Self::TooSlow => "too_slow",
             Self::ConnectionRefused => "connection_refused",
             Self::RefusedUs => "refused_us",
-            Self::Unreached => "unreachable",
+            Self::Unreachable => "unreachable",
         }
     }
 
     /// Returns whether the event is a part of normal operation.
-    fn is_usual(self) -> bool {
-        matches!(self, Self::Connected | Self::Left | Self::Unreached)
+    fn is_normal(self) -> bool {
+        matches!(self, Self::Connected | Self::Left | Self::Unreachable)
     }
 }
 
@@ -245,7 +248,7 @@ mod tests {
         let lines = (0..1000).filter(|_| counters.count(EventKind::Forged, key(1), now).is_some());
         assert_eq!(lines.count(), 5);
         assert_eq!(counters.count(EventKind::Forged, key(2), now), Some(0));
-        let later = now + OWN_BUDGET.1;
+        let later = now + PER_KEY_LIMIT.1;
         assert_eq!(counters.count(EventKind::Forged, key(1), later), Some(995));
         assert_eq!(counters.count(EventKind::Forged, key(1), later), None);
         drop(counters);
@@ -268,9 +271,13 @@ mod tests {
             PublicKey(key)
         };
         let all = 2 * KEYS_MAX;
-        let lines = (0..all).filter(|i| counters.count(EventKind::Broke, key(*i), now).is_some());
-        assert_eq!(lines.count(), ALL_BUDGET.0 as usize);
-        let broke = &counters.by_kind[&EventKind::Broke];
+        let lines = (0..all).filter(|i| {
+            counters
+                .count(EventKind::BrokeProtocol, key(*i), now)
+                .is_some()
+        });
+        assert_eq!(lines.count(), TOTAL_LIMIT.0 as usize);
+        let broke = &counters.by_kind[&EventKind::BrokeProtocol];
         assert_eq!(broke.len(), KEYS_MAX + 1);
         let total: u64 = broke.values().map(|counter| counter.total).sum();
         assert_eq!(total, all as u64);

@@ -44,9 +44,9 @@ pub(crate) enum HelloError {
     #[error("you connect as replica {claimed}, but your certificate is that of a {role}")]
     NotAReplica { claimed: ReplicaId, role: Role },
     #[error("you connect as replica {0}, but your public key is not the one in the cluster file")]
-    KeyOfAnother(ReplicaId),
+    WrongKey(ReplicaId),
     #[error("you connect as replica {0}, but this replica has the same index")]
-    Myself(ReplicaId),
+    SameIndex(ReplicaId),
     #[error(transparent)]
     LostWal(#[from] WalLoss),
     #[error("expected replica {0}, but replica {1} answered")]
@@ -85,7 +85,7 @@ pub(crate) struct Handshake {
     cluster: Cluster,
     id: ReplicaId,
     incarnation: Incarnation,
-    /// Random number of this process.
+    /// A random number that is new at each start of the replica.
     run: u64,
 }
 
@@ -123,13 +123,13 @@ impl Handshake {
                 position,
                 run,
             } => {
-                self.recognize(replica, identity)?;
-                let presented = ReportedWal {
+                self.check_replica(replica, identity)?;
+                let reported = ReportedWal {
                     incarnation,
                     position,
                     run,
                 };
-                Ok(Admitted::Replica(replica, presented))
+                Ok(Admitted::Replica(replica, reported))
             }
             HelloRole::Reconfiguration => unreachable!("the endpoint serves these connections"),
         }
@@ -165,7 +165,7 @@ impl Handshake {
         }
     }
 
-    /// Checks the reply of a peer that we dialed. Returns the number at which our stream of decisions continues, and the
+    /// Checks the reply of a peer that this replica dialed. Returns the number of the next decision that the peer expects, and the
     /// state of the peer's write-ahead log.
     pub(crate) fn on_reply(
         &self,
@@ -190,27 +190,27 @@ impl Handshake {
                 run,
                 ..
             } => {
-                let presented = ReportedWal {
+                let reported = ReportedWal {
                     incarnation,
                     position,
                     run,
                 };
-                Ok((stream_next, presented))
+                Ok((stream_next, reported))
             }
         }
     }
 
     /// Checks that `identity` is that of the replica `claimed`, and not of this one.
-    fn recognize(&self, claimed: ReplicaId, identity: &Identity) -> Result<(), HelloError> {
+    fn check_replica(&self, claimed: ReplicaId, identity: &Identity) -> Result<(), HelloError> {
         if identity.role != Role::Replica {
             let role = identity.role;
             return Err(HelloError::NotAReplica { claimed, role });
         }
         if self.cluster.configuration().key_of(claimed) != Some(PublicKey(identity.key)) {
-            return Err(HelloError::KeyOfAnother(claimed));
+            return Err(HelloError::WrongKey(claimed));
         }
         if claimed == self.id {
-            return Err(HelloError::Myself(claimed));
+            return Err(HelloError::SameIndex(claimed));
         }
         Ok(())
     }

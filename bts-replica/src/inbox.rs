@@ -1,12 +1,11 @@
 //! Queues received messages for the driver. The queues are bounded and fair.
 //!
-//! Each public key has a lane, bounded in bytes. If a lane is full, its connections wait, and flow control makes their senders
-//! wait too. No other connection waits.
+//! Each client key and each peer has its own queue, its *lane*, which is bounded in bytes. If a lane is full, its connections
+//! wait, and flow control makes their senders wait too. No other connection waits.
 //!
-//! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that
-//! has used the least time, so a public key with expensive requests mostly delays itself. The class of all replicas and the class
-//! of all clients share the time in the same way. So many clients cannot starve the peers, and a faulty peer cannot starve the
-//! clients.
+//! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that has
+//! used the least time, so a sender with expensive requests mostly delays itself. The class of all replicas and the class of all
+//! clients share the time in the same way. So many clients cannot starve the peers, and a faulty peer cannot starve the clients.
 
 mod schedule;
 
@@ -22,7 +21,7 @@ use schedule::Schedule;
 
 /// Minimum number of bytes that are counted for an item, because small messages grow when they are decoded.
 const ITEM_BYTES_MIN: usize = 4 << 10;
-/// A batch of this many counted bytes is sent before more is added to it.
+/// A batch is full when it counts this many bytes.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 
 /// The sender to whom a lane belongs.
@@ -45,7 +44,7 @@ pub(crate) struct Inbox<T> {
 pub(crate) struct Lane<T> {
     shared: Arc<Shared<T>>,
     sender: Sender,
-    room: Arc<Semaphore>,
+    free_bytes: Arc<Semaphore>,
     long_frames: Arc<Semaphore>,
 }
 
@@ -83,10 +82,11 @@ enum Class {
 struct Queue<T> {
     /// The items, each with its counted bytes.
     items: VecDeque<(T, usize)>,
-    room: Arc<Semaphore>,
-    /// Room for frames that are arriving.
+    free_bytes: Arc<Semaphore>,
+    /// Free bytes for long frames that are still arriving.
     long_frames: Arc<Semaphore>,
-    lanes: usize,
+    /// The number of [`Lane`] values that refer to this queue.
+    handles: usize,
 }
 
 impl<T> Inbox<T> {
@@ -110,15 +110,15 @@ impl<T> Inbox<T> {
         let mut lanes = self.shared.lock();
         let queue = lanes.by_sender.entry(sender).or_insert_with(|| Queue {
             items: VecDeque::new(),
-            room: Arc::new(Semaphore::new(sender.lane_bytes_max())),
+            free_bytes: Arc::new(Semaphore::new(sender.lane_bytes_max())),
             long_frames: Arc::new(Semaphore::new(sender.lane_bytes_max())),
-            lanes: 0,
+            handles: 0,
         });
-        queue.lanes += 1;
+        queue.handles += 1;
         Lane {
             shared: self.shared.clone(),
             sender,
-            room: queue.room.clone(),
+            free_bytes: queue.free_bytes.clone(),
             long_frames: queue.long_frames.clone(),
         }
     }
@@ -156,34 +156,34 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T> Lane<T> {
-    /// Waits until this public key may receive another long frame. The room is free again when the permit is dropped.
+    /// Reserves memory for a long frame from this sender, and waits if none is free. Dropping the permit frees the memory.
     ///
     /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished does not block the short frames
     /// of other connections with the same public key.
-    pub(crate) async fn begin_long(&self, bytes: usize) -> OwnedSemaphorePermit {
+    pub(crate) async fn reserve_long_frame(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.acquire(&self.long_frames, bytes).await
     }
 
-    /// Waits until there is room for the whole batch, queues its items, and leaves it empty.
+    /// Waits until the whole batch fits into the lane, queues its items, and leaves it empty.
     pub(crate) async fn send(&self, batch: &mut Batch<T>) {
         if batch.items.is_empty() {
             return;
         }
         let bytes = std::mem::take(&mut batch.bytes);
         // Each item releases its bytes when the driver takes it.
-        self.acquire(&self.room, bytes).await.forget();
+        self.acquire(&self.free_bytes, bytes).await.forget();
         self.shared.push(self.sender, batch.items.drain(..));
     }
 
-    async fn acquire(&self, room: &Arc<Semaphore>, bytes: usize) -> OwnedSemaphorePermit {
+    async fn acquire(&self, free_bytes: &Arc<Semaphore>, bytes: usize) -> OwnedSemaphorePermit {
         let bytes = bytes.min(self.sender.lane_bytes_max());
         let bytes = u32::try_from(bytes).expect("a lane is bounded far below 4 GiB");
-        let room = Arc::clone(room).acquire_many_owned(bytes).await;
-        room.expect("the semaphore is never closed")
+        let permit = Arc::clone(free_bytes).acquire_many_owned(bytes).await;
+        permit.expect("the semaphore is never closed")
     }
 
-    /// Queues an item immediately, even if there is no room. Use this for small and rare items only.
-    pub(crate) fn tell(&self, item: T) {
+    /// Queues an item immediately, even if the lane is full. Use this for small and rare items only.
+    pub(crate) fn send_now(&self, item: T) {
         self.shared.push(self.sender, [(item, 0)]);
     }
 }
@@ -207,7 +207,7 @@ impl<T> Batch<T> {
         self.items.len()
     }
 
-    /// Returns whether the batch must be sent before more is added. This way it always fits into a lane.
+    /// Returns whether the batch must be sent before more is added. So a batch always fits into a lane.
     pub(crate) fn is_full(&self) -> bool {
         self.bytes >= BATCH_BYTES
     }
@@ -217,7 +217,7 @@ impl<T> Drop for Lane<T> {
     fn drop(&mut self) {
         let mut lanes = self.shared.lock();
         if let Some(queue) = lanes.by_sender.get_mut(&self.sender) {
-            queue.lanes -= 1;
+            queue.handles -= 1;
             lanes.drop_if_unused(self.sender);
         }
     }
@@ -249,7 +249,7 @@ impl<T> Lanes<T> {
         };
         let queue = self.by_sender.get_mut(&sender)?;
         let (item, bytes) = queue.items.pop_front()?;
-        queue.room.add_permits(bytes);
+        queue.free_bytes.add_permits(bytes);
         if queue.items.is_empty() {
             self.schedule(sender).remove(sender);
             if self.schedule(sender).is_empty() {
@@ -268,7 +268,7 @@ impl<T> Lanes<T> {
     }
 
     fn drop_if_unused(&mut self, sender: Sender) {
-        let unused = |queue: &Queue<T>| queue.lanes == 0 && queue.items.is_empty();
+        let unused = |queue: &Queue<T>| queue.handles == 0 && queue.items.is_empty();
         if self.by_sender.get(&sender).is_some_and(unused) {
             self.by_sender.remove(&sender);
             self.schedule(sender).shrink();
@@ -373,10 +373,10 @@ mod tests {
         let mut waiting = Box::pin(send(&full, 3, 1));
         tokio::select! {
             biased;
-            () = &mut waiting => panic!("there is no room"),
+            () = &mut waiting => panic!("the lane is full"),
             () = send(&other, 4, CLIENT_FRAME_BYTES_MAX) => {}
         }
-        full.tell(5);
+        full.send_now(5);
         assert_eq!(take(&inbox, 10).await, [1, 4, 2, 5]);
         waiting.await;
         assert_eq!(take(&inbox, 10).await, [3]);
@@ -416,7 +416,7 @@ mod tests {
         assert_eq!(take(&inbox, 100).await, ["crowd"; 48]);
     }
 
-    /// Small items count more than their bytes, in a batch too. Each item returns its own room.
+    /// Small items count more than their bytes, in a batch too. Each item frees its own bytes.
     #[tokio::test]
     async fn inbox_batches_fill_a_lane_as_single_items_do() {
         let inbox = Inbox::new();
@@ -437,13 +437,13 @@ mod tests {
         for item in 0..2 {
             tokio::select! {
                 biased;
-                () = &mut waiting => panic!("there is no room for two"),
+                () = &mut waiting => panic!("two items do not fit"),
                 taken = take(&inbox, 1) => assert_eq!(taken, [item]),
             }
         }
         let timeout = Duration::from_secs(30);
-        let room = tokio::time::timeout(timeout, waiting).await;
-        assert!(room.is_ok(), "what was taken gave no room back");
+        let sent = tokio::time::timeout(timeout, waiting).await;
+        assert!(sent.is_ok(), "taking items freed no bytes");
         assert_eq!(take(&inbox, 2 * fits).await.len(), fits);
     }
 

@@ -39,7 +39,7 @@ impl Liar {
         }
     }
 
-    /// Starts a liar that also signs a conflicting vote beside each vote, so that its peers get evidence against it.
+    /// Starts a liar that also signs a conflicting vote beside each batch of votes, so that its peers get evidence against it.
     pub fn signing_twice(start: Start<'_>) -> Result<Self, Unreplayable> {
         let options = &start.options;
         let signer = Signer::new(

@@ -1,7 +1,7 @@
 //! Connections to the peers. Each replica dials all others, and sends its messages on the connections that it dialed.
 //!
-//! If a connection fails, the replica dials again after a pause. The pause doubles each time. It is random, so that the replicas
-//! of a cluster do not dial at the same time. It ends early if the peer connects to this replica.
+//! If a connection fails, the replica dials again with exponential backoff. Jitter keeps the replicas of a cluster from dialing at
+//! the same time. The backoff ends early if the peer connects to this replica.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +22,13 @@ use crate::inbox::{Lane, Sender};
 use crate::reconfiguration::Handle;
 use crate::shared::{Arrival, Connection, Shared};
 
-/// Bounds of the pause before dialing again.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// How long an attempt may still take after the peer has connected to us. Then a new attempt begins.
-const UNDER_WAY: Duration = Duration::from_millis(200);
-/// After a connection that lasted this long, the pause begins at its minimum again.
-const LASTING: Duration = Duration::from_secs(10);
+/// Minimum and maximum backoff before dialing again.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
+/// How long an attempt may still take after the peer has connected to this replica. Then a new attempt begins.
+const RESTART_DIAL_AFTER: Duration = Duration::from_millis(200);
+/// After a connection that lasted this long, the backoff returns to its minimum.
+const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for the answer to a Hello.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -43,7 +43,7 @@ pub(crate) async fn keep_connected(
         return;
     };
     let lane = shared.inbox.lane(Sender::Replica(peer));
-    let mut route = Route {
+    let mut link = PeerLink {
         shared,
         peer,
         info,
@@ -54,16 +54,16 @@ pub(crate) async fn keep_connected(
     };
     let reason = tokio::select! {
         reason = stopped(&mut stop) => reason,
-        () = route.redial() => unreachable!("redialing never ends"),
+        () = link.redial() => unreachable!("redialing never ends"),
     };
     // Without a connection, waiting for the peer would only delay the end.
-    if let (Some(dialer), true) = (route.dialer, route.is_connected) {
+    if let (Some(dialer), true) = (link.dialer, link.is_connected) {
         dialer.shutdown(&reason).await;
     }
 }
 
-/// The connection to one peer.
-struct Route {
+/// Dials one peer, and dials again whenever the connection ends.
+struct PeerLink {
     shared: Arc<Shared>,
     peer: ReplicaId,
     info: ReplicaInfo,
@@ -80,42 +80,43 @@ enum DialError {
     Link(#[from] LinkError),
     #[error(transparent)]
     Hello(#[from] HelloError),
-    #[error("its answer is invalid: {0}")]
+    #[error("no valid answer to the Hello: {0}")]
     Answer(String),
     #[error("this replica is shutting down, or its disk is full")]
     Stopping,
 }
 
-impl Route {
+impl PeerLink {
     async fn redial(&mut self) {
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF_MIN;
         loop {
             let began = Instant::now();
-            let error = match self.dial_if_up().await {
-                Ok((link, stream_next)) => self.hold(link, stream_next).await,
+            let error = match self.dial_with_restart().await {
+                Ok((link, stream_next)) => self.pass_to_driver(link, stream_next).await,
                 Err(error) => error,
             };
             self.log(&error);
-            pause = match began.elapsed() {
-                lasted if lasted >= LASTING => PAUSE_MIN,
-                _ => PAUSE_MAX.min(2 * pause),
+            backoff = match began.elapsed() {
+                lasted if lasted >= STABLE_AFTER => BACKOFF_MIN,
+                _ => BACKOFF_MAX.min(2 * backoff),
             };
-            self.wait(pause).await;
+            self.wait(backoff).await;
         }
     }
 
-    /// Waits for a random part of `PAUSE_MIN`, and then for a random time between half of `pause` and all of it. The second wait
-    /// ends early if the peer connects to us.
-    async fn wait(&self, pause: Duration) {
-        sleep(PAUSE_MIN.mul_f64(rand::random())).await;
+    /// Waits for a random part of `BACKOFF_MIN`, and then for a random time between half of `backoff` and all of it. The second
+    /// wait ends early if the peer connects to this replica.
+    async fn wait(&self, backoff: Duration) {
+        sleep(BACKOFF_MIN.mul_f64(rand::random())).await;
         tokio::select! {
-            () = sleep(pause.mul_f64(0.5 + 0.5 * rand::random::<f64>())) => {}
+            () = sleep(backoff.mul_f64(0.5 + 0.5 * rand::random::<f64>())) => {}
             () = self.peer_is_up() => {}
         }
     }
 
-    /// Dials the peer. Begins again if the peer comes up meanwhile, because QUIC repeats lost packets at ever longer intervals.
-    async fn dial_if_up(&mut self) -> Result<(Link, u64), DialError> {
+    /// Dials the peer. Restarts the attempt if the peer comes up meanwhile, because QUIC retransmits lost packets at growing
+    /// intervals.
+    async fn dial_with_restart(&mut self) -> Result<(Link, u64), DialError> {
         let shared = self.shared.clone();
         let is_up = shared.is_up.get(&self.peer);
         let came_up = async {
@@ -123,7 +124,7 @@ impl Route {
                 Some(is_up) => is_up.notified().await,
                 None => std::future::pending().await,
             }
-            sleep(UNDER_WAY).await;
+            sleep(RESTART_DIAL_AFTER).await;
         };
         tokio::select! {
             biased;
@@ -156,13 +157,13 @@ impl Route {
             Ok(frame) => frame?,
             Err(_) => return Err(DialError::Answer("none arrived in time".into())),
         };
-        let frame =
-            frame.ok_or_else(|| DialError::Answer("it closed the connection instead".into()))?;
+        let frame = frame
+            .ok_or_else(|| DialError::Answer("the peer closed the connection instead".into()))?;
         let reply =
             codec::decode_client(&frame).map_err(|error| DialError::Answer(error.to_string()))?;
         let admitted = match self.shared.handshake.on_reply(self.peer, reply) {
-            Ok((stream_next, presented)) => {
-                let checked = check_wal(&self.lane, self.peer, presented).await;
+            Ok((stream_next, reported)) => {
+                let checked = check_wal(&self.lane, self.peer, reported).await;
                 let checked = checked.ok_or(DialError::Stopping)?;
                 checked.map(|()| stream_next).map_err(HelloError::from)
             }
@@ -172,7 +173,7 @@ impl Route {
             Ok(stream_next) => Ok((link, stream_next)),
             Err(error) => {
                 if let HelloError::RejectedOurWal(_) = error {
-                    self.lane.tell(Arrival::WalRejected(self.peer));
+                    self.lane.send_now(Arrival::WalRejected(self.peer));
                 }
                 link.closer.close(&error.to_string());
                 if let (HelloError::Ended(bytes), Some(handle)) = (&error, &self.reconfiguration)
@@ -188,7 +189,7 @@ impl Route {
     }
 
     /// Hands the connection to the driver, and waits until it ends.
-    async fn hold(&mut self, link: Link, stream_next: u64) -> DialError {
+    async fn pass_to_driver(&mut self, link: Link, stream_next: u64) -> DialError {
         let (reader, writer, closer) = link.split();
         let id = self.shared.connection_id();
         let connection = Connection {
@@ -198,11 +199,11 @@ impl Route {
             closer,
         };
         self.lane
-            .tell(Arrival::PeerOpened(self.peer, connection, stream_next));
+            .send_now(Arrival::PeerOpened(self.peer, connection, stream_next));
         self.is_connected = true;
         let error = end_of(reader).await;
         self.is_connected = false;
-        self.lane.tell(Arrival::PeerClosed(self.peer, id));
+        self.lane.send_now(Arrival::PeerClosed(self.peer, id));
         error
     }
 
@@ -214,7 +215,7 @@ impl Route {
     }
 
     fn log(&self, error: &DialError) {
-        let (kind, speaker) = match error {
+        let (kind, prefix) = match error {
             DialError::Hello(
                 HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_) | HelloError::Ended(_),
             ) => (EventKind::RefusedUs, "it said: "),
@@ -222,16 +223,11 @@ impl Route {
             DialError::Answer(_) | DialError::Link(LinkError::OtherKey(_)) => {
                 (EventKind::ConnectionRefused, "")
             }
-            DialError::Link(_) | DialError::Stopping => (EventKind::Unreached, ""),
+            DialError::Link(_) | DialError::Stopping => (EventKind::Unreachable, ""),
         };
         let event_log = &self.shared.event_log;
         let name = format!("peer {}", self.peer);
-        event_log.record(
-            kind,
-            self.info.key,
-            &name,
-            &format_args!("{speaker}{error}"),
-        );
+        event_log.record(kind, self.info.key, &name, &format_args!("{prefix}{error}"));
     }
 }
 
@@ -242,7 +238,7 @@ async fn end_of(mut reader: FrameReader) -> DialError {
         Err(error) => error.into(),
         Ok(Some(_)) => {
             reader.close("you must not send messages on this connection");
-            DialError::Answer("it sent another message after it".into())
+            DialError::Answer("the peer sent a further message".into())
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a measurement is reused. Any client can ask for it, so asking must be cheap.
+/// How long a measurement is reused. Any client can request a report, so a report must be cheap.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last measurement, and its time.
@@ -17,7 +17,7 @@ impl ResidentMemory {
     }
 }
 
-/// Returns the present number of bytes.
+/// Returns the current resident memory in bytes.
 pub(crate) fn measure() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     // "VmRSS:      12288 kB"

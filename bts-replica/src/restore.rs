@@ -12,9 +12,9 @@ use bts_core::replica::{Logged, Record, Replica, Unreplayable, WalReader};
 use crate::state_machine::Start;
 
 /// Number of records in a batch.
-const BATCH: usize = 128;
-/// Number of batches that may wait for each thread.
-const AHEAD: usize = 4;
+const BATCH_RECORDS: usize = 128;
+/// Number of batches that may be queued for each thread.
+const QUEUED_BATCHES: usize = 4;
 /// Maximum number of threads that decode records. With more, the thread that applies the records is the bottleneck.
 const READERS_MAX: usize = 3;
 
@@ -33,14 +33,14 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
     thread::scope(|scope| {
         let lane = |_| reader(scope, WalReader::new(options.configuration.clone()));
         let (lanes, read): (Vec<_>, Vec<_>) = (0..readers).map(lane).unzip();
-        // Batches go to the readers in turn, and come back in the same order. So the first reader that has nothing more marks the
-        // end of the log. If it ended because of a panic, this scope panics too.
+        // Batches go to the readers round-robin, and come back in the same order. So the log ends when the first reader closes its
+        // channel. If the reader ended because of a panic, this scope panics too.
         let read = (0..readers)
             .cycle()
             .map_while(move |lane| read.get(lane)?.recv().ok());
         let applier = scope.spawn(move || Replica::restore_read(options, now, read.flatten(), out));
         for lane in lanes.iter().cycle() {
-            let batch: Batch<_> = (&mut *log).take(BATCH).collect();
+            let batch: Batch<_> = (&mut *log).take(BATCH_RECORDS).collect();
             // Sending fails if the replay has failed. `applier` has the error.
             if batch.is_empty() || lane.send(batch).is_err() {
                 break;
@@ -56,8 +56,8 @@ fn reader<'scope>(
     scope: &'scope Scope<'scope, '_>,
     mut reader: WalReader,
 ) -> (SyncSender<Batch<Record>>, Receiver<Batch<Logged>>) {
-    let (lane, records) = sync_channel::<Batch<Record>>(AHEAD);
-    let (done, read) = sync_channel(AHEAD);
+    let (lane, records) = sync_channel::<Batch<Record>>(QUEUED_BATCHES);
+    let (done, read) = sync_channel(QUEUED_BATCHES);
     scope.spawn(move || {
         for batch in records {
             let read = |(lsn, record)| (lsn, reader.read(record));
@@ -79,7 +79,7 @@ mod tests {
     use crate::driver::tests::settings;
     use crate::state_machine::options;
 
-    const RECORDS: u64 = 10 * (BATCH as u64) + 7;
+    const RECORDS: u64 = 10 * (BATCH_RECORDS as u64) + 7;
 
     /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more take
     /// requests than the one before it.

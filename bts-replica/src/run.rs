@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::driver::{Driver, MachineFactory, Opened};
-use crate::endpoint::{Endpoint, Stage, listen};
+use crate::endpoint::{Endpoint, ServerState, listen};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
 use crate::reconfiguration::{DataDir, Handle, History, Instruction, Reconfiguration};
@@ -62,20 +62,20 @@ pub async fn run<M: StateMachine>(
             (Some(reconfiguration), history)
         }
     };
-    let stage = watch::Sender::new(Stage {
+    let state = watch::Sender::new(ServerState {
         history: Arc::new(history),
         running: None,
     });
     let mut endpoint = Endpoint {
-        stage: stage.subscribe(),
+        state: state.subscribe(),
         handshakes,
-        turns: Arc::default(),
+        throttle: Arc::default(),
         reconfiguration: reconfiguration.as_ref().map(|it| it.handle.clone()),
     };
     // The data directory may have a newer configuration than the settings.
-    endpoint.stage.mark_changed();
+    endpoint.state.mark_changed();
     let mut process = Process {
-        stage,
+        state,
         monitor,
         reconfiguration: endpoint.reconfiguration.clone(),
         tasks: JoinSet::new(),
@@ -83,13 +83,17 @@ pub async fn run<M: StateMachine>(
     process.tasks.spawn(endpoint.accept(listener));
     let mut shutdown = pin!(shutdown);
     let result = match &mut reconfiguration {
-        Some(it) => process.follow(&mut it.orders, make, &mut shutdown).await,
+        Some(it) => {
+            process
+                .follow(&mut it.instructions, make, &mut shutdown)
+                .await
+        }
         None => process.run_replica(make, shutdown).await,
     };
     tracing::info!("stopping");
-    drop(process.stage);
-    let goodbyes = async { while process.tasks.join_next().await.is_some() {} };
-    let _ = timeout(SHUTDOWN_TIMEOUT, goodbyes).await;
+    drop(process.state);
+    let all_closed = async { while process.tasks.join_next().await.is_some() {} };
+    let _ = timeout(SHUTDOWN_TIMEOUT, all_closed).await;
     if let Some(reconfiguration) = reconfiguration {
         reconfiguration.close().await;
     }
@@ -99,9 +103,9 @@ pub async fn run<M: StateMachine>(
     result
 }
 
-/// The state that outlasts a configuration.
+/// The part of the server that keeps running across changes of the configuration.
 struct Process {
-    stage: watch::Sender<Stage>,
+    state: watch::Sender<ServerState>,
     monitor: Monitor,
     reconfiguration: Option<Handle>,
     /// The tasks that own sockets.
@@ -109,10 +113,10 @@ struct Process {
 }
 
 impl Process {
-    /// Starts and stops the replica as the reconfigurer orders.
+    /// Starts and stops the replica as the reconfigurer instructs.
     async fn follow<M: StateMachine>(
         &mut self,
-        orders: &mut mpsc::UnboundedReceiver<Instruction>,
+        instructions: &mut mpsc::UnboundedReceiver<Instruction>,
         mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
         mut shutdown: impl Future<Output = ()> + Unpin,
     ) -> Result<(), RunError> {
@@ -121,23 +125,23 @@ impl Process {
             let next = async {
                 tokio::select! {
                     () = &mut shutdown => Ok(None),
-                    order = orders.recv() => order.map(Some).ok_or(RunError::Reconfigurer),
+                    instruction = instructions.recv() => instruction.map(Some).ok_or(RunError::Reconfigurer),
                 }
             };
-            let order = match serves {
+            let instruction = match serves {
                 true => self.run_replica(&mut make, next).await?,
                 false => {
                     self.enter(Phase::Waiting);
                     next.await
                 }
             };
-            serves = match order? {
+            serves = match instruction? {
                 None => return Ok(()),
                 Some(Instruction::Serve) => true,
                 Some(Instruction::Stop(_stopped)) => false,
                 Some(Instruction::Enter(history)) => {
-                    self.stage
-                        .send_modify(|stage| stage.history = history.into());
+                    self.state
+                        .send_modify(|state| state.history = history.into());
                     false
                 }
             };
@@ -146,8 +150,8 @@ impl Process {
     }
 
     fn enter(&self, phase: Phase) {
-        let stage = self.stage.borrow();
-        self.monitor.enter(&stage.history.settings.cluster, phase);
+        let state = self.state.borrow();
+        self.monitor.enter(&state.history.settings.cluster, phase);
     }
 
     /// Runs the replica in the current configuration until `end` completes.
@@ -157,16 +161,16 @@ impl Process {
         end: impl Future<Output = T>,
     ) -> Result<T, RunError> {
         self.enter(Phase::Replaying);
-        let mut settings = self.stage.borrow().history.settings.clone();
+        let mut settings = self.state.borrow().history.settings.clone();
         let opened = open_store(&mut settings)?;
         let incarnation = opened.incarnation;
         let shared = Arc::new(Shared::new(settings, incarnation));
-        introduce(&shared, incarnation);
+        log_identity(&shared, incarnation);
         let options = options(&shared.settings, incarnation);
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
-        self.stage
-            .send_modify(|stage| stage.running = Some(shared.clone()));
+        self.state
+            .send_modify(|state| state.running = Some(shared.clone()));
         for peer in shared.is_up.keys() {
             self.tasks.spawn(keep_connected(
                 shared.clone(),
@@ -178,14 +182,14 @@ impl Process {
             ended = end => Ok(ended),
             Err(error) = driver.run() => Err(error),
         };
-        self.stage.send_modify(|stage| stage.running = None);
+        self.state.send_modify(|state| state.running = None);
         self.enter(Phase::Stopping);
         let closed = match ended {
             Ok(ended) => driver.close().await.map(|()| ended),
             Err(error) => Err(error),
         };
         shared.stop.send_replace(Some(
-            "this replica is shutting down, or changes its configuration".into(),
+            "this replica is shutting down, or changing its configuration".into(),
         ));
         Ok(closed?)
     }
@@ -209,7 +213,7 @@ pub fn serve<M: StateMachine>(
 /// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's space.
 fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
     let quota = settings.storage.stored_bytes_per_client;
-    let Durability::Sync(home) = &settings.durability else {
+    let Durability::Sync(data_dir) = &settings.durability else {
         if let Some(quota) = quota {
             settings.limits.stored_bytes_per_client = quota;
         }
@@ -220,12 +224,12 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
             is_accepted: false,
         });
     };
-    let dir = DataDir(home.clone()).store(settings.cluster.configuration().number());
+    let dir = DataDir(data_dir.clone()).store(settings.cluster.configuration().number());
     let owner = settings
         .store_identity()
         .expect("only a replica of the configuration runs");
     let (mut store, found) = DiskStore::open(&dir, &owner)?;
-    introduce_store(&dir, &store, &found);
+    log_state_at_open(&dir, &store, &found);
     let space = store.limit_space(settings.store_bytes())?;
     settings.limits.stored_bytes_per_client = quota.unwrap_or(space / CLIENT_FRACTION);
     Ok(Opened {
@@ -237,13 +241,9 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
 }
 
 /// Logs which replica this is, and warns if it stores nothing.
-fn introduce(shared: &Shared, incarnation: Incarnation) {
-    let (
-        id,
-        Settings {
-            cluster, identity, ..
-        },
-    ) = (shared.id, &shared.settings);
+fn log_identity(shared: &Shared, incarnation: Incarnation) {
+    let (id, settings) = (shared.id, &shared.settings);
+    let (cluster, identity) = (&settings.cluster, &settings.identity);
     let size = cluster.configuration().size();
     tracing::info!(
         "this is replica {id} of cluster {} in configuration {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
@@ -264,7 +264,7 @@ fn introduce(shared: &Shared, incarnation: Incarnation) {
 }
 
 /// Logs the state in which the store was found.
-fn introduce_store(dir: &Path, store: &DiskStore, found: &StateAtOpen) {
+fn log_state_at_open(dir: &Path, store: &DiskStore, found: &StateAtOpen) {
     let (path, incarnation) = (dir.display(), store.incarnation());
     match found {
         StateAtOpen::Created => tracing::info!(

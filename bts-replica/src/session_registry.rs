@@ -30,7 +30,7 @@ pub(crate) struct SessionRegistry {
 pub(crate) enum TooMany {
     #[error("too many connections have not sent a Hello yet; try again later")]
     Handshakes,
-    #[error("too many connections of your client key have not sent a Hello yet")]
+    #[error("too many connections of your public key have not sent a Hello yet")]
     HandshakesOfKey,
     #[error("{0} client sessions are connected, which is the limit; try again later")]
     Sessions(usize),
@@ -88,7 +88,7 @@ impl SessionRegistry {
     }
 
     /// Counts one more connection of a session.
-    pub(crate) fn enter(&self, client: ClientRef) -> Result<SessionGuard, TooMany> {
+    pub(crate) fn begin_session(&self, client: ClientRef) -> Result<SessionGuard, TooMany> {
         let mut counts = self.counts();
         let total: usize = counts.sessions.values().map(BTreeMap::len).sum();
         let of_key = counts.sessions.get(&client.key);
@@ -132,7 +132,7 @@ impl SessionRegistry {
 impl Drop for HandshakeGuard {
     fn drop(&mut self) {
         let mut counts = self.registry.counts();
-        give_back(&mut counts.handshakes, self.key);
+        decrement(&mut counts.handshakes, self.key);
     }
 }
 
@@ -143,14 +143,14 @@ impl Drop for SessionGuard {
         let Some(sessions) = counts.sessions.get_mut(&key) else {
             return;
         };
-        give_back(sessions, session);
+        decrement(sessions, session);
         if sessions.is_empty() {
             counts.sessions.remove(&key);
         }
     }
 }
 
-fn give_back<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
+fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: K) {
     match counts.get_mut(&key) {
         Some(count) if *count > 1 => *count -= 1,
         Some(_) | None => drop(counts.remove(&key)),
@@ -195,22 +195,32 @@ mod tests {
             ..ConnectionLimits::default()
         };
         let registry = SessionRegistry::new(limits);
-        let first = registry.enter(client(1, 1)).expect("there is room");
-        let _second = registry.enter(client(1, 2)).expect("there is room");
+        let first = registry
+            .begin_session(client(1, 1))
+            .expect("within the limits");
+        let _second = registry
+            .begin_session(client(1, 2))
+            .expect("within the limits");
         assert_eq!(refusal(&registry, client(1, 3)), TooMany::SessionsOfKey(2));
-        let _third = registry.enter(client(2, 1)).expect("there is room");
+        let _third = registry
+            .begin_session(client(2, 1))
+            .expect("within the limits");
         assert_eq!(refusal(&registry, client(2, 2)), TooMany::Sessions(3));
-        let newcomer = registry.enter(client(3, 1));
+        let newcomer = registry.begin_session(client(3, 1));
         assert!(newcomer.is_ok(), "the first session of a key is allowed");
-        let again: Vec<_> = (0..3).map(|_| registry.enter(client(1, 1))).collect();
+        let again: Vec<_> = (0..3)
+            .map(|_| registry.begin_session(client(1, 1)))
+            .collect();
         assert!(again.iter().all(Result::is_ok));
         assert_eq!(refusal(&registry, client(1, 1)), TooMany::Connections);
         drop((first, again));
-        assert!(registry.enter(client(3, 1)).is_ok());
+        assert!(registry.begin_session(client(3, 1)).is_ok());
     }
 
     fn refusal(registry: &SessionRegistry, client: ClientRef) -> TooMany {
-        registry.enter(client).expect_err("there are too many")
+        registry
+            .begin_session(client)
+            .expect_err("there are too many")
     }
 
     fn client(seed: u8, session: u64) -> ClientRef {

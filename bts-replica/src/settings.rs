@@ -1,7 +1,7 @@
 //! The settings file of one replica.
 //!
-//! Unknown settings, and settings that contradict the certificate or the cluster file, are refused with line and reason before
-//! anything starts.
+//! The replica refuses to start if a setting is unknown, or contradicts the certificate or the cluster file. The error names the
+//! line.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -20,7 +20,7 @@ use toml::Spanned;
 
 use crate::store::StoreIdentity;
 
-/// Minimum for `store_bytes`: the smallest reserve, and some entries besides it.
+/// Minimum for `store_bytes`: the smallest reserve, and some space for entries.
 const STORE_BYTES_MIN: u64 = 48 << 20;
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
 const MEMORY_FRACTION: u64 = 3;
@@ -30,29 +30,21 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// The settings of one replica, from a file or built in code.
 ///
 /// ```toml
-/// cluster = "cluster.toml"         # paths are relative to this file
-/// index = 0                        # optional: which replica of the first configuration this must be
-/// certificate = "replica-0.crt"
-/// key = "replica-0.key"
-/// ca = "ca.crt"                    # without it, the replica trusts the keys in the cluster file
-/// listen = "0.0.0.0:7400"
-/// http = "127.0.0.1:7401"          # optional: serves /metrics, /livez and /readyz
-/// data_dir = "replica-0.data"      # data directory; created if it is missing
+/// cluster = "cluster.toml"         # paths are relative to this file index = 0                        # optional: checks this
+/// replica's index in the first configuration certificate = "replica-0.crt" key = "replica-0.key" ca = "ca.crt"
+/// # optional: without it, the replica trusts the keys in the cluster file listen = "0.0.0.0:7400" http = "127.0.0.1:7401"
+/// # optional: serves /metrics, /livez and /readyz data_dir = "replica-0.data"      # data directory; created if it is missing
 /// durability = "sync"              # "memory" stores nothing; only for tests
 ///
-/// [limits]                         # optional, like each setting below
-/// open_votes_per_client = 1024     # undecided takes of one client key
-/// waiting_bytes_per_client = 16777216 # memory for the blocked operations of one client key
-/// store_bytes = 8589934592         # default: the free disk space, but at most a third of the memory
-/// stored_bytes_per_client = 2147483648 # default: a quarter of store_bytes
-/// sessions = 4096                  # connected client sessions
-/// sessions_per_client = 256        # connected sessions of one client key
-/// queue_bytes = 8388608            # answers that wait for one connection
-/// queues_bytes_per_client = 33554432 # answers that wait for one client key
-/// queues_bytes = 268435456         # answers that wait for all clients
+/// [limits]                         # optional, like each setting below open_votes_per_client = 1024     # undecided take requests
+/// of one client key waiting_bytes_per_client = 16777216 # memory for the blocked operations of one client key store_bytes =
+/// 8589934592         # disk space of the store; default: all free space, at most a third of the RAM stored_bytes_per_client =
+/// 2147483648 # quota of one client key; default: a quarter of store_bytes sessions = 4096                  # connected client
+/// sessions sessions_per_client = 256        # connected sessions of one client key queue_bytes = 8388608            # unsent
+/// messages for one client session or peer queues_bytes_per_client = 33554432 # unsent answers for one client key queues_bytes =
+/// 268435456         # unsent answers for all clients
 ///
-/// [timing]
-/// ballot_timeout_ms = 200          # how long a take may be undecided before its recovery; about ten round trips
+/// [timing] ballot_timeout_ms = 200          # how long a take may stay undecided before recovery starts; about ten round trips
 /// reservation_ms = 50              # how long an entry is reserved for the client that wants to take it
 /// ```
 #[allow(missing_docs)]
@@ -63,7 +55,7 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// Where the replica serves `/metrics`, `/livez` and `/readyz`.
     pub http: Option<SocketAddr>,
-    /// Where its write-ahead log is stored.
+    /// Where the replica stores its write-ahead log.
     pub durability: Durability,
     /// Limits of the protocol. A replica with a disk sets `stored_bytes_per_client` when it opens its store.
     pub limits: Limits,
@@ -95,18 +87,18 @@ pub struct StorageLimits {
     pub stored_bytes_per_client: Option<u64>,
 }
 
-/// Limits on connections, and on the answers that wait for them.
+/// Limits on connections, and on their queues of unsent messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
     /// Maximum number of client sessions.
     pub sessions: usize,
     /// Maximum number of sessions of one client key.
     pub sessions_per_client: usize,
-    /// Maximum number of bytes that wait to be written to one connection. A single frame may exceed it.
+    /// Maximum number of unsent bytes for one connection. A single frame may exceed it.
     pub queue_bytes: usize,
-    /// Maximum number of bytes that wait for all connections of one client key.
+    /// Maximum number of unsent bytes for all connections of one client key.
     pub queues_bytes_per_client: usize,
-    /// Maximum number of bytes that wait for all clients.
+    /// Maximum number of unsent bytes for all clients.
     pub queues_bytes: usize,
 }
 
@@ -126,39 +118,39 @@ impl Default for ConnectionLimits {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum MemberError {
+pub enum CertificateError {
     /// The certificate is for another role.
-    #[error("the certificate is that of {0}; a replica needs one made by `bts-certs replica`")]
+    #[error("the certificate is that of {0}; a replica needs one from `bts-certs replica`")]
     NotAReplica(String),
     /// The public key is not in the cluster file.
     #[error("the public key {0} of the certificate is not that of a replica in the cluster file")]
-    NotAMember(String),
+    NotInCluster(String),
     /// The public key is that of another replica.
     #[error(
         "the index is {index}, but the public key of the certificate is that of replica {actual}"
     )]
-    AnotherMember { index: u16, actual: ReplicaId },
+    WrongIndex { index: u16, actual: ReplicaId },
     /// The certificate and the cluster file have different names, so peers could not connect.
     #[error(
         "the certificate is for {certificate}, but the cluster file names this replica {cluster}: peers could not connect"
     )]
-    AnotherName {
+    WrongName {
         certificate: String,
         cluster: String,
     },
 }
 
 impl Settings {
-    /// Returns the default settings for the replica to which `identity` belongs. If the cluster does not contain this replica,
-    /// it waits until operators add it.
+    /// Returns the default settings for the replica to which `identity` belongs. A replica that the cluster does not contain waits
+    /// until operators add it.
     pub fn new(
         cluster: Cluster,
         identity: LocalIdentity,
         listen: SocketAddr,
         durability: Durability,
-    ) -> Result<Self, MemberError> {
+    ) -> Result<Self, CertificateError> {
         match replica_id(&cluster, identity.identity()) {
-            Err(MemberError::NotAMember(_)) if durability != Durability::Memory => {}
+            Err(CertificateError::NotInCluster(_)) if durability != Durability::Memory => {}
             checked => drop(checked?),
         }
         Ok(Self {
@@ -226,7 +218,7 @@ impl Settings {
         }
         match actual == ReplicaId(index) {
             true => Ok(()),
-            false => Err(MemberError::AnotherMember { index, actual }.to_string()),
+            false => Err(CertificateError::WrongIndex { index, actual }.to_string()),
         }
     }
 
@@ -235,7 +227,7 @@ impl Settings {
         self.cluster.configuration().replica_of(&self.public_key())
     }
 
-    /// Returns how many bytes the store may have, apart from the size of the disk.
+    /// Returns the configured or default limit of the store. The disk may be smaller.
     pub(crate) fn store_bytes(&self) -> Option<u64> {
         let default = || Some((host_memory()? / MEMORY_FRACTION).max(STORE_BYTES_MIN));
         self.storage.store_bytes.or_else(default)
@@ -245,7 +237,7 @@ impl Settings {
         PublicKey(self.identity.identity().key)
     }
 
-    /// Moves on to the configuration after a verified transition, unless the settings have it already, or a later one.
+    /// Switches to the configuration that a verified transition begins, if it is newer than the current one.
     pub(crate) fn follow(&mut self, transition: &Transition) {
         if transition.change().number > self.cluster.configuration().number()
             && let Ok(next) = Cluster::of_verified(transition)
@@ -277,16 +269,16 @@ pub(crate) fn host_memory() -> Option<u64> {
     Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
 }
 
-fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, MemberError> {
+fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, CertificateError> {
     if identity.role != Role::Replica {
-        return Err(MemberError::NotAReplica(identity.to_string()));
+        return Err(CertificateError::NotAReplica(identity.to_string()));
     }
     let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
     let Some((id, info)) = cluster.replicas().find(of_key) else {
-        return Err(MemberError::NotAMember(identity.key_hex()));
+        return Err(CertificateError::NotInCluster(identity.key_hex()));
     };
     if info.name != identity.name {
-        return Err(MemberError::AnotherName {
+        return Err(CertificateError::WrongName {
             certificate: identity.name.clone(),
             cluster: info.name.clone(),
         });
@@ -384,15 +376,15 @@ impl LimitsFile {
         let Settings {
             limits,
             connections,
-            storage: space,
+            storage,
             ..
         } = settings;
         for (setting, min, target) in [
-            (&self.store_bytes, STORE_BYTES_MIN, &mut space.store_bytes),
+            (&self.store_bytes, STORE_BYTES_MIN, &mut storage.store_bytes),
             (
                 &self.stored_bytes_per_client,
                 CLIENT_BYTES_MIN,
-                &mut space.stored_bytes_per_client,
+                &mut storage.stored_bytes_per_client,
             ),
         ] {
             set_some(file, setting, min, 1 << 60, target)?;

@@ -26,14 +26,15 @@ pub(crate) enum Arrival {
     Client(ClientRef, ConnectionId, ClientRequest),
     /// This connection of a client ended.
     ClientClosed(ClientRef, ConnectionId),
-    /// A peer admitted this replica, and accepted its write-ahead log. This replica's stream of decisions continues at this number.
+    /// A peer admitted this replica, and accepted its write-ahead log. The number is that of the next decision that the peer
+    /// expects.
     PeerOpened(ReplicaId, Connection, u64),
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
     /// A peer sent a message on its own connection.
     Peer(ReplicaId, PeerMessage),
-    /// A peer presented the state of its write-ahead log in a handshake. The driver checks that no records are missing.
-    WalPresented(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
+    /// A peer reported the state of its write-ahead log in a handshake. The driver checks that no records are missing.
+    WalReported(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
     /// A handshake needs the positions for its Hello.
     PositionsRequest(PositionsRequest),
     /// This peer has rejected the write-ahead log of this replica, because records are missing.
@@ -47,7 +48,7 @@ pub(crate) struct PositionsRequest {
     pub(crate) answer: oneshot::Sender<WalPositions>,
 }
 
-/// The number of a connection.
+/// Distinguishes a connection from earlier ones of the same client or peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionId(u64);
 
@@ -61,12 +62,12 @@ pub(crate) struct Connection {
     pub(crate) closer: Closer,
 }
 
-/// The shared state.
+/// The settings, queues and signals that the driver and all connections use.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
-    /// Gets a reason when the replica stops. All its connections then end.
+    /// Holds the reason once the replica stops. All its connections then end.
     pub(crate) stop: watch::Sender<Option<String>>,
     pub(crate) handshake: Handshake,
     pub(crate) inbox: Inbox<Arrival>,
@@ -79,7 +80,7 @@ pub(crate) struct Shared {
     connections: AtomicU64,
 }
 
-/// The reason for which a replica refuses clients if its peers have rejected its write-ahead log.
+/// The text with which a replica refuses clients if its peers have rejected its write-ahead log.
 pub(crate) const WAL_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
 
 impl Shared {
@@ -125,7 +126,7 @@ impl Shared {
     }
 
     /// Logs an event whose reason was also sent to the other side.
-    pub(crate) fn record_told(
+    pub(crate) fn record_sent_reason(
         &self,
         kind: EventKind,
         key: PublicKey,
@@ -139,7 +140,10 @@ impl Shared {
     /// Logs the end of a connection, and counts it if the other side broke the protocol.
     pub(crate) fn on_ended(&self, key: PublicKey, who: &str, error: &LinkError) {
         match error {
-            LinkError::Frame(why) => self.event_log.record(EventKind::Broke, key, &who, why),
+            LinkError::Frame(why) => {
+                self.event_log
+                    .record(EventKind::BrokeProtocol, key, &who, why)
+            }
             other => tracing::debug!("connection of {who} ended: {other}"),
         }
     }

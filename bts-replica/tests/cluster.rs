@@ -14,9 +14,9 @@ use common::{Fixture, Running};
 
 #[tokio::test]
 async fn cluster_serves_tuples_and_survives_a_replica() {
-    let rig = Fixture::new(4);
-    let mut running: Vec<Running> = (0..4).map(|index| start(&rig, index)).collect();
-    let (one, two) = (client(&rig, "w1").await, client(&rig, "w2").await);
+    let fixture = Fixture::new(4);
+    let mut running: Vec<Running> = (0..4).map(|index| start(&fixture, index)).collect();
+    let (one, two) = (client(&fixture, "w1").await, client(&fixture, "w2").await);
     let (mine, theirs) = (jobs(&one), jobs(&two));
     let absent = mine.rdp(template!["task", ?u64]).await;
     assert_eq!(absent.expect("proven"), None);
@@ -35,7 +35,7 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
     assert_eq!(result.expect("taken"), ("result".into(), 2));
 
     let last = running.pop().expect("four run");
-    last.stop().expect("it ends well");
+    last.stop().expect("it stops cleanly");
     mine.out(("task", 2_u64)).await.expect("written by three");
     let taken = theirs.inp(template!["task", ?u64]).await;
     assert_eq!(taken.expect("taken by three"), Some(("task".into(), 2)));
@@ -61,11 +61,11 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
 
 #[tokio::test]
 async fn cluster_reports_requests_and_the_use_of_disk_and_memory() {
-    let rig = Fixture::new(1);
-    let mut settings = rig.settings(0);
-    settings.durability = Durability::Sync(rig.path().join("data"));
+    let fixture = Fixture::new(1);
+    let mut settings = fixture.settings(0);
+    settings.durability = Durability::Sync(fixture.path().join("data"));
     let _running = Running::start_with(settings, Arc::default(), Replica::new);
-    let client = client(&rig, "w1").await;
+    let client = client(&fixture, "w1").await;
     let counter = async |wanted: &str| {
         let mut states = client.inspect(common::TIMEOUT).await.expect("an answer");
         let counters = states.remove(0).report.expect("a report").counters;
@@ -84,14 +84,16 @@ async fn cluster_reports_requests_and_the_use_of_disk_and_memory() {
     client.close().await;
 }
 
-fn start(rig: &Fixture, index: u16) -> Running {
-    let settings = rig.settings(index);
+fn start(fixture: &Fixture, index: u16) -> Running {
+    let settings = fixture.settings(index);
     Running::start_with(settings, Arc::default(), Replica::new)
 }
 
-async fn client(rig: &Fixture, name: &str) -> Client {
-    let config = Config::load(settings_path(rig.path(), name)).expect("good settings");
-    Client::connect(config).await.expect("a quorum welcomes us")
+async fn client(fixture: &Fixture, name: &str) -> Client {
+    let config = Config::load(settings_path(fixture.path(), name)).expect("good settings");
+    Client::connect(config)
+        .await
+        .expect("it connects to a quorum")
 }
 
 fn jobs(client: &Client) -> bts_client::Space {

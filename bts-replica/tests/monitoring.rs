@@ -25,14 +25,14 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn readyz_follows_the_quorum_and_the_log() {
-    let rig = Fixture::new(4);
-    let (settings, http) = with_http(&rig, 0);
+    let fixture = Fixture::new(4);
+    let (settings, http) = with_http(&fixture, 0);
     let _first = start(settings);
     wait_for(http, "/readyz", 503, "no_quorum: ").await;
     wait_for(http, "/livez", 200, "no_quorum: ").await;
-    let (settings, of_last) = with_http(&rig, 3);
+    let (settings, of_last) = with_http(&fixture, 3);
     let last = start(settings.clone());
-    let others = [1, 2].map(|index| start(rig.settings(index)));
+    let others = [1, 2].map(|index| start(fixture.settings(index)));
     wait_for(http, "/readyz", 200, "ready: ").await;
     wait_for(
         http,
@@ -63,19 +63,19 @@ async fn readyz_follows_the_quorum_and_the_log() {
 
 #[tokio::test]
 async fn readyz_fails_until_the_replica_has_caught_up() {
-    let rig = Fixture::new(4);
-    let (settings, http) = with_http(&rig, 0);
+    let fixture = Fixture::new(4);
+    let (settings, http) = with_http(&fixture, 0);
     let _first = start(settings);
     // These peers connect, and never answer requests of anti-entropy.
-    let _silent = [1, 2, 3].map(|index| rig.start(index));
+    let _silent = [1, 2, 3].map(|index| fixture.start(index));
     wait_for(http, "/readyz", 503, "catching_up: ").await;
 }
 
 #[tokio::test]
 async fn readyz_fails_on_standby() {
-    let (rig, other) = (Fixture::new(1), Fixture::new(1));
-    let (mut settings, http) = with_http(&rig, 0);
-    settings.durability = Durability::Sync(rig.path().join("data"));
+    let (fixture, other) = (Fixture::new(1), Fixture::new(1));
+    let (mut settings, http) = with_http(&fixture, 0);
+    settings.durability = Durability::Sync(fixture.path().join("data"));
     settings.cluster = other.cluster.clone();
     let _running = start(settings);
     wait_for(http, "/readyz", 503, "standby: ").await;
@@ -85,11 +85,11 @@ async fn readyz_fails_on_standby() {
 
 #[tokio::test]
 async fn readyz_fails_during_a_change() {
-    let rig = Fixture::new(4);
-    let (mut settings, http) = with_http(&rig, 0);
-    settings.durability = Durability::Sync(rig.path().join("data"));
+    let fixture = Fixture::new(4);
+    let (mut settings, http) = with_http(&fixture, 0);
+    settings.durability = Durability::Sync(fixture.path().join("data"));
     // The replica belongs to configuration 1, and no peer gives it the initial state.
-    let (first, hash) = (rig.cluster.to_toml(), "ab".repeat(32));
+    let (first, hash) = (fixture.cluster.to_toml(), "ab".repeat(32));
     let next = format!(
         "{first}[genesis]\nnumber = 1\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
     );
@@ -102,13 +102,13 @@ async fn readyz_fails_during_a_change() {
 
 #[tokio::test]
 async fn readyz_fails_if_only_the_reserve_of_the_disk_is_left() {
-    let rig = Fixture::new(1);
-    let (mut settings, http) = with_http(&rig, 0);
-    settings.durability = Durability::Sync(rig.path().join("data"));
+    let fixture = Fixture::new(1);
+    let (mut settings, http) = with_http(&fixture, 0);
+    settings.durability = Durability::Sync(fixture.path().join("data"));
     settings.storage.store_bytes = Some((32 << 20) + 30_000);
     let _running = start(settings);
     wait_for(http, "/readyz", 200, "ready: ").await;
-    let space = client(&rig).await.space("jobs").expect("a name");
+    let space = client(&fixture).await.space("jobs").expect("a name");
     space.out(("x".repeat(40_000),)).await.expect("written");
     wait_for(http, "/readyz", 503, "disk_reserve: ").await;
     wait_for(http, "/metrics", 200, "bts_store_free_bytes 0\n").await;
@@ -116,8 +116,8 @@ async fn readyz_fails_if_only_the_reserve_of_the_disk_is_left() {
 
 #[tokio::test]
 async fn livez_fails_while_the_driver_is_stuck_but_not_during_a_long_start() {
-    let rig = Fixture::new(1);
-    let (settings, http) = with_http(&rig, 0);
+    let fixture = Fixture::new(1);
+    let (settings, http) = with_http(&fixture, 0);
     let gate = Arc::new(Gate::default());
     let theirs = gate.clone();
     gate.close(true);
@@ -130,7 +130,7 @@ async fn livez_fails_while_the_driver_is_stuck_but_not_during_a_long_start() {
     gate.close(false);
     wait_for(http, "/readyz", 200, "ready: ").await;
     gate.close(true);
-    let config = Config::load(settings_path(rig.path(), "w1")).expect("good settings");
+    let config = Config::load(settings_path(fixture.path(), "w1")).expect("good settings");
     let _input = Client::start(config).expect("a client");
     wait_for(http, "/livez", 503, "stuck: ").await;
     wait_for(http, "/readyz", 503, "stuck: ").await;
@@ -140,11 +140,11 @@ async fn livez_fails_while_the_driver_is_stuck_but_not_during_a_long_start() {
 
 #[tokio::test]
 async fn metrics_count_operations_and_clients_add_no_series() {
-    let rig = Fixture::new(1);
-    let (settings, http) = with_http(&rig, 0);
+    let fixture = Fixture::new(1);
+    let (settings, http) = with_http(&fixture, 0);
     let _running = start(settings);
     let before = wait_for(http, "/metrics", 200, "bts_entries 0\n").await;
-    let client = client(&rig).await;
+    let client = client(&fixture).await;
     for name in ["secret-a", "secret-b", "secret-c"] {
         let space = client.space(name).expect("a name");
         space.out((1_u64,)).await.expect("written");
@@ -171,9 +171,9 @@ async fn metrics_count_operations_and_clients_add_no_series() {
 
 #[tokio::test]
 async fn dashboard_and_alerts_name_only_exported_metrics_and_labels() {
-    let rig = Fixture::new(4);
-    let (mut settings, http) = with_http(&rig, 0);
-    settings.durability = Durability::Sync(rig.path().join("data"));
+    let fixture = Fixture::new(4);
+    let (mut settings, http) = with_http(&fixture, 0);
+    settings.durability = Durability::Sync(fixture.path().join("data"));
     let _running = start(settings);
     let exported = wait_for(http, "/metrics", 200, "bts_entries").await;
     let exported = series(&exported).into_iter().collect::<Vec<_>>().join(" ");
@@ -196,8 +196,8 @@ async fn dashboard_and_alerts_name_only_exported_metrics_and_labels() {
 
 #[tokio::test]
 async fn hostile_http_peers_keep_neither_checks_nor_clients_out() {
-    let rig = Fixture::new(1);
-    let (settings, http) = with_http(&rig, 0);
+    let fixture = Fixture::new(1);
+    let (settings, http) = with_http(&fixture, 0);
     let _running = start(settings);
     wait_for(http, "/readyz", 200, "ready: ").await;
     let mut slow = Vec::new();
@@ -219,7 +219,7 @@ async fn hostile_http_peers_keep_neither_checks_nor_clients_out() {
     let long = get(http, &format!("/{}", "x".repeat(40_000))).await;
     assert!(long.is_none_or(|(code, _)| code == 431));
     assert_eq!(get(http, "/other").await.expect("an answer").0, 404);
-    let space = client(&rig).await.space("jobs").expect("a name");
+    let space = client(&fixture).await.space("jobs").expect("a name");
     space.out((1_u64,)).await.expect("written");
     for stream in open {
         let mut stream = TcpStream::from_std(stream).expect("a socket");
@@ -230,9 +230,9 @@ async fn hostile_http_peers_keep_neither_checks_nor_clients_out() {
 
 #[tokio::test]
 async fn replica_does_not_start_if_its_http_port_is_in_use() {
-    let rig = Fixture::new(1);
+    let fixture = Fixture::new(1);
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let mut settings = rig.settings(0);
+    let mut settings = fixture.settings(0);
     settings.http = taken.local_addr().ok();
     let ended = start(settings).stop();
     assert!(matches!(ended, Err(RunError::Http { .. })), "{ended:?}");
@@ -240,8 +240,8 @@ async fn replica_does_not_start_if_its_http_port_is_in_use() {
 
 #[tokio::test]
 async fn health_command_succeeds_only_if_the_replica_is_ready() {
-    let rig = Fixture::new(4);
-    let path = settings_path(rig.path(), "replica-0");
+    let fixture = Fixture::new(4);
+    let path = settings_path(fixture.path(), "replica-0");
     let check = |code: i32, text: &str| {
         let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bts-replica"));
         let ended = command.args(["health", "--config"]).arg(&path).output();
@@ -251,14 +251,14 @@ async fn health_command_succeeds_only_if_the_replica_is_ready() {
         assert_eq!(ended.status.code(), Some(code));
     };
     check(2, "add `http = ");
-    let (_, http) = with_http(&rig, 0);
+    let (_, http) = with_http(&fixture, 0);
     let rest = std::fs::read_to_string(&path).expect("settings");
     std::fs::write(&path, format!("http = \"{http}\"\n{rest}")).expect("written");
     check(1, "Check that the replica runs");
-    let _first = start(rig.settings(0));
+    let _first = start(fixture.settings(0));
     wait_for(http, "/readyz", 503, "no_quorum: ").await;
     check(1, "not ready: no_quorum: ");
-    let _others = [1, 2].map(|index| start(rig.settings(index)));
+    let _others = [1, 2].map(|index| start(fixture.settings(index)));
     wait_for(http, "/readyz", 200, "ready: ").await;
     check(0, "ready: this replica serves");
 }
@@ -303,9 +303,9 @@ impl StateMachine for Gated {
 }
 
 /// Returns the settings of a replica, with a free port for HTTP.
-fn with_http(rig: &Fixture, index: u16) -> (Settings, SocketAddr) {
+fn with_http(fixture: &Fixture, index: u16) -> (Settings, SocketAddr) {
     let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let (mut settings, http) = (rig.settings(index), free.expect("a port"));
+    let (mut settings, http) = (fixture.settings(index), free.expect("a port"));
     settings.http = Some(http);
     (settings, http)
 }
@@ -314,8 +314,8 @@ fn start(settings: Settings) -> Running {
     Running::start_with(settings, Arc::default(), Replica::new)
 }
 
-async fn client(rig: &Fixture) -> Client {
-    let config = Config::load(settings_path(rig.path(), "w1")).expect("good settings");
+async fn client(fixture: &Fixture) -> Client {
+    let config = Config::load(settings_path(fixture.path(), "w1")).expect("good settings");
     Client::connect(config).await.expect("a quorum")
 }
 

@@ -1,5 +1,5 @@
-//! Settings that contradict themselves, the certificate or the cluster are refused, with line and
-//! reason, by the library and by the command.
+//! Settings that contradict themselves, the certificate or the cluster are refused. The library and the command name the line and
+//! the reason.
 
 mod common;
 
@@ -15,8 +15,8 @@ use common::{Fixture, TIMEOUT};
 
 #[test]
 fn settings_errors_name_line_and_reason() {
-    let rig = Fixture::new(4);
-    let good = text(&rig);
+    let fixture = Fixture::new(4);
+    let good = text(&fixture);
     let cases = [
         ("index = 0", "index = 1", 4, "that of replica s0"),
         ("index = 0", "index = 4", 4, "the replicas s0 to s3"),
@@ -58,14 +58,14 @@ fn settings_errors_name_line_and_reason() {
     for (from, to, line, reason) in cases {
         let changed = good.replacen(from, to, 1);
         assert_ne!(changed, good, "{from} is not in the file");
-        expect_wrong(&rig, &changed, line, reason);
+        expect_wrong(&fixture, &changed, line, reason);
     }
 }
 
 #[test]
 fn settings_out_of_bounds_are_refused() {
-    let rig = Fixture::new(4);
-    let good = text(&rig);
+    let fixture = Fixture::new(4);
+    let good = text(&fixture);
     for (added, line, reason) in [
         ("[limits]\nsessions_per_client = 1025", 16, "use 1 to 1024"),
         (
@@ -88,11 +88,11 @@ fn settings_out_of_bounds_are_refused() {
             "unknown field `ballot_timeout`",
         ),
     ] {
-        expect_wrong(&rig, &format!("{good}{added}\n"), line, reason);
+        expect_wrong(&fixture, &format!("{good}{added}\n"), line, reason);
     }
     let limits = "open_votes_per_client = 7\nsessions = 8\nstored_bytes_per_client = 2000000";
     let added = format!("[limits]\n{limits}\n[timing]\nreservation_ms = 0\n");
-    let settings = load(&rig, &format!("{good}{added}")).expect("good settings");
+    let settings = load(&fixture, &format!("{good}{added}")).expect("good settings");
     assert_eq!(settings.storage.stored_bytes_per_client, Some(2_000_000));
     assert_eq!(settings.storage.store_bytes, None);
     assert_eq!(settings.limits.open_votes_per_client, 7);
@@ -102,7 +102,7 @@ fn settings_out_of_bounds_are_refused() {
 
 #[test]
 fn settings_in_the_documentation_are_the_defaults() {
-    let rig = Fixture::new(1);
+    let fixture = Fixture::new(1);
     let documented: String = include_str!("../src/settings.rs")
         .lines()
         .skip_while(|line| *line != "/// ```toml")
@@ -110,8 +110,8 @@ fn settings_in_the_documentation_are_the_defaults() {
         .take_while(|line| *line != "/// ```")
         .map(|line| format!("{}\n", line.trim_start_matches("///")))
         .collect();
-    let documented = load(&rig, &documented).expect("the documentation is right");
-    let default = load(&rig, &text(&rig)).expect("good settings");
+    let documented = load(&fixture, &documented).expect("the documentation is right");
+    let default = load(&fixture, &text(&fixture)).expect("good settings");
     assert_eq!(documented.limits, default.limits);
     assert_eq!(documented.connections, default.connections);
     assert_eq!(documented.ballot_timeout, default.ballot_timeout);
@@ -120,26 +120,26 @@ fn settings_in_the_documentation_are_the_defaults() {
 
 #[test]
 fn settings_with_a_client_certificate_are_refused() {
-    let rig = Fixture::new(4);
-    let text = text(&rig).replace("replica-0.", "w1.");
-    expect_wrong(&rig, &text, 6, "the certificate is that of client w1");
+    let fixture = Fixture::new(4);
+    let text = text(&fixture).replace("replica-0.", "w1.");
+    expect_wrong(&fixture, &text, 6, "the certificate is that of client w1");
 }
 
 #[test]
 fn settings_of_another_cluster_are_refused() {
-    let (rig, other) = (Fixture::new(4), Fixture::new(4));
+    let (fixture, other) = (Fixture::new(4), Fixture::new(4));
     let theirs = settings_path(other.path(), "cluster");
-    std::fs::copy(theirs, settings_path(rig.path(), "cluster")).expect("copied");
-    expect_wrong(&rig, &text(&rig), 6, "is not that of a replica");
+    std::fs::copy(theirs, settings_path(fixture.path(), "cluster")).expect("copied");
+    expect_wrong(&fixture, &text(&fixture), 6, "is not that of a replica");
 }
 
 #[test]
 fn settings_error_in_the_cluster_file_names_that_file() {
-    let rig = Fixture::new(4);
-    let path = settings_path(rig.path(), "cluster");
+    let fixture = Fixture::new(4);
+    let path = settings_path(fixture.path(), "cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     std::fs::write(&path, text.replace("faults = 1", "faults = 2")).expect("written");
-    let error = Settings::load(&settings_path(rig.path(), "replica-0"));
+    let error = Settings::load(&settings_path(fixture.path(), "replica-0"));
     let error = error.expect_err("too few replicas").to_string();
     assert!(
         error.contains("cluster.toml:7: 4 replicas cannot tolerate"),
@@ -149,13 +149,13 @@ fn settings_error_in_the_cluster_file_names_that_file() {
 
 #[test]
 fn command_exit_code_tells_the_kind_of_error() {
-    let rig = Fixture::new(1);
-    let settings = settings_path(rig.path(), "replica-0");
+    let fixture = Fixture::new(1);
+    let settings = settings_path(fixture.path(), "replica-0");
     let checked = finish(&["check".as_ref(), "--config".as_ref(), &settings]);
     assert_eq!(checked.status.code(), Some(0), "{checked:?}");
-    let said = String::from_utf8_lossy(&checked.stdout).into_owned();
-    assert!(said.contains("replica s0 of 1"), "{said}");
-    let missing = rig.path().join("missing.toml");
+    let printed = String::from_utf8_lossy(&checked.stdout).into_owned();
+    assert!(printed.contains("replica s0 of 1"), "{printed}");
+    let missing = fixture.path().join("missing.toml");
     for (arguments, code) in [
         (
             vec!["check".as_ref(), "--config".as_ref(), missing.as_path()],
@@ -168,27 +168,30 @@ fn command_exit_code_tells_the_kind_of_error() {
     ] {
         let output = finish(&arguments);
         assert_eq!(output.status.code(), Some(code), "{output:?}");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!said.contains("panicked"), "{said}");
+        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!printed.contains("panicked"), "{printed}");
     }
 }
 
 #[test]
 fn command_fails_when_its_address_is_taken() {
-    let rig = Fixture::new(1);
-    let _taken = std::net::UdpSocket::bind(rig.address(0)).expect("it is free");
-    let output = finish(&["--config".as_ref(), &settings_path(rig.path(), "replica-0")]);
+    let fixture = Fixture::new(1);
+    let _taken = std::net::UdpSocket::bind(fixture.address(0)).expect("it is free");
+    let output = finish(&[
+        "--config".as_ref(),
+        &settings_path(fixture.path(), "replica-0"),
+    ]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(said.contains("cannot listen on"), "{said}");
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(printed.contains("cannot listen on"), "{printed}");
 }
 
 #[cfg(unix)]
 #[test]
 fn command_logs_its_settings_and_ends_at_a_signal() {
-    let rig = Fixture::new(4);
+    let fixture = Fixture::new(4);
     for signal in ["-TERM", "-INT"] {
-        let mut child = Process::start(&settings_path(rig.path(), "replica-2"));
+        let mut child = Process::start(&settings_path(fixture.path(), "replica-2"));
         let line = child.next_line() + &child.next_line();
         for part in [
             "replica s2",
@@ -208,19 +211,19 @@ fn command_logs_its_settings_and_ends_at_a_signal() {
     }
 }
 
-fn text(rig: &Fixture) -> String {
-    let path = settings_path(rig.path(), "replica-0");
+fn text(fixture: &Fixture) -> String {
+    let path = settings_path(fixture.path(), "replica-0");
     std::fs::read_to_string(path).expect("a file")
 }
 
 /// A process that is killed cannot stop the replicas that it started.
 #[test]
 fn command_ends_when_its_stdin_is_closed_on_request() {
-    let rig = Fixture::new(1);
+    let fixture = Fixture::new(1);
     let mut child = Command::new(env!("CARGO_BIN_EXE_bts-replica"))
         .arg("--end-with-stdin")
         .arg("--config")
-        .arg(settings_path(rig.path(), "replica-0"))
+        .arg(settings_path(fixture.path(), "replica-0"))
         .stdin(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -235,14 +238,14 @@ fn command_ends_when_its_stdin_is_closed_on_request() {
     assert_eq!(status.code(), Some(1));
 }
 
-fn load(rig: &Fixture, text: &str) -> Result<Settings, String> {
-    let path: PathBuf = rig.path().join("changed.toml");
+fn load(fixture: &Fixture, text: &str) -> Result<Settings, String> {
+    let path: PathBuf = fixture.path().join("changed.toml");
     std::fs::write(&path, text).expect("written");
     Settings::load(&path).map_err(|error| error.to_string())
 }
 
-fn expect_wrong(rig: &Fixture, text: &str, line: usize, reason: &str) {
-    let error = load(rig, text).expect_err(reason);
+fn expect_wrong(fixture: &Fixture, text: &str, line: usize, reason: &str) {
+    let error = load(fixture, text).expect_err(reason);
     let place = format!("changed.toml:{line}: ");
     assert!(
         error.contains(&place) && error.contains(reason),
@@ -267,8 +270,8 @@ impl Process {
             .stderr(Stdio::piped())
             .spawn()
             .expect("it starts");
-        let said = child.stderr.take().expect("it is piped");
-        Self(child, BufReader::new(said))
+        let printed = child.stderr.take().expect("it is piped");
+        Self(child, BufReader::new(printed))
     }
 
     fn next_line(&mut self) -> String {

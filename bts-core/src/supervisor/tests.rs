@@ -59,7 +59,7 @@ struct Replica {
 
 /// One of four replicas, with its disk and its driver.
 struct World {
-    /// A handshake consists of the peer and the position that it presented.
+    /// A handshake consists of the peer and the position that it reported.
     supervisor: Supervisor<(ReplicaId, Lsn)>,
     wal: Wal,
     replica: Replica,
@@ -202,13 +202,13 @@ impl World {
     fn handshake(&mut self, peer: ReplicaId, has_grown: bool) {
         let position = self.reported.entry(peer).or_default();
         position.0 += u64::from(has_grown);
-        let presented = ReportedWal {
+        let reported = ReportedWal {
             incarnation: Incarnation(1),
             position: *position,
             run: 1,
         };
-        self.supervisor.check_peer(peer, presented).unwrap();
-        self.supervisor.on_handshake((peer, presented.position));
+        self.supervisor.check_peer(peer, reported).unwrap();
+        self.supervisor.on_handshake((peer, reported.position));
         self.unanswered += usize::from(!self.is_full());
     }
 
@@ -235,8 +235,8 @@ impl World {
         while let Some(action) = self.supervisor.next_action() {
             match action {
                 Action::Deliver(input) => self.handle(input),
-                Action::Answer((peer, presented), own) => {
-                    assert!(self.wal.peers[&peer].position >= presented);
+                Action::Answer((peer, reported), own) => {
+                    assert!(self.wal.peers[&peer].position >= reported);
                     assert_eq!(own, self.wal.position);
                     self.unanswered -= 1;
                 }

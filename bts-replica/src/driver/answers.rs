@@ -60,11 +60,11 @@ where
         }
         if self.unchecked_bytes >= CHECK_BYTES {
             self.unchecked_bytes = 0;
-            self.bound_queues();
+            self.enforce_queue_limits();
         }
     }
 
-    fn bound_queues(&mut self) {
+    fn enforce_queue_limits(&mut self) {
         let waiting = |connection: &Connection| connection.writer.queued_bytes();
         let queues = self
             .clients
@@ -88,7 +88,7 @@ where
     }
 }
 
-/// The sessions of one client key for which answers wait.
+/// The sessions of one client key that have unsent answers.
 #[derive(Default)]
 struct Queues {
     bytes: usize,

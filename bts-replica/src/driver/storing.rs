@@ -17,7 +17,7 @@ use crate::writer::{Done, Writer};
 /// wakes the driver more often.
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(1000);
 
-/// A store, and its content other than records.
+/// An open store, and what it contains besides records.
 pub(crate) struct Opened {
     pub(crate) store: Box<dyn Store>,
     pub(crate) incarnation: Incarnation,
@@ -26,7 +26,7 @@ pub(crate) struct Opened {
     pub(crate) is_accepted: bool,
 }
 
-/// Restores the state machine from the write-ahead log.
+/// Creates the state machine from the write-ahead log, at the start and after the disk was full.
 pub(crate) struct MachineFactory<F> {
     pub(crate) options: Options,
     /// Creates a machine from its records.
@@ -67,7 +67,7 @@ impl<F> MachineFactory<F> {
         match made {
             Some(Ok(machine)) => Ok((machine, last)),
             Some(Err(why)) => Err(store.unreplayable(why)),
-            None => unreachable!("a store that is replayed calls back"),
+            None => unreachable!("`replay` calls its argument"),
         }
     }
 }
@@ -115,7 +115,7 @@ where
         Ok(())
     }
 
-    /// Restores the machine from the durable records, because the others did not fit on the disk.
+    /// Restores the machine from the durable records, because later records did not fit on the disk.
     fn restore(&mut self, mut store: Box<dyn Store>, error: &StoreError) -> Result<(), StoreError> {
         tracing::error!(
             "{error}. Until space is freed, this replica stores nothing: it does not vote, and only answers reads"

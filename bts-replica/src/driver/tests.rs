@@ -27,14 +27,14 @@ async fn driver_reports_each_batch_once_after_its_sync() {
     let (mut driver, trace) = driver(StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     for _ in 0..3 {
-        lane.tell(Arrival::Peer(PEER, message()));
+        lane.send_now(Arrival::Peer(PEER, message()));
     }
-    let peered = ["input", "input", "input"];
+    let inputs = ["input", "input", "input"];
     let synced = ["write 3", "synced 3"];
-    let expected = [&peered[..], &synced[..]].concat();
+    let expected = [&inputs[..], &synced[..]].concat();
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
-        () = reached(&trace, expected.len()) => {}
+        () = wait_for_length(&trace, expected.len()) => {}
     }
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
@@ -45,7 +45,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
     let (mut driver, trace) = driver(StoreFault::Never);
     for peer in [PEER, EXPENSIVE] {
         let lane = driver.shared.inbox.lane(Sender::Replica(peer));
-        (0..5).for_each(|_| lane.tell(Arrival::Peer(peer, message())));
+        (0..5).for_each(|_| lane.send_now(Arrival::Peer(peer, message())));
     }
     let traced = |of: &str| -> Vec<String> {
         let trace = trace.lock().expect("nobody panicked");
@@ -75,7 +75,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
 async fn driver_stops_without_acknowledging_if_the_store_fails() {
     let (mut driver, trace) = driver(StoreFault::Write);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message()));
     let error = driver.run().await.expect_err("the store is broken");
     assert!(error.to_string().contains("broken"), "{error}");
     assert_eq!(*trace.lock().expect("nobody panicked"), ["input"]);
@@ -87,11 +87,11 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message()));
     let work = async {
-        reached(&trace, 5).await;
-        lane.tell(Arrival::Peer(PEER, message()));
-        reached(&trace, 8).await;
+        wait_for_length(&trace, 5).await;
+        lane.send_now(Arrival::Peer(PEER, message()));
+        wait_for_length(&trace, 8).await;
     };
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
@@ -99,7 +99,7 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     }
     let expected = [
         "input",
-        "made",
+        "restored",
         "full",
         "still full",
         "normal",
@@ -110,16 +110,16 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// the driver tells the machine that only the reserve is left. Then it writes empty batches, which free space, until enough
-/// is free.
+/// the driver tells the machine that only the reserve is left. Then the driver writes empty batches until they have freed
+/// enough space.
 #[tokio::test]
 async fn driver_frees_space_when_the_store_uses_its_reserve() {
-    let (mut driver, trace) = driver(StoreFault::Short);
+    let (mut driver, trace) = driver(StoreFault::Low);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    lane.tell(Arrival::Peer(PEER, message()));
+    lane.send_now(Arrival::Peer(PEER, message()));
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
-        () = reached(&trace, 6) => {}
+        () = wait_for_length(&trace, 6) => {}
     }
     let expected = ["input", "write 1", "synced 1", "low", "write 0", "normal"];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
@@ -135,9 +135,9 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let peers = [(PEER, known)].into();
     let (mut driver, trace) = driver_knowing(peers, 4, StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
-    let told = async {
+    let reported = async {
         for _ in 0..3000 {
-            lane.tell(Arrival::Peer(PEER, message()));
+            lane.send_now(Arrival::Peer(PEER, message()));
             tokio::time::sleep(Duration::from_millis(10)).await;
             if !trace.lock().expect("nobody panicked").is_empty() {
                 return;
@@ -146,7 +146,7 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     };
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
-        () = told => {}
+        () = reported => {}
     }
     assert_eq!(*trace.lock().expect("nobody panicked"), ["peer up to l9"]);
 }
@@ -163,7 +163,7 @@ enum StoreFault {
     /// The first batch finds the disk full.
     Full,
     /// After the first batch, only the reserve is left.
-    Short,
+    Low,
 }
 
 /// Logs one record per message.
@@ -177,18 +177,18 @@ impl StateMachine for Logger {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         match input {
             Input::Tick => return,
-            Input::Synced(lsn) => return say(&self.trace, format!("synced {}", lsn.0)),
-            Input::Disk(DiskState::Full(_)) => return say(&self.trace, "full".into()),
-            Input::Disk(DiskState::Low(_)) => return say(&self.trace, "low".into()),
-            Input::Disk(DiskState::Normal) => return say(&self.trace, "normal".into()),
+            Input::Synced(lsn) => return push(&self.trace, format!("synced {}", lsn.0)),
+            Input::Disk(DiskState::Full(_)) => return push(&self.trace, "full".into()),
+            Input::Disk(DiskState::Low(_)) => return push(&self.trace, "low".into()),
+            Input::Disk(DiskState::Normal) => return push(&self.trace, "normal".into()),
             Input::Peer(EXPENSIVE, _) => {
                 self.clock.fetch_add(10, Ordering::Relaxed);
-                say(&self.trace, "expensive input".into());
+                push(&self.trace, "expensive input".into());
             }
-            _ => say(&self.trace, "input".into()),
+            _ => push(&self.trace, "input".into()),
         }
         self.last += 1;
-        let record = Record::Entry(nothing(), None);
+        let record = Record::Entry(empty_entry(), None);
         out.records.push((Lsn(self.last), record));
     }
 
@@ -205,8 +205,8 @@ struct TracedStore {
     trace: Trace,
     failing: StoreFault,
     last: Option<Lsn>,
-    looked: bool,
-    is_short: bool,
+    was_probed: bool,
+    is_low: bool,
 }
 
 impl Store for TracedStore {
@@ -217,8 +217,8 @@ impl Store for TracedStore {
 
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
         match std::mem::replace(&mut self.failing, StoreFault::Never) {
-            StoreFault::Never => self.is_short = false,
-            StoreFault::Short => self.is_short = true,
+            StoreFault::Never => self.is_low = false,
+            StoreFault::Low => self.is_low = true,
             StoreFault::Write => return Err(StoreError::Other("broken".into())),
             StoreFault::Full => {
                 let path = "store".into();
@@ -227,26 +227,26 @@ impl Store for TracedStore {
             }
         }
         if let Some(known) = batch.peers.as_ref().and_then(|peers| peers.get(&PEER)) {
-            say(&self.trace, format!("peer up to {}", known.position));
+            push(&self.trace, format!("peer up to {}", known.position));
             return Ok(self.last);
         }
-        say(&self.trace, format!("write {}", batch.records.len()));
+        push(&self.trace, format!("write {}", batch.records.len()));
         self.last = batch.records.last().map(|(lsn, _)| *lsn).or(self.last);
         Ok(self.last)
     }
 
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
-        Ok(match self.is_short {
+        Ok(match self.is_low {
             true => DiskState::Low("the disk is full".into()),
             false => DiskState::Normal,
         })
     }
 
     fn probe_disk(&mut self) -> Result<DiskState, StoreError> {
-        if std::mem::replace(&mut self.looked, true) {
+        if std::mem::replace(&mut self.was_probed, true) {
             return self.disk_state();
         }
-        say(&self.trace, "still full".into());
+        push(&self.trace, "still full".into());
         let source = std::io::ErrorKind::StorageFull.into();
         Err(StoreError::Full {
             path: "store".into(),
@@ -279,8 +279,8 @@ fn driver_knowing(
         trace: trace.clone(),
         failing,
         last: None,
-        looked: false,
-        is_short: false,
+        was_probed: false,
+        is_low: false,
     };
     let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
     let options = crate::state_machine::options(&shared.settings, Incarnation(1));
@@ -290,16 +290,16 @@ fn driver_knowing(
         peers,
         is_accepted: true,
     };
-    let (told, mut starts) = (trace.clone(), 0);
+    let (machine_trace, mut starts) = (trace.clone(), 0);
     let clock = Arc::new(AtomicU64::new(0));
     let milliseconds = clock.clone();
     let make: LoggerFactory = Box::new(move |_| {
         starts += 1;
         if starts > 1 {
-            say(&told, "made".into());
+            push(&machine_trace, "restored".into());
         }
         Ok(Logger {
-            trace: told.clone(),
+            trace: machine_trace.clone(),
             last: 0,
             clock: clock.clone(),
         })
@@ -320,7 +320,9 @@ fn settings_among(replicas: u32) -> Settings {
     let authority = Authority::create(Validity::days(2)).expect("an authority");
     let local = |number| {
         let subject = Subject::replica(number, &["localhost"]).expect("a subject");
-        authority.member(&subject, Validity::days(1)).expect("made")
+        authority
+            .member(&subject, Validity::days(1))
+            .expect("restored")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();
     let info = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {
@@ -337,7 +339,7 @@ fn settings_among(replicas: u32) -> Settings {
     Settings::new(cluster, local, listen, Durability::Memory).expect("settings")
 }
 
-fn nothing() -> SignedBytes {
+fn empty_entry() -> SignedBytes {
     SignedBytes {
         payload: Vec::new(),
         signer: PublicKey([0; 32]),
@@ -356,11 +358,11 @@ fn message() -> PeerMessage {
     }
 }
 
-fn say(trace: &Trace, what: String) {
+fn push(trace: &Trace, what: String) {
     trace.lock().expect("nobody panicked").push(what);
 }
 
-async fn reached(trace: &Trace, length: usize) {
+async fn wait_for_length(trace: &Trace, length: usize) {
     while trace.lock().expect("nobody panicked").len() < length {
         tokio::task::yield_now().await;
     }

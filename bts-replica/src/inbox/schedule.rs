@@ -1,20 +1,20 @@
-//! Start-time fair queueing: shares time evenly among public keys that have something waiting.
+//! Start-time fair queueing: shares time evenly among the keys that have items waiting. A key is a sender, or a class of senders.
 //!
-//! The public key that has used the least time is next. After an idle period, a key continues at the virtual time, so it earns no
-//! credit while it is idle. A key that is ahead of the virtual time keeps this debt, even if it disconnects.
+//! The key that has used the least time is next. After an idle period, a key continues at the virtual time, so it earns no credit
+//! while it is idle. A key that is ahead of the virtual time keeps this debt, even if it disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Minimum charge. Without it a public key whose items take no measurable time would always be next.
+/// Minimum charge. Without it a key whose items take no measurable time would always be next.
 const CHARGE_MIN: Duration = Duration::from_micros(1);
 
-/// The time that each public key has used.
+/// The time that each key has used.
 #[derive(Debug)]
 pub(super) struct Schedule<K> {
-    /// The public keys that have something waiting, by the time that they have used.
+    /// The keys that have items waiting, by the time that they have used.
     waiting: BTreeSet<(Duration, K)>,
-    /// A public key without an entry has used `virtual_time`.
+    /// A key without an entry has used `virtual_time`.
     used: BTreeMap<K, Duration>,
     /// The virtual time: the time that the last served key had used when its turn began. No waiting key has used less.
     virtual_time: Duration,
@@ -29,26 +29,26 @@ impl<K: Copy + Ord> Schedule<K> {
         }
     }
 
-    /// Notes that the public key has something waiting.
+    /// Notes that the key has items waiting.
     pub(super) fn add(&mut self, key: K) {
         let used = self.used_by(key);
         self.used.insert(key, used);
         self.waiting.insert((used, key));
     }
 
-    /// Notes that the public key has nothing waiting any more.
+    /// Notes that the key has nothing waiting any more.
     pub(super) fn remove(&mut self, key: K) {
         self.waiting.remove(&(self.used_by(key), key));
     }
 
-    /// Returns the public key to serve next.
+    /// Returns the key to serve next.
     pub(super) fn next(&mut self) -> Option<K> {
         let (used, key) = self.waiting.first().copied()?;
         self.virtual_time = used;
         Some(key)
     }
 
-    /// Adds to the time that the public key has used.
+    /// Adds to the time that the key has used.
     pub(super) fn charge(&mut self, key: K, time: Duration) {
         let before = self.used_by(key);
         let used = before + time.max(CHARGE_MIN);
@@ -63,7 +63,7 @@ impl<K: Copy + Ord> Schedule<K> {
         self.waiting.is_empty()
     }
 
-    /// Removes the public keys that have used at most `virtual_time`, because this is the default.
+    /// Removes the keys that have used at most `virtual_time`, because this is the default.
     pub(super) fn shrink(&mut self) {
         self.used.retain(|_, used| *used > self.virtual_time);
     }
@@ -85,18 +85,16 @@ mod tests {
     #[test]
     fn schedule_shares_time_and_not_turns() {
         let mut schedule = Schedule::new();
-        ["cheap", "dear", "fair"]
+        ["cheap", "expensive", "fair"]
             .into_iter()
             .for_each(|key| schedule.add(key));
-        let served = serve(
-            &mut schedule,
-            110,
-            |key| if key == "dear" { 10 * MS } else { MS },
-        );
+        let served = serve(&mut schedule, 110, |key| {
+            if key == "expensive" { 10 * MS } else { MS }
+        });
         let count = |of| served.iter().filter(|key| **key == of).count();
         assert!((50..=60).contains(&count("cheap")), "{served:?}");
         assert!((50..=60).contains(&count("fair")), "{served:?}");
-        assert!((5..=6).contains(&count("dear")), "{served:?}");
+        assert!((5..=6).contains(&count("expensive")), "{served:?}");
     }
 
     #[test]
@@ -113,23 +111,19 @@ mod tests {
     #[test]
     fn schedule_key_keeps_its_usage_when_it_returns() {
         let mut schedule = Schedule::new();
-        ["dear", "other"]
+        ["expensive", "other"]
             .into_iter()
             .for_each(|key| schedule.add(key));
-        assert_eq!(schedule.next(), Some("dear"));
-        schedule.remove("dear");
-        schedule.charge("dear", 100 * MS);
+        assert_eq!(schedule.next(), Some("expensive"));
+        schedule.remove("expensive");
+        schedule.charge("expensive", 100 * MS);
         schedule.shrink();
-        schedule.add("dear");
+        schedule.add("expensive");
         assert_eq!(serve(&mut schedule, 100, |_| MS), ["other"; 100]);
-        schedule.remove("dear");
+        schedule.remove("expensive");
         serve(&mut schedule, 2, |_| MS);
         schedule.shrink();
-        assert_eq!(
-            schedule.used.len(),
-            1,
-            "it is level, so nothing is kept of it"
-        );
+        assert_eq!(schedule.used.len(), 1, "a key without debt is removed");
     }
 
     #[test]

@@ -55,7 +55,7 @@ impl Metrics<'_> {
         let help = "When the certificate of this replica expires, in Unix time";
         let expiry = since_epoch(monitor.identity.not_after);
         self.gauge("bts_certificate_expiry_timestamp_seconds", help, expiry)?;
-        let help = "Time to make a batch of records durable";
+        let help = "Time to write and sync a batch of the write-ahead log";
         self.one(
             "bts_wal_sync_duration_seconds",
             help,
@@ -134,7 +134,7 @@ impl Metrics<'_> {
         self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";
         self.gauge("bts_store_bytes", help, usage.bytes)?;
-        let help = "Free space for new tuples, at the last batch";
+        let help = "Free space for new tuples, measured at the last write";
         let free = |bytes| self.gauge("bts_store_free_bytes", help, bytes);
         usage.free.map_or(Ok(()), free)
     }
@@ -174,7 +174,11 @@ impl Metrics<'_> {
         let requests = sample.requests.iter().map(by_kind);
         self.family("bts_requests", "Requests of clients", requests)?;
         let events = sample.events.iter().map(by_kind);
-        self.family("bts_events", "Events that clients and peers cause", events)?;
+        self.family(
+            "bts_events",
+            "Connections, refusals and faults of clients and peers",
+            events,
+        )?;
         let help = "Time that the main loop spent on received messages";
         let busy = ConstCounter::new(sample.busy.as_secs_f64());
         self.one("bts_busy_seconds", help, &busy)

@@ -24,7 +24,7 @@ pub(crate) use http::serve_http;
 use status::Status;
 pub(crate) use status::{Phase, Sample};
 
-/// The state that the replica shares with its HTTP thread. It outlasts a configuration.
+/// The state that the replica shares with its HTTP thread. It persists across changes of the configuration.
 #[derive(Clone, Debug)]
 pub(crate) struct Monitor {
     pub(crate) tracer: Option<Tracer>,
@@ -54,7 +54,7 @@ impl Monitor {
         self.wants_samples
     }
 
-    /// Publishes what the replica does now, and in which configuration.
+    /// Publishes the current phase and configuration of the replica.
     pub(crate) fn enter(&self, cluster: &Cluster, phase: Phase) {
         let status = Status::new(cluster, &self.identity, phase);
         self.status.send_replace(Arc::new(status));

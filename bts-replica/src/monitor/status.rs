@@ -140,18 +140,18 @@ impl State {
                 "ready",
                 "this replica serves, reaches a quorum, and has caught up",
             ),
-            Self::Starting => ("starting", "this replica reads its write-ahead log"),
+            Self::Starting => ("starting", "this replica is replaying its write-ahead log"),
             Self::Standby => (
                 "standby",
                 "the cluster does not contain this replica: `bts admin change --add` adds it",
             ),
             Self::Changing => (
                 "changing",
-                "this replica waits for its peers, to complete a change of the cluster",
+                "this replica is waiting for its peers to complete a change of the cluster",
             ),
             Self::Stopping => (
                 "stopping",
-                "this replica closes its store, to exit or to change the cluster",
+                "this replica is closing its store, to exit or to change the cluster",
             ),
             Self::Stuck => (
                 "stuck",
@@ -174,7 +174,7 @@ impl State {
                 "no_quorum",
                 "too few peers answer: check that they run, and that UDP reaches them",
             ),
-            Self::CatchingUp => ("catching_up", "this replica fetches what it has missed"),
+            Self::CatchingUp => ("catching_up", "this replica is fetching what it has missed"),
         }
     }
 }

@@ -77,7 +77,7 @@ impl DataDir {
         }
     }
 
-    /// Returns a part of a snapshot or of an initial state, or nothing if the file cannot be read.
+    /// Returns a part of a snapshot or of an initial state, or no bytes if the file cannot be read.
     pub(super) fn part(&self, file: Digest, offset: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let read = File::open(self.path(FileName::Records(file))).and_then(|mut file| {
@@ -87,7 +87,7 @@ impl DataDir {
         read.map(|_| bytes).unwrap_or_default()
     }
 
-    /// Returns the records of a closed store as one file.
+    /// Encodes all records of a closed store as a snapshot.
     pub(super) fn snapshot(
         &self,
         number: u64,

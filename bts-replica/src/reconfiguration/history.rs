@@ -13,7 +13,7 @@ use super::data_dir::DataDir;
 use crate::settings::{Durability, Settings, host_memory};
 use crate::store::{StoreError, sizes};
 
-/// Bytes of memory for each byte of a snapshot.
+/// Estimated bytes of memory that a change needs for each byte of a snapshot.
 const MEMORY_PER_BYTE: u64 = 3;
 
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ impl History {
         }
     }
 
-    /// Returns the newest configuration: that of the settings, or that after the stored transitions.
+    /// Applies the stored transitions to the settings. The newer of the two configurations becomes the current one.
     pub(crate) fn restore(
         settings: Settings,
         dir: &DataDir,

@@ -1,15 +1,15 @@
 //! The driver of the [`Reconfigurer`](bts_core::reconfiguration::Reconfigurer), which has all rules for changes of the
-//! configuration. It runs on its own thread, because merges and files take long.
+//! configuration. It runs on its own thread, because merging snapshots and writing files take long.
 
 mod data_dir;
 mod handle;
 mod history;
 mod pollers;
 mod thread;
-mod turns;
+mod throttle;
 
 pub(crate) use data_dir::DataDir;
 pub(crate) use handle::Handle;
 pub(crate) use history::History;
 pub(crate) use thread::{Instruction, Reconfiguration};
-pub(crate) use turns::Turns;
+pub(crate) use throttle::Throttle;

@@ -1,4 +1,4 @@
-//! The connections on which a replica polls others about changes.
+//! The connections on which a replica polls other replicas about changes of the configuration.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ impl Pollers {
             requests.send_replace(request);
             return;
         }
-        let _within = self.runtime.enter();
+        let _guard = self.runtime.enter();
         match Poller::new(from.0, from.1, to.clone()) {
             Ok(poller) => {
                 let (sender, requests) = watch::channel(request);

@@ -16,17 +16,17 @@ use crate::settings::Settings;
 use crate::store::StoreError;
 
 /// Pause before a failed access to the disk is repeated.
-const DISK_PAUSE: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A running reconfigurer.
 #[derive(Debug)]
 pub(crate) struct Reconfiguration {
     pub(crate) handle: Handle,
-    pub(crate) orders: mpsc::UnboundedReceiver<Instruction>,
+    pub(crate) instructions: mpsc::UnboundedReceiver<Instruction>,
     ended: oneshot::Receiver<()>,
 }
 
-/// An order to the task that runs the replica.
+/// An instruction for the task that runs the replica.
 #[derive(Debug)]
 pub(crate) enum Instruction {
     /// Runs the replica in the current configuration.
@@ -43,7 +43,7 @@ struct Worker {
     dir: DataDir,
     history: History,
     pollers: Pollers,
-    orders: mpsc::UnboundedSender<Instruction>,
+    instructions: mpsc::UnboundedSender<Instruction>,
     started: Instant,
 }
 
@@ -62,13 +62,14 @@ impl Reconfiguration {
         let limit = history.settings.store_bytes().unwrap_or(u64::MAX);
         let machine = Reconfigurer::new(key, given, stored).map(|it| it.with_snapshot_limit(limit));
         let (handle, inputs) = Handle::channel();
-        let ((order, orders), (end, ended)) = (mpsc::unbounded_channel(), oneshot::channel());
+        let ((sender, instructions), (end, ended)) =
+            (mpsc::unbounded_channel(), oneshot::channel());
         let worker = Worker {
             machine: machine.map_err(|error| StoreError::Other(error.to_string()))?,
             dir,
             history: history.clone(),
             pollers: Pollers::new(handle.clone()),
-            orders: order,
+            instructions: sender,
             started: Instant::now(),
         };
         let thread = std::thread::Builder::new().name("reconfigurer".into());
@@ -77,7 +78,7 @@ impl Reconfiguration {
         Ok((
             Self {
                 handle,
-                orders,
+                instructions,
                 ended,
             },
             history,
@@ -86,7 +87,7 @@ impl Reconfiguration {
 
     /// Ends the thread, and waits until it has finished with the data directory.
     pub(crate) async fn close(self) {
-        drop(self.orders);
+        drop(self.instructions);
         self.handle.end();
         let _ = self.ended.await;
     }
@@ -95,7 +96,7 @@ impl Reconfiguration {
 impl Worker {
     fn run(mut self, inputs: &Inputs) -> Result<(), Shutdown> {
         match self.machine.is_serving() {
-            true => self.order(Instruction::Serve)?,
+            true => self.instruct(Instruction::Serve)?,
             false => self.log_waiting(),
         }
         loop {
@@ -130,7 +131,7 @@ impl Worker {
             let is_own = matches!(input, Input::Request(from, _) if from == me);
             let mut out = Outputs::default();
             self.machine.handle(self.now(), input, &mut out);
-            for action in out.commit(|file| self.persist(|| self.dir.apply(&file)))? {
+            for action in out.commit(|file| self.retry(|| self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
                     Some(reply) => answer = Some(reply),
@@ -176,15 +177,15 @@ impl Worker {
                 self.stop_replica()?;
                 let owner = owner();
                 inputs.push_back(Input::Stopped(
-                    self.persist(|| self.dir.snapshot(number, &owner))?,
+                    self.retry(|| self.dir.snapshot(number, &owner))?,
                 ));
             }
             Action::Enter(transition) => self.enter(&transition)?,
             Action::Start(state) => {
                 let owner = owner();
                 self.pollers.clear();
-                self.persist(|| self.dir.create_store(number, &owner, &state))?;
-                self.order(Instruction::Serve)?;
+                self.retry(|| self.dir.create_store(number, &owner, &state))?;
+                self.instruct(Instruction::Serve)?;
             }
         }
         Ok(None)
@@ -195,7 +196,7 @@ impl Worker {
         self.pollers.clear();
         self.history.add(transition);
         self.log_waiting();
-        self.order(Instruction::Enter(Box::new(self.history.clone())))
+        self.instruct(Instruction::Enter(Box::new(self.history.clone())))
     }
 
     fn log_waiting(&self) {
@@ -203,7 +204,7 @@ impl Worker {
         let number = settings.cluster.configuration().number();
         match settings.id() {
             Some(_) => tracing::info!(
-                "configuration {number}: this replica waits for its peers, to complete a change"
+                "configuration {number}: this replica waits for its peers to complete a change"
             ),
             None => tracing::info!(
                 "configuration {number} does not contain this replica, so it is on standby; `bts admin change --add` adds it"
@@ -213,30 +214,32 @@ impl Worker {
 
     fn stop_replica(&self) -> Result<(), Shutdown> {
         let (sender, stopped) = oneshot::channel();
-        self.order(Instruction::Stop(sender))?;
+        self.instruct(Instruction::Stop(sender))?;
         let _ = stopped.blocking_recv();
-        match self.orders.is_closed() {
+        match self.instructions.is_closed() {
             true => Err(Shutdown),
             false => Ok(()),
         }
     }
 
     /// Repeats an access to the disk until it succeeds. The change cannot be undone, so giving up would not help.
-    fn persist<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
-        while !self.orders.is_closed() {
+    fn retry<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
+        while !self.instructions.is_closed() {
             match access() {
                 Ok(done) => return Ok(done),
                 Err(error) => {
-                    tracing::error!("the change of the configuration waits for the disk: {error}")
+                    tracing::error!(
+                        "cannot continue the change of the configuration, and will retry: {error}"
+                    )
                 }
             }
-            std::thread::sleep(DISK_PAUSE);
+            std::thread::sleep(RETRY_INTERVAL);
         }
         Err(Shutdown)
     }
 
-    fn order(&self, order: Instruction) -> Result<(), Shutdown> {
-        self.orders.send(order).map_err(|_| Shutdown)
+    fn instruct(&self, instruction: Instruction) -> Result<(), Shutdown> {
+        self.instructions.send(instruction).map_err(|_| Shutdown)
     }
 
     fn now(&self) -> Time {

@@ -1,4 +1,4 @@
-//! Replicas with a minimal core, each on its own thread, and clients that connect to them.
+//! Replicas with a minimal state machine, each on its own thread, and clients that connect to them.
 #![allow(dead_code, reason = "each test file uses its own part")]
 
 use std::net::SocketAddr;
@@ -41,16 +41,16 @@ pub(crate) struct Running {
     replica: cluster::Running,
 }
 
-/// The inputs of a core, as short texts.
+/// The inputs of a state machine, as short texts.
 #[derive(Default)]
 pub(crate) struct RecordedInputs {
     inputs: watch::Sender<Vec<String>>,
 }
 
-/// The core reports a request with this nonce as forged.
+/// The state machine reports a request with this nonce as forged.
 pub(crate) const FORGED: u64 = 666;
 
-/// A core that acknowledges everything, and answers `Cancel{n}` with n long reports.
+/// A state machine that acknowledges everything, and answers `Cancel{n}` with n long reports.
 #[derive(Clone)]
 struct Echo {
     seen: Arc<RecordedInputs>,
@@ -115,8 +115,8 @@ impl Fixture {
         self.dir.path()
     }
 
-    pub(crate) fn member(&self, name: &str) -> LocalIdentity {
-        load_member(self.path(), name).expect("a member")
+    pub(crate) fn local_identity(&self, name: &str) -> LocalIdentity {
+        load_member(self.path(), name).expect("a key and a certificate")
     }
 
     pub(crate) fn settings(&self, index: u16) -> Settings {
@@ -176,9 +176,9 @@ impl Fixture {
 
     /// Connects to a replica, and sends this Hello.
     pub(crate) async fn greet(&self, name: &str, index: u16, hello: &Hello) -> (Link, HelloReply) {
-        let local = self.member(name);
+        let local = self.local_identity(name);
         let mut link = self.dial(&local, index).await.expect("a link").link;
-        let reply = say(&mut link, hello).await;
+        let reply = send_hello(&mut link, hello).await;
         (link, reply)
     }
 
@@ -232,20 +232,20 @@ impl RecordedInputs {
         inputs.iter().filter(|seen| *seen == input).count()
     }
 
-    /// Waits until the core has received this input.
+    /// Waits until the state machine has received this input.
     pub(crate) async fn wait(&self, input: &str) {
         let mut inputs = self.inputs.subscribe();
-        let told = inputs.wait_for(|inputs| inputs.iter().any(|seen| seen == input));
-        let told = timeout(TIMEOUT, told).await.is_ok();
-        assert!(told, "no {input:?} among {:?}", self.inputs.borrow());
+        let arrived = inputs.wait_for(|inputs| inputs.iter().any(|seen| seen == input));
+        let arrived = timeout(TIMEOUT, arrived).await.is_ok();
+        assert!(arrived, "no {input:?} among {:?}", self.inputs.borrow());
     }
 }
 
-pub(crate) async fn say(link: &mut Link, hello: &Hello) -> HelloReply {
+pub(crate) async fn send_hello(link: &mut Link, hello: &Hello) -> HelloReply {
     link.writer
         .try_send(codec::encode(hello))
         .expect("a Hello fits");
-    let frame = next(link).await.expect("the link holds");
+    let frame = next(link).await.expect("the link is open");
     codec::decode_client(&frame.expect("an answer")).expect("a HelloReply")
 }
 
@@ -271,11 +271,11 @@ pub(crate) fn request(number: u64, body: ClientBody) -> Vec<u8> {
 pub(crate) async fn ask(link: &mut Link, number: u64, body: ClientBody) -> Reply {
     let frame = request(number, body);
     link.writer.try_send(frame).expect("a request fits");
-    let frame = next(link).await.expect("the link holds");
+    let frame = next(link).await.expect("the link is open");
     codec::decode_client(&frame.expect("an answer")).expect("a Reply")
 }
 
-/// Returns a request that the core acknowledges.
+/// Returns a request that the state machine acknowledges.
 pub(crate) fn ping() -> ClientBody {
     ping_with(0)
 }
@@ -288,7 +288,7 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
     }
 }
 
-/// Connects by QUIC alone, and sends this Hello and the bytes in `then`.
+/// Connects with plain QUIC instead of a `Link`, and sends this Hello and the bytes in `then`.
 pub(crate) async fn raw_hello(
     rig: &Fixture,
     name: &str,

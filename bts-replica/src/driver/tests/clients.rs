@@ -36,7 +36,7 @@ async fn driver_disconnects_clients_when_it_restores_the_machine() {
         closer,
     };
     let lane = driver.shared.inbox.lane(Sender::Client(client.key));
-    lane.tell(Arrival::ClientOpened(client, connection));
+    lane.send_now(Arrival::ClientOpened(client, connection));
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
         why = dialed.link.closer.closed() => assert!(why.to_string().contains("disk"), "{why}"),

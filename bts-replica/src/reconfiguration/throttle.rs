@@ -1,5 +1,5 @@
-//! Answers requests about changes. Any certificate holder may ask, because excluded clients and future replicas must learn of
-//! changes too. Callers take turns, so that none of them can keep the replica busy.
+//! Answers requests about changes of the configuration, at a limited rate. Anybody with a certificate may ask, because excluded
+//! clients and future replicas must learn of changes too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,19 +15,20 @@ use tokio::time::{sleep, timeout};
 
 /// A connection without a request for this long is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Minimum pause between a reply and the next turn.
+/// Minimum pause between a reply and the next request.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// A turn is followed by a pause of this many times its CPU time.
+/// A request is followed by a pause of this many times its CPU time.
 const PAUSE_FACTOR: u32 = 10;
 
-/// Each public key has one turn at a time. All keys other than those of replicas and operators also share one turn.
+/// Handles one request of each public key at a time, and pauses after each. Keys that belong to neither a replica nor an operator
+/// also share one lock, so that many of them cannot keep the replica busy.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct Throttle {
     of_key: Mutex<BTreeMap<PublicKey, Weak<Mutex<()>>>>,
     of_others: Mutex<()>,
 }
 
-impl Turns {
+impl Throttle {
     /// Answers the requests on a connection. `is_trusted` returns whether the key belongs to a replica or an operator. `ask` returns
     /// the reply, or `None` if the replica is shutting down.
     pub(crate) async fn serve<F: Future<Output = Option<Reply>>>(
@@ -36,7 +37,7 @@ impl Turns {
         (key, is_trusted): (PublicKey, impl Fn() -> bool),
         ask: impl Fn(Request) -> F,
     ) {
-        let own = self.turn_of(key).await;
+        let own = self.lock_of(key).await;
         link.reader.set_frame_bytes_max(SIGNED_CHANGE_BYTES_MAX);
         while let Ok(Ok(Some(frame))) = timeout(IDLE_TIMEOUT, link.reader.next()).await {
             let _own = own.lock().await;
@@ -61,14 +62,14 @@ impl Turns {
                 None => return link.closer.close("this replica is shutting down"),
             }
         }
-        link.closer.close("you have sent no further request");
+        link.closer.close("the connection was idle");
     }
 
-    async fn turn_of(&self, key: PublicKey) -> Arc<Mutex<()>> {
+    async fn lock_of(&self, key: PublicKey) -> Arc<Mutex<()>> {
         let mut of_key = self.of_key.lock().await;
-        of_key.retain(|_, turn| turn.strong_count() > 0);
-        let turn = of_key.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-        of_key.insert(key, Arc::downgrade(&turn));
-        turn
+        of_key.retain(|_, lock| lock.strong_count() > 0);
+        let lock = of_key.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        of_key.insert(key, Arc::downgrade(&lock));
+        lock
     }
 }
