@@ -48,7 +48,7 @@ pub(crate) struct Endpoint {
 pub(crate) fn listen(settings: &Settings) -> Result<Listener, RunError> {
     let limits = LinkLimits {
         frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
-        queue_bytes_max: settings.connections.queue_bytes,
+        queue_bytes_max: settings.connections.send_queue_bytes_per_connection,
     };
     let address = settings.listen;
     Listener::bind(address, &settings.identity, limits)

@@ -210,7 +210,11 @@ impl PeerLink {
     fn limits(&self) -> LinkLimits {
         LinkLimits {
             frame_bytes_max: PEER_FRAME_BYTES_MAX,
-            queue_bytes_max: self.shared.settings.connections.queue_bytes,
+            queue_bytes_max: self
+                .shared
+                .settings
+                .connections
+                .send_queue_bytes_per_connection,
         }
     }
 

@@ -30,22 +30,30 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// The settings of one replica, from a file or built in code.
 ///
 /// ```toml
-/// cluster = "cluster.toml"         # paths are relative to this file index = 0                        # optional: checks this
-/// replica's index in the first configuration certificate = "replica-0.crt" key = "replica-0.key" ca = "ca.crt"
-/// # optional: without it, the replica trusts the keys in the cluster file listen = "0.0.0.0:7400" http = "127.0.0.1:7401"
-/// # optional: serves /metrics, /livez and /readyz data_dir = "replica-0.data"      # data directory; created if it is missing
-/// durability = "sync"              # "memory" stores nothing; only for tests
+/// cluster = "cluster.toml"                  # paths are relative to this file
+/// index = 0                                 # optional: checks this replica's index in the first configuration
+/// certificate = "replica-0.crt"
+/// key = "replica-0.key"
+/// ca = "ca.crt"                             # optional: without it, the replica trusts the keys in the cluster file
+/// listen = "0.0.0.0:7400"
+/// http = "127.0.0.1:7401"                   # optional: serves /metrics, /livez and /readyz
+/// data_dir = "replica-0.data"               # data directory; created if it is missing
+/// durability = "sync"                       # "memory" stores nothing; only for tests
 ///
-/// [limits]                         # optional, like each setting below open_votes_per_client = 1024     # undecided take requests
-/// of one client key waiting_bytes_per_client = 16777216 # memory for the blocked operations of one client key store_bytes =
-/// 8589934592         # disk space of the store; default: all free space, at most a third of the RAM stored_bytes_per_client =
-/// 2147483648 # quota of one client key; default: a quarter of store_bytes sessions = 4096                  # connected client
-/// sessions sessions_per_client = 256        # connected sessions of one client key queue_bytes = 8388608            # unsent
-/// messages for one client session or peer queues_bytes_per_client = 33554432 # unsent answers for one client key queues_bytes =
-/// 268435456         # unsent answers for all clients
+/// [limits]                                  # optional, like each setting below
+/// open_votes_per_client = 1024              # undecided take requests of one client key
+/// waiting_bytes_per_client = 16777216       # memory for the blocked operations of one client key
+/// store_bytes = 8589934592                  # default: all free disk space, but at most a third of the memory
+/// stored_bytes_per_client = 2147483648      # quota of one client key; default: a quarter of store_bytes
+/// sessions = 4096                           # connected client sessions
+/// sessions_per_client = 256                 # connected sessions of one client key
+/// send_queue_bytes_per_connection = 8388608 # unsent messages for one client session or peer
+/// send_queue_bytes_per_client = 33554432    # unsent answers for one client key
+/// send_queue_bytes_total = 268435456        # unsent answers for all clients
 ///
-/// [timing] ballot_timeout_ms = 200          # how long a take may stay undecided before recovery starts; about ten round trips
-/// reservation_ms = 50              # how long an entry is reserved for the client that wants to take it
+/// [timing]
+/// ballot_timeout_ms = 200                   # how long a take stays undecided before recovery starts; about ten round trips
+/// reservation_ms = 50                       # how long an entry is reserved for the client that wants to take it
 /// ```
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
@@ -95,11 +103,11 @@ pub struct ConnectionLimits {
     /// Maximum number of sessions of one client key.
     pub sessions_per_client: usize,
     /// Maximum number of unsent bytes for one connection. A single frame may exceed it.
-    pub queue_bytes: usize,
+    pub send_queue_bytes_per_connection: usize,
     /// Maximum number of unsent bytes for all connections of one client key.
-    pub queues_bytes_per_client: usize,
+    pub send_queue_bytes_per_client: usize,
     /// Maximum number of unsent bytes for all clients.
-    pub queues_bytes: usize,
+    pub send_queue_bytes_total: usize,
 }
 
 impl Default for ConnectionLimits {
@@ -107,9 +115,9 @@ impl Default for ConnectionLimits {
         Self {
             sessions: 4096,
             sessions_per_client: 256,
-            queue_bytes: 8 << 20,
-            queues_bytes_per_client: 32 << 20,
-            queues_bytes: 256 << 20,
+            send_queue_bytes_per_connection: 8 << 20,
+            send_queue_bytes_per_client: 32 << 20,
+            send_queue_bytes_total: 256 << 20,
         }
     }
 }
@@ -313,9 +321,9 @@ struct LimitsFile {
     stored_bytes_per_client: Option<Spanned<u64>>,
     sessions: Option<Spanned<u64>>,
     sessions_per_client: Option<Spanned<u64>>,
-    queue_bytes: Option<Spanned<u64>>,
-    queues_bytes_per_client: Option<Spanned<u64>>,
-    queues_bytes: Option<Spanned<u64>>,
+    send_queue_bytes_per_connection: Option<Spanned<u64>>,
+    send_queue_bytes_per_client: Option<Spanned<u64>>,
+    send_queue_bytes_total: Option<Spanned<u64>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -411,12 +419,18 @@ impl LimitsFile {
             set(file, setting, 1, max, target)?;
         }
         for (setting, target) in [
-            (&self.queue_bytes, &mut connections.queue_bytes),
             (
-                &self.queues_bytes_per_client,
-                &mut connections.queues_bytes_per_client,
+                &self.send_queue_bytes_per_connection,
+                &mut connections.send_queue_bytes_per_connection,
             ),
-            (&self.queues_bytes, &mut connections.queues_bytes),
+            (
+                &self.send_queue_bytes_per_client,
+                &mut connections.send_queue_bytes_per_client,
+            ),
+            (
+                &self.send_queue_bytes_total,
+                &mut connections.send_queue_bytes_total,
+            ),
         ] {
             set(file, setting, CLIENT_FRAME_BYTES_MAX, 1 << 40, target)?;
         }

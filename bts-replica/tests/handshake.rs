@@ -63,7 +63,7 @@ async fn handshake_refused_client_is_told_why() {
     let authority = directory::open_authority(fixture.path()).expect("the authority");
     let stray = Subject::replica(9, &["localhost"]).expect("a subject");
     let (days, keep) = (Validity::days(1), Existing::Keep);
-    directory::add_member(fixture.path(), &authority, &stray, days, keep).expect("a member");
+    directory::add_member(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
     let why = "your certificate is that of a replica";
     refused(&fixture, "replica-9", &hello, why).await;
 }

@@ -130,8 +130,8 @@ async fn hostile_client_that_does_not_read_is_dropped_alone() {
 async fn hostile_slowest_readers_are_dropped_first() {
     let fixture = Fixture::new(1);
     let mut settings = fixture.settings(0);
-    settings.connections.queue_bytes = 64 << 20;
-    settings.connections.queues_bytes = 24 << 20;
+    settings.connections.send_queue_bytes_per_connection = 64 << 20;
+    settings.connections.send_queue_bytes_total = 24 << 20;
     let running = common::Running::start(settings);
     let mut unread = Vec::new();
     for (session, reports) in [(2, 8), (3, 16), (4, 12)] {
@@ -153,8 +153,8 @@ async fn hostile_slowest_readers_are_dropped_first() {
 async fn hostile_sessions_of_one_key_share_a_limit_on_answers() {
     let fixture = Fixture::new(1);
     let mut settings = fixture.settings(0);
-    settings.connections.queue_bytes = 64 << 20;
-    settings.connections.queues_bytes_per_client = 16 << 20;
+    settings.connections.send_queue_bytes_per_connection = 64 << 20;
+    settings.connections.send_queue_bytes_per_client = 16 << 20;
     let running = common::Running::start(settings);
     let mut links = Vec::new();
     for (name, session, reports) in [("w2", 1, 12), ("w1", 2, 8), ("w1", 3, 24)] {

@@ -105,7 +105,7 @@ fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
     assert_eq!(scene.announce(1, 0), None);
 }
 
-/// A8: the snapshot of a replica that has lost records would be a lie. Lack of room only causes a warning.
+/// A8: the snapshot of a replica that has lost records would be a lie. Lack of capacity only causes a warning.
 #[test]
 fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     for has_lost_records in [true, false] {

@@ -113,7 +113,8 @@ fn choose_slow(
         .for_each(|queues| queues.sessions.sort_unstable());
     let mut slow = Vec::new();
     while let Some(busiest) = by_key.values_mut().max_by_key(|queues| queues.bytes)
-        && (busiest.bytes > limits.queues_bytes_per_client || total > limits.queues_bytes)
+        && (busiest.bytes > limits.send_queue_bytes_per_client
+            || total > limits.send_queue_bytes_total)
         && let Some((bytes, client)) = busiest.sessions.pop()
     {
         busiest.bytes -= bytes;
@@ -132,9 +133,9 @@ mod tests {
     const LIMITS: ConnectionLimits = ConnectionLimits {
         sessions: 100,
         sessions_per_client: 100,
-        queue_bytes: 100,
-        queues_bytes_per_client: 100,
-        queues_bytes: 250,
+        send_queue_bytes_per_connection: 100,
+        send_queue_bytes_per_client: 100,
+        send_queue_bytes_total: 250,
     };
 
     /// The limit for a client key covers the queues of all its sessions.

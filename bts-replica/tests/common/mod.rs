@@ -217,7 +217,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         let ended = self.replica.stop();
         if !std::thread::panicking() {
-            ended.expect("the replica ends well");
+            ended.expect("the replica stops cleanly");
         }
     }
 }
@@ -290,14 +290,16 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
 
 /// Connects with plain QUIC instead of a `Link`, and sends this Hello and the bytes in `then`.
 pub(crate) async fn raw_hello(
-    rig: &Fixture,
+    fixture: &Fixture,
     name: &str,
     index: u16,
     hello: &Hello,
     then: &[u8],
 ) -> (quinn::Connection, quinn::SendStream) {
-    let config = bts_link::client_config(&rig.member(name)).expect("settings of TLS");
-    let connection = raw_dial(rig, config, index).await.expect("a connection");
+    let config = bts_link::client_config(&fixture.local_identity(name)).expect("settings of TLS");
+    let connection = raw_dial(fixture, config, index)
+        .await
+        .expect("a connection");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
     send.write_all(b"BTS\x01").await.expect("greeted");
     recv.read_exact(&mut [0; 4]).await.expect("greeted back");
@@ -312,9 +314,9 @@ pub(crate) async fn raw_hello(
 }
 
 /// Returns the reason why a connection without a certificate ends.
-pub(crate) async fn dial_without_certificate(rig: &Fixture, index: u16) -> String {
+pub(crate) async fn dial_without_certificate(fixture: &Fixture, index: u16) -> String {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
-    let authority = std::fs::read(rig.path().join("ca.crt")).expect("a file");
+    let authority = std::fs::read(fixture.path().join("ca.crt")).expect("a file");
     let mut roots = rustls::RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(&authority).expect("a certificate");
     roots.add(authority).expect("an authority");
@@ -327,14 +329,14 @@ pub(crate) async fn dial_without_certificate(rig: &Fixture, index: u16) -> Strin
     tls.alpn_protocols = vec![b"bts/1".to_vec()];
     let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).expect("settings of QUIC");
     let config = quinn::ClientConfig::new(Arc::new(crypto));
-    match raw_dial(rig, config, index).await {
+    match raw_dial(fixture, config, index).await {
         Ok(connection) => connection.closed().await.to_string(),
         Err(error) => error.to_string(),
     }
 }
 
 async fn raw_dial(
-    rig: &Fixture,
+    fixture: &Fixture,
     config: quinn::ClientConfig,
     index: u16,
 ) -> Result<quinn::Connection, quinn::ConnectionError> {
@@ -342,7 +344,7 @@ async fn raw_dial(
     let endpoint = quinn::Endpoint::client(any).expect("an endpoint");
     let name = format!("replica-{index}");
     endpoint
-        .connect_with(config, rig.address(index), &name)
+        .connect_with(config, fixture.address(index), &name)
         .expect("it can be dialed")
         .await
 }
