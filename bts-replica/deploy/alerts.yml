@@ -65,7 +65,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} refuses new tuples. Take some, or free disk space."
+          summary: "{{ $labels.instance }} refuses new tuples. Take some, or free up disk space."
 
       - alert: BtsDiskFilling
         expr: predict_linear(bts_store_free_bytes[1h], 4 * 3600) < 0 and bts_store_free_bytes < bts_store_bytes

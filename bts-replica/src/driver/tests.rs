@@ -322,7 +322,7 @@ fn settings_among(replicas: u32) -> Settings {
         let subject = Subject::replica(number, &["localhost"]).expect("a subject");
         authority
             .member(&subject, Validity::days(1))
-            .expect("restored")
+            .expect("a certificate")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();
     let info = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {

@@ -164,11 +164,11 @@ impl State {
             ),
             Self::DiskFull => (
                 "disk_full",
-                "this replica only answers reads: free disk space",
+                "this replica only answers reads: free up disk space",
             ),
             Self::DiskReserve => (
                 "disk_reserve",
-                "this replica refuses new tuples: take some, or free disk space",
+                "this replica refuses new tuples: take some, or free up disk space",
             ),
             Self::NoQuorum => (
                 "no_quorum",
