@@ -73,7 +73,11 @@ fn settings_out_of_bounds_are_refused() {
             16,
             "0 is out of range",
         ),
-        ("[limits]\nqueue_bytes = 1000", 16, "1000 is out of range"),
+        (
+            "[limits]\nsend_queue_bytes_total = 1000",
+            16,
+            "1000 is out of range",
+        ),
         ("[limits]\nstore_bytes = 1000000", 16, "50331648 to"),
         (
             "[limits]\nlive_contents_per_writer = 1",
