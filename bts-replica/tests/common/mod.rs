@@ -1,4 +1,4 @@
-//! Replicas with a minimal core, each on its own thread, and clients that connect to them.
+//! Replicas with a minimal state machine, each on its own thread, and clients that connect to them.
 #![allow(dead_code, reason = "each test file uses its own part")]
 
 use std::net::SocketAddr;
@@ -41,16 +41,16 @@ pub(crate) struct Running {
     replica: cluster::Running,
 }
 
-/// The inputs of a core, as short texts.
+/// The inputs of a state machine, as short texts.
 #[derive(Default)]
 pub(crate) struct RecordedInputs {
     inputs: watch::Sender<Vec<String>>,
 }
 
-/// The core reports a request with this nonce as forged.
+/// The state machine reports a request with this nonce as forged.
 pub(crate) const FORGED: u64 = 666;
 
-/// A core that acknowledges everything, and answers `Cancel{n}` with n long reports.
+/// A state machine that acknowledges everything, and answers `Cancel{n}` with n long reports.
 #[derive(Clone)]
 struct Echo {
     seen: Arc<RecordedInputs>,
@@ -115,8 +115,8 @@ impl Fixture {
         self.dir.path()
     }
 
-    pub(crate) fn member(&self, name: &str) -> LocalIdentity {
-        load_member(self.path(), name).expect("a member")
+    pub(crate) fn local_identity(&self, name: &str) -> LocalIdentity {
+        load_member(self.path(), name).expect("a key and a certificate")
     }
 
     pub(crate) fn settings(&self, index: u16) -> Settings {
@@ -176,9 +176,9 @@ impl Fixture {
 
     /// Connects to a replica, and sends this Hello.
     pub(crate) async fn greet(&self, name: &str, index: u16, hello: &Hello) -> (Link, HelloReply) {
-        let local = self.member(name);
+        let local = self.local_identity(name);
         let mut link = self.dial(&local, index).await.expect("a link").link;
-        let reply = say(&mut link, hello).await;
+        let reply = send_hello(&mut link, hello).await;
         (link, reply)
     }
 
@@ -217,7 +217,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         let ended = self.replica.stop();
         if !std::thread::panicking() {
-            ended.expect("the replica ends well");
+            ended.expect("the replica stops cleanly");
         }
     }
 }
@@ -232,20 +232,20 @@ impl RecordedInputs {
         inputs.iter().filter(|seen| *seen == input).count()
     }
 
-    /// Waits until the core has received this input.
+    /// Waits until the state machine has received this input.
     pub(crate) async fn wait(&self, input: &str) {
         let mut inputs = self.inputs.subscribe();
-        let told = inputs.wait_for(|inputs| inputs.iter().any(|seen| seen == input));
-        let told = timeout(TIMEOUT, told).await.is_ok();
-        assert!(told, "no {input:?} among {:?}", self.inputs.borrow());
+        let arrived = inputs.wait_for(|inputs| inputs.iter().any(|seen| seen == input));
+        let arrived = timeout(TIMEOUT, arrived).await.is_ok();
+        assert!(arrived, "no {input:?} among {:?}", self.inputs.borrow());
     }
 }
 
-pub(crate) async fn say(link: &mut Link, hello: &Hello) -> HelloReply {
+pub(crate) async fn send_hello(link: &mut Link, hello: &Hello) -> HelloReply {
     link.writer
         .try_send(codec::encode(hello))
         .expect("a Hello fits");
-    let frame = next(link).await.expect("the link holds");
+    let frame = next(link).await.expect("the link is open");
     codec::decode_client(&frame.expect("an answer")).expect("a HelloReply")
 }
 
@@ -271,11 +271,11 @@ pub(crate) fn request(number: u64, body: ClientBody) -> Vec<u8> {
 pub(crate) async fn ask(link: &mut Link, number: u64, body: ClientBody) -> Reply {
     let frame = request(number, body);
     link.writer.try_send(frame).expect("a request fits");
-    let frame = next(link).await.expect("the link holds");
+    let frame = next(link).await.expect("the link is open");
     codec::decode_client(&frame.expect("an answer")).expect("a Reply")
 }
 
-/// Returns a request that the core acknowledges.
+/// Returns a request that the state machine acknowledges.
 pub(crate) fn ping() -> ClientBody {
     ping_with(0)
 }
@@ -288,16 +288,18 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
     }
 }
 
-/// Connects by QUIC alone, and sends this Hello and the bytes in `then`.
+/// Connects with plain QUIC instead of a `Link`, and sends this Hello and the bytes in `then`.
 pub(crate) async fn raw_hello(
-    rig: &Fixture,
+    fixture: &Fixture,
     name: &str,
     index: u16,
     hello: &Hello,
     then: &[u8],
 ) -> (quinn::Connection, quinn::SendStream) {
-    let config = bts_link::client_config(&rig.member(name)).expect("settings of TLS");
-    let connection = raw_dial(rig, config, index).await.expect("a connection");
+    let config = bts_link::client_config(&fixture.local_identity(name)).expect("settings of TLS");
+    let connection = raw_dial(fixture, config, index)
+        .await
+        .expect("a connection");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
     send.write_all(b"BTS\x01").await.expect("greeted");
     recv.read_exact(&mut [0; 4]).await.expect("greeted back");
@@ -312,9 +314,9 @@ pub(crate) async fn raw_hello(
 }
 
 /// Returns the reason why a connection without a certificate ends.
-pub(crate) async fn dial_without_certificate(rig: &Fixture, index: u16) -> String {
+pub(crate) async fn dial_without_certificate(fixture: &Fixture, index: u16) -> String {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
-    let authority = std::fs::read(rig.path().join("ca.crt")).expect("a file");
+    let authority = std::fs::read(fixture.path().join("ca.crt")).expect("a file");
     let mut roots = rustls::RootCertStore::empty();
     let authority = CertificateDer::from_pem_slice(&authority).expect("a certificate");
     roots.add(authority).expect("an authority");
@@ -327,14 +329,14 @@ pub(crate) async fn dial_without_certificate(rig: &Fixture, index: u16) -> Strin
     tls.alpn_protocols = vec![b"bts/1".to_vec()];
     let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).expect("settings of QUIC");
     let config = quinn::ClientConfig::new(Arc::new(crypto));
-    match raw_dial(rig, config, index).await {
+    match raw_dial(fixture, config, index).await {
         Ok(connection) => connection.closed().await.to_string(),
         Err(error) => error.to_string(),
     }
 }
 
 async fn raw_dial(
-    rig: &Fixture,
+    fixture: &Fixture,
     config: quinn::ClientConfig,
     index: u16,
 ) -> Result<quinn::Connection, quinn::ConnectionError> {
@@ -342,7 +344,7 @@ async fn raw_dial(
     let endpoint = quinn::Endpoint::client(any).expect("an endpoint");
     let name = format!("replica-{index}");
     endpoint
-        .connect_with(config, rig.address(index), &name)
+        .connect_with(config, fixture.address(index), &name)
         .expect("it can be dialed")
         .await
 }
