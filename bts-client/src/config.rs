@@ -91,7 +91,7 @@ impl Config {
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
         let settings: ConfigFile = file.parse()?;
         let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
-        let identity = LocalIdentity::load_member(
+        let identity = LocalIdentity::load_for_cluster(
             &file.resolve(&settings.certificate),
             &file.resolve(&settings.key),
             settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
@@ -227,10 +227,10 @@ x = 1",
             let found = load(folder.path(), &changed).expect_err(told).to_string();
             assert!(found.contains(told), "{found:?} should say {told:?}");
         }
-        let missing = directory::load_member(folder.path(), "bob");
+        let missing = directory::load_identity(folder.path(), "bob");
         assert!(
             missing.is_err(),
-            "only members that were made can be loaded"
+            "only identities that were issued can be loaded"
         );
     }
 }

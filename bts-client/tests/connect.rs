@@ -209,14 +209,14 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
 fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo {
     let subject = Subject::replica(index.into(), &["127.0.0.1"]).expect("a good name");
     let own = authority
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a certificate");
     let other = Authority::create(Validity::days(1)).expect("an authority");
     let foreign = other
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a certificate");
     let double = authority
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a certificate");
     let local = match behavior {
         Behavior::Foreign => &foreign,

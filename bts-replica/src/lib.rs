@@ -49,6 +49,6 @@ pub use liar::Liar;
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;
-pub use settings::{ConnectionLimits, Durability, MemberError, Settings, StorageLimits};
+pub use settings::{ConnectionLimits, Durability, IdentityError, Settings, StorageLimits};
 pub use state_machine::{Start, StateMachine};
 pub use store::StoreError;

@@ -126,18 +126,18 @@ impl Default for ConnectionLimits {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum MemberError {
+pub enum IdentityError {
     /// The certificate is for another role.
     #[error("the certificate is that of {0}; a replica needs one made by `bts-certs replica`")]
     NotAReplica(String),
     /// The public key is not in the cluster file.
     #[error("the public key {0} of the certificate is not that of a replica in the cluster file")]
-    NotAMember(String),
+    NotInCluster(String),
     /// The public key is that of another replica.
     #[error(
         "the index is {index}, but the public key of the certificate is that of replica {actual}"
     )]
-    AnotherMember { index: u16, actual: ReplicaId },
+    AnotherIndex { index: u16, actual: ReplicaId },
     /// The certificate and the cluster file have different names, so peers could not connect.
     #[error(
         "the certificate is for {certificate}, but the cluster file names this replica {cluster}: peers could not connect"
@@ -156,9 +156,9 @@ impl Settings {
         identity: LocalIdentity,
         listen: SocketAddr,
         durability: Durability,
-    ) -> Result<Self, MemberError> {
+    ) -> Result<Self, IdentityError> {
         match replica_id(&cluster, identity.identity()) {
-            Err(MemberError::NotAMember(_)) if durability != Durability::Memory => {}
+            Err(IdentityError::NotInCluster(_)) if durability != Durability::Memory => {}
             checked => drop(checked?),
         }
         Ok(Self {
@@ -195,7 +195,7 @@ impl Settings {
         let durability = content.durability(file, data_dir)?;
         let listen = address(file, &content.listen)?;
         let cluster = Cluster::load(&file.resolve(&content.cluster))?;
-        let identity = LocalIdentity::load_member(
+        let identity = LocalIdentity::load_for_cluster(
             &file.resolve(content.certificate.get_ref()),
             &file.resolve(&content.key),
             content.ca.as_ref().map(|ca| file.resolve(ca)).as_deref(),
@@ -226,7 +226,7 @@ impl Settings {
         }
         match actual == ReplicaId(index) {
             true => Ok(()),
-            false => Err(MemberError::AnotherMember { index, actual }.to_string()),
+            false => Err(IdentityError::AnotherIndex { index, actual }.to_string()),
         }
     }
 
@@ -277,16 +277,16 @@ pub(crate) fn host_memory() -> Option<u64> {
     Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
 }
 
-fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, MemberError> {
+fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, IdentityError> {
     if identity.role != Role::Replica {
-        return Err(MemberError::NotAReplica(identity.to_string()));
+        return Err(IdentityError::NotAReplica(identity.to_string()));
     }
     let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
     let Some((id, info)) = cluster.replicas().find(of_key) else {
-        return Err(MemberError::NotAMember(identity.key_hex()));
+        return Err(IdentityError::NotInCluster(identity.key_hex()));
     };
     if info.name != identity.name {
-        return Err(MemberError::AnotherName {
+        return Err(IdentityError::AnotherName {
             certificate: identity.name.clone(),
             cluster: info.name.clone(),
         });

@@ -63,7 +63,7 @@ async fn handshake_refused_client_is_told_why() {
     let authority = directory::open_authority(rig.path()).expect("the authority");
     let stray = Subject::replica(9, &["localhost"]).expect("a subject");
     let (days, keep) = (Validity::days(1), Existing::Keep);
-    directory::add_member(rig.path(), &authority, &stray, days, keep).expect("a member");
+    directory::add_identity(rig.path(), &authority, &stray, days, keep).expect("an identity");
     let why = "your certificate is that of a replica";
     refused(&rig, "replica-9", &hello, why).await;
 }
@@ -117,7 +117,7 @@ async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
     let rig = Fixture::new(4);
     let authority = directory::open_authority(rig.path()).expect("the authority");
     let subject = Subject::replica(1, &["localhost"]).expect("a subject");
-    let impostor = authority.member(&subject, Validity::days(1));
+    let impostor = authority.issue_identity(&subject, Validity::days(1));
     let impostor = impostor.expect("another key under the same name");
     let mut listener = Listener::bind(rig.address(1), &impostor, LinkLimits::default())
         .expect("the address is free");
@@ -193,7 +193,7 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
     let mut rig = Fixture::new(1);
     let path = settings_path(rig.path(), "cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
-    let w1 = rig.member("w1").identity().key_hex();
+    let w1 = rig.identity("w1").identity().key_hex();
     let text = text.replace("clients = \"all\"", &format!("clients = [\"{w1}\"]"));
     std::fs::write(&path, text).expect("written");
     rig.cluster = bts_link::cluster::Cluster::load(&path).expect("a cluster file");

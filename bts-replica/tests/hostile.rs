@@ -54,15 +54,15 @@ async fn hostile_first_frames_are_refused() {
         (vec![0; 1025], "over the limit of 1024"),
         (request(1, ping()), "not a valid Hello"),
     ] {
-        let link = rig.dial(&rig.member("w1"), 0).await.expect("a link").link;
+        let link = rig.dial(&rig.identity("w1"), 0).await.expect("a link").link;
         link.writer.try_send(frame).expect("it can be sent");
         let end = end_of(&link).await;
         assert!(end.contains(why), "expected {why:?}: {end}");
     }
-    let silent = rig.dial(&rig.member("w1"), 0).await.expect("a link").link;
+    let silent = rig.dial(&rig.identity("w1"), 0).await.expect("a link").link;
     assert!(end_of(&silent).await.contains("no Hello in time"));
     // A client may close its connection at any time.
-    let closed = rig.dial(&rig.member("w1"), 0).await.expect("a link").link;
+    let closed = rig.dial(&rig.identity("w1"), 0).await.expect("a link").link;
     closed.closer.close("not needed");
     drop(closed);
     let mut good = rig.client("w2", 0, 1).await;
@@ -73,7 +73,7 @@ async fn hostile_first_frames_are_refused() {
 async fn hostile_crowd_before_hello_leaves_room_for_others() {
     let rig = Fixture::new(1);
     let _running = rig.start(0);
-    let local = rig.member("w1");
+    let local = rig.identity("w1");
     let mut silent = Vec::new();
     let refused = loop {
         let link = rig.dial(&local, 0).await.expect("a link").link;
@@ -244,7 +244,7 @@ async fn hostile_forgeries_are_counted_for_their_sender() {
     let ReplyBody::Report(report) = ask(&mut good, 1, ClientBody::Inspect).await.body else {
         panic!("no report");
     };
-    let key = PublicKey(rig.member("w1").identity().key);
+    let key = PublicKey(rig.identity("w1").identity().key);
     let name = format!("relayed a forged message ({key})");
     assert!(report.counters.contains(&(name, 30)), "{report:?}");
 }

@@ -124,7 +124,7 @@ impl Authority {
     }
 
     /// Issues and loads an identity, for clusters within one process.
-    pub fn member(
+    pub fn issue_identity(
         &self,
         subject: &Subject,
         validity: Validity,
@@ -146,12 +146,12 @@ impl Authority {
         self.sign(&request.public_key, subject, validity)
     }
 
-    /// Returns the authority's certificate, which every member needs.
+    /// Returns the authority's certificate, which every replica and client needs.
     pub fn certificate_pem(&self) -> &str {
         &self.certificate_pem
     }
 
-    /// Returns the authority's private key. With this key, anybody can impersonate every member.
+    /// Returns the authority's private key. With this key, anybody can impersonate every replica and client.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
@@ -166,7 +166,7 @@ impl Authority {
             return Err(IssueError::AuthorityExpired(self.not_after));
         }
         let not_after = validity.not_after.min(self.not_after);
-        let mut params = member_params(
+        let mut params = subject_params(
             subject,
             Validity {
                 not_after,
@@ -203,7 +203,7 @@ impl Issued {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let public = ed25519_key(&key.subject_public_key_info()).map_err(IssueError::Key)?;
         // Peers ignore the validity of such a certificate.
-        let params = member_params(subject, Validity::days(u16::MAX))?;
+        let params = subject_params(subject, Validity::days(u16::MAX))?;
         let issued = Self {
             certificate_pem: params.self_signed(&key)?.pem(),
             key_pem: key.serialize_pem(),
@@ -268,7 +268,7 @@ impl fmt::Debug for Request {
     }
 }
 
-fn member_params(subject: &Subject, validity: Validity) -> Result<CertificateParams, IssueError> {
+fn subject_params(subject: &Subject, validity: Validity) -> Result<CertificateParams, IssueError> {
     let mut params = params(validity, &subject.name);
     params.distinguished_name.push(
         DnType::OrganizationalUnitName,

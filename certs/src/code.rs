@@ -1,4 +1,4 @@
-//! The code with which a member joins a cluster: its role, name, address and public key, in one word.
+//! The code with which a replica or client joins a cluster: its role, name, address and public key, in one word.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,7 +14,7 @@ use crate::subject::{Subject, SubjectError};
 /// The checksum detects errors in copying. It cannot detect a code that somebody has replaced on purpose.
 const CHECKSUM_BYTES: usize = 3;
 
-/// The public data of a member, such as `replica/paris/paris.example:7400/<key>` or `client/alice/<key>`.
+/// The public data of a replica or client, such as `replica/paris/paris.example:7400/<key>` or `client/alice/<key>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinCode {
     pub role: JoinRole,
@@ -22,7 +22,7 @@ pub struct JoinCode {
     pub key: PublicKey,
 }
 
-/// The role for which a member joins.
+/// The role in a join code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRole {
     /// A replica at this address, `host:port`.

@@ -2,7 +2,7 @@
 //!
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
-//! `ca.crt`, `cluster.toml` and the three files of its member.
+//! `ca.crt`, `cluster.toml` and the three files of its replica or client.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,7 +25,7 @@ use crate::settings;
 
 #[derive(Clone, Debug)]
 pub struct DeploymentPlan {
-    pub members: ClusterPlan,
+    pub certificates: ClusterPlan,
     /// How many replicas may be Byzantine.
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
@@ -45,7 +45,7 @@ impl DeploymentPlan {
     /// possible may be faulty.
     pub fn temporary(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         Ok(Self {
-            members: ClusterPlan {
+            certificates: ClusterPlan {
                 replicas,
                 hosts: Vec::new(),
                 clients,
@@ -82,16 +82,16 @@ pub fn create_deployment(
     plan: &DeploymentPlan,
     existing: Existing,
 ) -> Result<Vec<Identity>, DirectoryError> {
-    let names = 0..plan.members.replicas;
+    let names = 0..plan.certificates.replicas;
     let paths: Vec<PathBuf> = ["cluster".into()]
         .into_iter()
         .chain(names.map(replica_name))
-        .chain(plan.members.clients.iter().cloned())
+        .chain(plan.certificates.clients.iter().cloned())
         .map(|name| settings_path(dir, &name))
         .collect();
     check_absent(paths.iter(), existing)?;
     cluster_of(plan, &stand_ins(plan), Policy::default())?;
-    let identities = create_cluster(dir, &plan.members, existing)?;
+    let identities = create_cluster(dir, &plan.certificates, existing)?;
     let replicas = identities.iter().filter(|one| one.role == Role::Replica);
     let keys: Vec<PublicKey> = replicas.map(|one| PublicKey(one.key)).collect();
     let is_operator = |one: &&Identity| plan.operators.contains(&one.name);
@@ -115,7 +115,7 @@ pub fn create_deployment(
     Ok(identities)
 }
 
-/// Writes the settings of a member that is added later, unless they exist.
+/// Writes the settings of a replica or client that is added later. Keeps existing settings.
 pub fn add_settings(dir: &Path, code: &JoinCode) -> Result<(), DirectoryError> {
     let path = settings_path(dir, &code.name);
     if path.exists() {
@@ -125,7 +125,7 @@ pub fn add_settings(dir: &Path, code: &JoinCode) -> Result<(), DirectoryError> {
     write_files(dir, &[file], Existing::Keep)
 }
 
-/// Returns the path of the settings of a member, or of the cluster file if `name` is `cluster`.
+/// Returns the path of the settings of a replica or client, or of the cluster file if `name` is `cluster`.
 pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
 }
@@ -133,7 +133,7 @@ pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
 /// Returns random keys, to check a plan before the real keys are made.
 fn stand_ins(plan: &DeploymentPlan) -> Vec<PublicKey> {
     let key = |_| SigningKey::from_bytes(&rand::random());
-    (0..plan.members.replicas)
+    (0..plan.certificates.replicas)
         .map(key)
         .map(|key| PublicKey(key.verifying_key().to_bytes()))
         .collect()
@@ -179,7 +179,7 @@ fn settings_files(
         );
         files.push((info.name.clone(), text));
     }
-    for name in &plan.members.clients {
+    for name in &plan.certificates.clients {
         files.push((name.clone(), settings::client(name, true)));
     }
     files

@@ -23,18 +23,18 @@ pub struct Description {
 #[derive(Clone, Debug)]
 enum Holder {
     Authority(String),
-    Member(Identity),
+    ReplicaOrClient(Identity),
 }
 
 impl Description {
-    /// Reads a member's or an authority's certificate in DER.
+    /// Reads the certificate of a replica, a client or an authority in DER.
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
         let holder = if certificate.is_ca() {
             Holder::Authority(certificate.subject().to_string())
         } else {
-            Holder::Member(Identity::from_der(der)?)
+            Holder::ReplicaOrClient(Identity::from_der(der)?)
         };
         let time = |t: x509_parser::time::ASN1Time| {
             OffsetDateTime::from_unix_timestamp(t.timestamp())
@@ -75,8 +75,8 @@ impl fmt::Display for Description {
             Holder::Authority(subject) => {
                 writeln!(f, "role:   authority\nname:   {}", clean(subject))?
             }
-            Holder::Member(member) => {
-                writeln!(f, "role:   {}\nname:   {}", member.role, member.name)?
+            Holder::ReplicaOrClient(identity) => {
+                writeln!(f, "role:   {}\nname:   {}", identity.role, identity.name)?
             }
         }
         writeln!(f, "key:    {}", hex(&self.key))?;

@@ -1,4 +1,4 @@
-//! The files of a deployment: `ca.crt`, `ca.key`, and `<name>.crt`, `<name>.key` of each member.
+//! The files of a deployment: `ca.crt`, `ca.key`, and `<name>.crt`, `<name>.key` of each replica and client.
 //!
 //! Private keys are created with mode 0600, and new directories with 0700. Existing files are replaced only with
 //! [`Existing::Replace`], each of them atomically.
@@ -47,7 +47,7 @@ pub enum DirectoryError {
     Load(#[from] LoadError),
 }
 
-/// A plan for the members of a cluster.
+/// The certificates to issue for a cluster.
 #[derive(Clone, Debug)]
 pub struct ClusterPlan {
     pub replicas: u32,
@@ -56,7 +56,7 @@ pub struct ClusterPlan {
     pub clients: Vec<String>,
     /// How long the authority is valid.
     pub authority_validity: Validity,
-    /// How long the members' certificates are valid.
+    /// How long the certificates of replicas and clients are valid.
     pub validity: Validity,
 }
 
@@ -86,8 +86,8 @@ pub fn open_authority(dir: &Path) -> Result<Authority, DirectoryError> {
     Ok(Authority::from_pem(&certificate, &key)?)
 }
 
-/// Makes a member: `<name>.crt` and `<name>.key`.
-pub fn add_member(
+/// Issues the identity of a replica or client: `<name>.crt` and `<name>.key`.
+pub fn add_identity(
     dir: &Path,
     authority: &Authority,
     subject: &Subject,
@@ -96,7 +96,7 @@ pub fn add_member(
 ) -> Result<Identity, DirectoryError> {
     let issued = authority.issue(subject, validity)?;
     let identity = issued.local(authority)?.identity().clone();
-    write_files(dir, &member_files(dir, subject, issued), existing)?;
+    write_files(dir, &identity_files(dir, subject, issued), existing)?;
     Ok(identity)
 }
 
@@ -156,12 +156,12 @@ pub fn create_cluster(
     let authority = create_authority(dir, plan.authority_validity, existing)?;
     subjects
         .iter()
-        .map(|subject| add_member(dir, &authority, subject, plan.validity, existing))
+        .map(|subject| add_identity(dir, &authority, subject, plan.validity, existing))
         .collect()
 }
 
-/// Loads the identity of a member, with its private key.
-pub fn load_member(dir: &Path, name: &str) -> Result<LocalIdentity, LoadError> {
+/// Loads the identity of a replica or client, with its private key.
+pub fn load_identity(dir: &Path, name: &str) -> Result<LocalIdentity, LoadError> {
     LocalIdentity::load(
         &certificate_path(dir, name),
         &key_path(dir, name),
@@ -169,12 +169,12 @@ pub fn load_member(dir: &Path, name: &str) -> Result<LocalIdentity, LoadError> {
     )
 }
 
-/// Returns the path of the certificate of a member, or of the authority if `name` is `ca`.
+/// Returns the path of the certificate of a replica or client, or of the authority if `name` is `ca`.
 pub fn certificate_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.crt"))
 }
 
-/// Returns the path of the private key of a member, or of the authority if `name` is `ca`.
+/// Returns the path of the private key of a replica or client, or of the authority if `name` is `ca`.
 pub fn key_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.key"))
 }
@@ -201,7 +201,7 @@ fn subjects(plan: &ClusterPlan) -> Result<Vec<Subject>, DirectoryError> {
     Ok(subjects)
 }
 
-pub(crate) fn member_files(
+pub(crate) fn identity_files(
     dir: &Path,
     subject: &Subject,
     issued: Issued,

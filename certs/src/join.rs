@@ -4,7 +4,7 @@
 //! compares the hash with those of the others. Nobody has to trust the combiner:
 //!
 //! - If it alters or omits a code, the check of that code's owner fails.
-//! - If it adds a member, every check lists this member.
+//! - If it adds a replica or client, every check lists the addition.
 //! - It cannot choose the id of the cluster, and so cannot make the signatures of another cluster valid.
 //! - If it gives the owners different files, their hashes differ.
 
@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use crate::authority::Issued;
 use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::settings_path;
-use crate::directory::{DirectoryError, Existing, Kind, member_files, read, write_files};
+use crate::directory::{DirectoryError, Existing, Kind, identity_files, read, write_files};
 use crate::settings;
 
 /// Begins the comments that list the codes in a cluster file.
@@ -59,7 +59,7 @@ pub enum JoinError {
 /// A cluster file that has passed the check.
 #[derive(Debug)]
 pub struct ClusterSummary {
-    /// All members.
+    /// The join codes of all replicas and clients.
     pub codes: Vec<JoinCode>,
     pub faults: usize,
     /// Whether the policy restricts the rights of clients in some spaces.
@@ -68,14 +68,14 @@ pub struct ClusterSummary {
     pub hash: String,
 }
 
-/// Makes the private key, a self-signed certificate, the settings and the code of a member. Replaces no file.
+/// Makes the private key, a self-signed certificate, the settings and the join code of a replica or client. Replaces no file.
 pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinError> {
     let subject = role.subject(name)?;
     let (issued, key) = Issued::self_signed(&subject).map_err(DirectoryError::from)?;
     let name = name.to_owned();
     let code = JoinCode { role, name, key };
     let settings = settings::of(&code, false);
-    let mut files = Vec::from(member_files(dir, &subject, issued));
+    let mut files = Vec::from(identity_files(dir, &subject, issued));
     files.push((settings_path(dir, &code.name), settings, Kind::Public));
     let path = dir.join(format!("{}.code", code.name));
     files.push((path, format!("{code}\n"), Kind::Public));
@@ -83,7 +83,7 @@ pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinErro
     Ok(code)
 }
 
-/// Writes `cluster.toml` with these members. Unless `faults` is given, as many replicas as possible may be faulty.
+/// Writes `cluster.toml` from these join codes. Unless `faults` is given, as many replicas as possible may be faulty.
 pub fn combine(
     dir: &Path,
     codes: &[JoinCode],
@@ -110,7 +110,7 @@ pub fn combine(
     Ok(path)
 }
 
-/// Checks that `cluster.toml` has the members that its join codes name, and that no code of this directory is missing.
+/// Checks that `cluster.toml` has the replicas and clients that its join codes name, and that no code of this directory is missing.
 /// The file must tolerate `faults` faulty replicas or, by default, as many as possible.
 pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinError> {
     let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
@@ -142,7 +142,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
         || policy.names != expected.names
         || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
     {
-        let why = "the members in the file do not match its join codes";
+        let why = "the replicas and clients in the file do not match its join codes";
         return Err(JoinError::Altered(why.into()));
     }
     if policy.approvals_needed() < expected.approvals_needed() {
@@ -163,7 +163,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     })
 }
 
-/// Returns the codes of the members that have joined in this directory.
+/// Returns the join codes that [`join`] has stored in this directory.
 fn own_codes(dir: &Path) -> Result<Vec<JoinCode>, JoinError> {
     let files = fs::read_dir(dir).into_iter().flatten().flatten();
     let files = files.map(|file| file.path());
@@ -177,13 +177,15 @@ fn own_codes(dir: &Path) -> Result<Vec<JoinCode>, JoinError> {
     }
 }
 
-/// Describes the first name or key that two members share.
+/// Describes the first name or key that two join codes share.
 fn repeated(codes: &[JoinCode]) -> Option<String> {
     let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
     let is_repeated =
         |code: &&JoinCode| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
     let name = &codes.iter().find(is_repeated)?.name;
-    Some(format!("{name} has the name or the key of another member"))
+    Some(format!(
+        "{name} has the name or the key of another replica or client"
+    ))
 }
 
 fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
@@ -200,8 +202,8 @@ fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
 
 fn policy_of(codes: &[JoinCode]) -> Policy {
     let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
-        let members = codes.iter().filter(|code| roles.contains(&code.role));
-        members.map(|code| code.key).collect()
+        let matching = codes.iter().filter(|code| roles.contains(&code.role));
+        matching.map(|code| code.key).collect()
     };
     let clients = codes
         .iter()

@@ -2,7 +2,7 @@
 //!
 //! A deployment can have a certificate authority. It issues an Ed25519 certificate to every replica and every client
 //! ([`Authority`]). [`directory`] stores private keys and certificates in files, and [`deployment`] adds the settings of all
-//! members. [`join`] creates a deployment without an authority. The command `bts-certs` does the same for users.
+//! replicas and clients. [`join`] creates a deployment without an authority. The command `bts-certs` does the same for users.
 //!
 //! Replicas and clients do not need this package. They load their certificates with `bts-link`.
 

@@ -1,4 +1,4 @@
-//! Renews the certificates of a deployment. All keys stay the same, also that of the authority. So members with old and new
+//! Renews the certificates of a deployment. All keys stay the same, also that of the authority. So processes with old and new
 //! certificates accept each other, and can get their new files one after the other.
 
 use std::fs;
@@ -15,8 +15,8 @@ use crate::directory::{AUTHORITY, DirectoryError, Existing, Kind};
 use crate::directory::{certificate_path, open_authority, write_files};
 use crate::subject::Subject;
 
-/// Renews the authority in a directory, and each certificate there that it has issued. Needs no private keys of members. Returns
-/// the members.
+/// Renews the authority in a directory, and each certificate there that it has issued. Needs only the authority's private key.
+/// Returns the holders of the renewed certificates.
 pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryError> {
     let authority = open_authority(dir)?.renewed(validity)?;
     let pem = authority.certificate_pem();
@@ -29,10 +29,10 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
     let mut paths: Vec<_> = paths.map(|file| file.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|it| it == "crt"));
     paths.sort();
-    let mut members = Vec::new();
+    let mut renewed = Vec::new();
     for path in paths {
         let old = fs::read(&path).unwrap_or_default();
-        let Some((identity, subject, key)) = member(&old, pem.as_bytes()) else {
+        let Some((identity, subject, key)) = parse_issued(&old, pem.as_bytes()) else {
             continue;
         };
         let key = SubjectPublicKeyInfo::from_der(&key).map_err(IssueError::from)?;
@@ -41,14 +41,14 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
             authority.sign(&key, &subject, validity)?,
             Kind::Public,
         ));
-        members.push(identity);
+        renewed.push(identity);
     }
     write_files(dir, &files, Existing::Replace)?;
-    Ok(members)
+    Ok(renewed)
 }
 
-/// Returns the holder, the subject and the public key of a member's certificate, if this authority has issued it.
-fn member(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Subject, Vec<u8>)> {
+/// Returns the holder, the subject and the public key of a certificate, if this authority has issued it.
+fn parse_issued(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Subject, Vec<u8>)> {
     let (_, pem) = parse_x509_pem(certificate).ok()?;
     let (_, authority) = parse_x509_pem(authority).ok()?;
     let (certificate, authority) = (pem.parse_x509().ok()?, authority.parse_x509().ok()?);

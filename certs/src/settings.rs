@@ -7,7 +7,7 @@ use bts_link::toml_file::quoted;
 
 use crate::code::{JoinCode, JoinRole};
 
-/// Returns the settings of the member with this join code.
+/// Returns the settings of the replica or client with this join code.
 pub(crate) fn of(code: &JoinCode, has_authority: bool) -> String {
     match &code.role {
         JoinRole::Replica(address) => replica(&code.name, address, None, has_authority, false),
@@ -33,7 +33,7 @@ pub(crate) fn replica(
          data_dir = {data}\n\
          durability = {durability}\n",
         index = index.map_or(String::new(), |index| format!("index = {}\n", index.0)),
-        files = member_files(name, has_authority),
+        files = file_settings(name, has_authority),
         listen = quoted(&listen_address(address)),
         data = quoted(&format!("{name}.data")),
         durability = quoted(if in_memory { "memory" } else { "sync" }),
@@ -43,11 +43,11 @@ pub(crate) fn replica(
 pub(crate) fn client(name: &str, has_authority: bool) -> String {
     format!(
         "# Settings of one client. Paths are relative to this file.\n\n{}",
-        member_files(name, has_authority)
+        file_settings(name, has_authority)
     )
 }
 
-fn member_files(name: &str, has_authority: bool) -> String {
+fn file_settings(name: &str, has_authority: bool) -> String {
     format!(
         "cluster = \"cluster.toml\"\ncertificate = {}\nkey = {}\n{}",
         quoted(&format!("{name}.crt")),

@@ -10,7 +10,7 @@ use bts_link::{Role, is_usable_name, replica_name};
 /// Maximum number of hosts in a certificate.
 const HOSTS_MAX: usize = 64;
 
-/// The member for which a certificate is made.
+/// The replica or client for which a certificate is issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub(crate) role: Role,
@@ -91,7 +91,7 @@ impl Subject {
         self.role
     }
 
-    /// The files of the member have this name too.
+    /// Returns the name, which is also the name of the subject's files.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -63,7 +63,7 @@ fn command_issues_a_certificate_for_a_request() {
     assert_eq!(local.expect("the parts fit").identity().name, "replica-1");
 }
 
-/// Members keep their keys when the certificate of the authority expires.
+/// Replicas and clients keep their keys when the certificate of the authority expires.
 #[test]
 fn command_renews_certificates_with_a_new_authority() {
     let folder = folder();

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
-use bts_certs::directory::{ClusterPlan, Existing, load_member};
+use bts_certs::directory::{ClusterPlan, Existing, load_identity};
 use bts_certs::{Validity, renew};
 use bts_link::cluster::Cluster;
 use bts_link::{LocalIdentity, Role};
@@ -21,7 +21,7 @@ fn deployment_cluster_file_names_the_keys_of_the_certificates() {
     assert_eq!(identities.len(), 5);
     let cluster = Cluster::load(&settings_path(dir.path(), "cluster")).expect("a cluster");
     for (_, replica) in cluster.replicas() {
-        let local = load_member(dir.path(), &replica.name).expect("a member");
+        let local = load_identity(dir.path(), &replica.name).expect("an identity");
         assert_eq!(local.identity().key, replica.key.0);
         assert_eq!(local.identity().role, Role::Replica);
         assert!(settings_path(dir.path(), &replica.name).is_file());
@@ -34,14 +34,17 @@ fn deployment_cluster_file_names_the_keys_of_the_certificates() {
 fn deployment_renewal_keeps_all_keys_and_ignores_foreign_certificates() {
     let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
     let (dir, plan) = (ours.path(), plan(1, 0, &["127.0.0.1:1"]));
-    let members = create_deployment(dir, &plan, Existing::Keep).expect("made");
+    let identities = create_deployment(dir, &plan, Existing::Keep).expect("made");
     create_deployment(theirs.path(), &plan, Existing::Keep).expect("made");
     fs::copy(theirs.path().join("w1.crt"), dir.join("foreign.crt")).expect("a copy");
     for name in ["ca", "w1"] {
         let file = format!("{name}.crt");
         fs::copy(dir.join(&file), theirs.path().join(file)).expect("a copy");
     }
-    assert_eq!(renew(dir, Validity::days(9000)).expect("renewed"), members);
+    assert_eq!(
+        renew(dir, Validity::days(9000)).expect("renewed"),
+        identities
+    );
     for (certificate, authority) in [(dir, theirs.path()), (theirs.path(), dir)] {
         for file in ["ca.crt", "w1.crt"] {
             assert_ne!(
@@ -91,7 +94,7 @@ fn deployment_settings_that_exist_are_kept_unless_told() {
 
 fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> DeploymentPlan {
     DeploymentPlan {
-        members: ClusterPlan {
+        certificates: ClusterPlan {
             replicas,
             hosts: Vec::new(),
             clients: vec!["w1".into()],

@@ -8,8 +8,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use bts_certs::directory::{
-    self, ClusterPlan, DirectoryError, Existing, add_member, create_authority, create_cluster,
-    load_member, open_authority,
+    self, ClusterPlan, DirectoryError, Existing, add_identity, create_authority, create_cluster,
+    load_identity, open_authority,
 };
 use bts_certs::{Subject, Validity};
 use bts_link::{LoadError, Role};
@@ -44,7 +44,7 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
     }
     assert_eq!(fs::read_dir(&path).expect("the directory").count(), 8);
     for identity in &identities {
-        let local = load_member(&path, &identity.name).expect("a member");
+        let local = load_identity(&path, &identity.name).expect("an identity");
         assert_eq!(local.identity(), identity);
     }
 }
@@ -56,8 +56,8 @@ fn directory_existing_files_stay_unless_told_otherwise() {
     create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
     let authority = open_authority(path).expect("it loads");
     let subject = Subject::client("alice").expect("a subject");
-    let add = |existing| add_member(path, &authority, &subject, Validity::days(1), existing);
-    let first = add(Existing::Keep).expect("a member");
+    let add = |existing| add_identity(path, &authority, &subject, Validity::days(1), existing);
+    let first = add(Existing::Keep).expect("an identity");
 
     let before = contents(path);
     assert!(matches!(
@@ -68,10 +68,12 @@ fn directory_existing_files_stay_unless_told_otherwise() {
     assert!(matches!(again, Err(DirectoryError::Exists(_))));
     assert_eq!(contents(path), before);
 
-    let second = add(Existing::Replace).expect("a member");
+    let second = add(Existing::Replace).expect("an identity");
     assert_ne!(first.key, second.key);
     assert_eq!(
-        load_member(path, "alice").expect("a member").identity(),
+        load_identity(path, "alice")
+            .expect("an identity")
+            .identity(),
         &second
     );
     assert_eq!(mode(&directory::key_path(path, "alice")), 0o600);
@@ -116,12 +118,12 @@ fn directory_symbolic_links_are_not_followed() {
     let elsewhere = path.join("elsewhere");
     symlink(&elsewhere, directory::key_path(path, "alice")).expect("a link");
     let subject = Subject::client("alice").expect("a subject");
-    let add = |existing| add_member(path, &authority, &subject, Validity::days(1), existing);
+    let add = |existing| add_identity(path, &authority, &subject, Validity::days(1), existing);
     assert!(matches!(
         add(Existing::Keep),
         Err(DirectoryError::Exists(_))
     ));
-    add(Existing::Replace).expect("a member");
+    add(Existing::Replace).expect("an identity");
     assert!(!elsewhere.exists());
     assert!(!directory::key_path(path, "alice").is_symlink());
 }
@@ -132,7 +134,7 @@ fn directory_load_errors_name_the_file() {
     let path = temporary.path();
     create_cluster(path, &plan(), Existing::Keep).expect("a cluster");
     let error = |name: &str| {
-        load_member(path, name)
+        load_identity(path, name)
             .expect_err("it must fail")
             .to_string()
     };
@@ -151,7 +153,7 @@ fn directory_load_errors_name_the_file() {
         "{text}"
     );
     fs::write(&key, good).expect("written");
-    load_member(path, "alice").expect("all is well again");
+    load_identity(path, "alice").expect("all is well again");
 }
 
 #[test]
@@ -161,22 +163,22 @@ fn directory_load_tells_expired_and_foreign_certificates() {
     let authority =
         create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
     let subject = Subject::client("late").expect("a subject");
-    add_member(path, &authority, &subject, expired(), Existing::Keep).expect("a member");
-    let error = load_member(path, "late").expect_err("it must fail");
+    add_identity(path, &authority, &subject, expired(), Existing::Keep).expect("an identity");
+    let error = load_identity(path, "late").expect_err("it must fail");
     assert!(matches!(&error, LoadError::Untrusted { .. }), "{error:?}");
     assert!(error.to_string().contains("has expired"), "{error}");
 
     let subject = Subject::client("alice").expect("a subject");
-    add_member(
+    add_identity(
         path,
         &authority,
         &subject,
         Validity::days(1),
         Existing::Keep,
     )
-    .expect("a member");
+    .expect("an identity");
     create_authority(path, Validity::days(2), Existing::Replace).expect("an authority");
-    let error = load_member(path, "alice")
+    let error = load_identity(path, "alice")
         .expect_err("it must fail")
         .to_string();
     assert!(error.contains("was issued by another authority"), "{error}");

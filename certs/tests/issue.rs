@@ -25,7 +25,7 @@ fn issue_signing_key_is_the_key_of_the_certificate() {
 }
 
 #[test]
-fn issue_members_differ_in_key_and_serial_number() {
+fn issue_certificates_differ_in_key_and_serial_number() {
     let authority = authority();
     let issue = || {
         let subject = Subject::client("w1").expect("a subject");
@@ -89,13 +89,13 @@ fn issue_authority_of_mixed_or_wrong_files_is_refused() {
     let (one, two) = (authority(), authority());
     let mixed = Authority::from_pem(one.certificate_pem(), &two.key_pem());
     assert!(matches!(mixed, Err(IssueError::Authority(_))), "{mixed:?}");
-    let member = one
+    let issued = one
         .issue(
             &Subject::client("w1").expect("a subject"),
             Validity::days(1),
         )
         .expect("a certificate");
-    let promoted = Authority::from_pem(&member.certificate_pem, &member.key_pem);
+    let promoted = Authority::from_pem(&issued.certificate_pem, &issued.key_pem);
     assert!(
         matches!(promoted, Err(IssueError::Authority(_))),
         "{promoted:?}"
@@ -124,7 +124,7 @@ fn issue_request_determines_only_the_key() {
         .sign_request(&request, &subject, Validity::days(1))
         .expect("signed");
     let der = certificate(&signed);
-    let identity = Identity::from_der(&der).expect("a member's certificate");
+    let identity = Identity::from_der(&der).expect("a valid certificate");
     assert_eq!(
         (identity.role, identity.name.as_str()),
         (Role::Client, "w1")
@@ -240,13 +240,13 @@ fn identity_of_an_authority_or_garbage_is_refused() {
     let ca = certificate(authority().certificate_pem());
     assert_eq!(Identity::from_der(&ca), Err(CertificateError::Authority));
     assert_eq!(Identity::from_der(b""), Err(CertificateError::Malformed));
-    let member = authority()
+    let issued = authority()
         .issue(
             &Subject::client("w1").expect("a subject"),
             Validity::days(1),
         )
         .expect("a certificate");
-    let mut der = certificate(&member.certificate_pem).to_vec();
+    let mut der = certificate(&issued.certificate_pem).to_vec();
     assert!(Identity::from_der(&der).is_ok());
     der.push(0);
     assert_eq!(Identity::from_der(&der), Err(CertificateError::Malformed));

@@ -71,7 +71,7 @@ impl Parties {
 }
 
 #[test]
-fn join_gives_all_parties_the_same_members_and_hash() {
+fn join_gives_all_parties_the_same_codes_and_hash() {
     let parties = Parties::join();
     let file = parties.combine();
     assert_eq!(parties.objectors(&file), [""; 0]);
@@ -158,7 +158,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
         (format!("combine x {paris}0 {alice}"), "was altered"),
         (
             format!("combine x {paris} {alice} {alice}"),
-            "of another member",
+            "of another replica or client",
         ),
         (format!("combine x {paris}"), "one replica and one client"),
         (
@@ -181,12 +181,12 @@ fn join_file_that_lets_one_operator_decide_is_noticed() {
     let folder = tempfile::tempdir().expect("a directory");
     let dir = folder.path();
     let replica = ("paris", JoinRole::Replica("paris:7400".into()));
-    let members = [
+    let roles = [
         replica,
         ("ann", JoinRole::Operator),
         ("ben", JoinRole::Operator),
     ];
-    let codes = members.map(|(name, role)| join(dir, name, role).expect("a new name"));
+    let codes = roles.map(|(name, role)| join(dir, name, role).expect("a new name"));
     let path = combine(dir, &codes, None).expect("good codes");
     check(dir, None).expect("the file is unaltered");
     let text = fs::read_to_string(&path).expect("the file");

@@ -246,8 +246,8 @@ pub fn create_files(replicas: u32, clients: &[&str]) -> Result<TempDir, ClusterE
 pub fn create_durable_files(folder: &Path, replicas: u32) -> Result<(), ClusterError> {
     let mut plan = DeploymentPlan::temporary(replicas, vec![CLIENT.into()])?;
     plan.in_memory = false;
-    plan.members.validity = Validity::days(3650);
-    plan.members.authority_validity = Validity::days(3650);
+    plan.certificates.validity = Validity::days(3650);
+    plan.certificates.authority_validity = Validity::days(3650);
     create_deployment(folder, &plan, Existing::Keep)?;
     Ok(())
 }

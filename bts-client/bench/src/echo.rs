@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use bts_certs::directory::load_member;
+use bts_certs::directory::load_identity;
 use bts_core::quorum::ClusterSize;
 use bts_link::{
     Authenticated, Dialer, FrameWriter, Link, LinkLimits, Listener, LocalIdentity, replica_name,
@@ -207,7 +207,7 @@ pub(crate) fn failed(error: &dyn std::fmt::Display) -> BenchError {
 }
 
 pub(crate) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, BenchError> {
-    load_member(folder, name).map_err(|error| failed(&error))
+    load_identity(folder, name).map_err(|error| failed(&error))
 }
 
 fn to_all(writers: &[FrameWriter], request: [u8; 8]) -> Result<(), BenchError> {

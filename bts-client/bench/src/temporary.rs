@@ -57,8 +57,8 @@ impl TemporaryCluster {
             folder,
         };
         let is_alive = |(replica, _): &(ReplicaId, _)| !options.dead.contains(&replica.0);
-        for (replica, member) in cluster.replicas().filter(is_alive) {
-            let settings = settings_path(own.folder.path(), &member.name);
+        for (replica, info) in cluster.replicas().filter(is_alive) {
+            let settings = settings_path(own.folder.path(), &info.name);
             let command = command_of(options, replica)?;
             let node = Node::start(Command::new(&command[0]).args(&command[1..]), &settings);
             let node = node.map_err(|error| {

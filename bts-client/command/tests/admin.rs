@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
-use bts_certs::directory::{Existing, add_member, open_authority};
+use bts_certs::directory::{Existing, add_identity, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
 use bts_client::PublicKey;
 use bts_link::hex;
@@ -40,16 +40,18 @@ async fn admin_changes_need_a_majority_of_the_operators() {
         in_memory: false,
         ..DeploymentPlan::temporary(4, clients.to_vec()).expect("free ports")
     };
-    let members = create_deployment(&dir, &plan, Existing::Keep).expect("an empty folder");
+    let identities = create_deployment(&dir, &plan, Existing::Keep).expect("an empty folder");
     let start = |name: &str| {
         let settings = Settings::load(&settings_path(&dir, name)).expect("settings");
         tokio::spawn(run(settings, replica, std::future::pending()));
     };
-    members[..4].iter().for_each(|member| start(&member.name));
-    let eve = hex(&members[6].key);
+    identities[..4]
+        .iter()
+        .for_each(|replica| start(&replica.name));
+    let eve = hex(&identities[6].key);
     let authority = open_authority(&dir).expect("the authority");
     let subject = Subject::replica(4, &["localhost"]).expect("a name");
-    let new = add_member(
+    let new = add_identity(
         &dir,
         &authority,
         &subject,

@@ -167,11 +167,12 @@ fn shell_evidence_is_checked_with_the_cluster_file_alone() {
 
 /// Returns a line of evidence with first votes for these two Takes.
 fn two_votes(cluster: &Cluster, signer: &str, takes: [u8; 2]) -> String {
-    let member = bts_certs::directory::load_member(&cluster.file(""), signer).expect("a member");
+    let local =
+        bts_certs::directory::load_identity(&cluster.file(""), signer).expect("an identity");
     let file =
         bts_link::cluster::Cluster::load(&cluster.file("cluster.toml")).expect("it was written");
     let context = *file.configuration().signing_context();
-    let signer = Signer::new(member.signing_key().clone(), context);
+    let signer = Signer::new(local.signing_key().clone(), context);
     let vote = |take| {
         let id = bts_core::key::id(&SpaceName::new("jobs").expect("a name"), "key", 0);
         let (ballot, hash) = (Ballot::ZERO, TakeHash(Digest([take; 32])));

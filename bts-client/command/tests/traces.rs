@@ -111,9 +111,9 @@ impl Rig {
         rig
     }
 
-    fn command(&self, args: &[&str], member: &str) -> Command {
+    fn command(&self, args: &[&str], name: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-        let settings = settings_path(self.dir.path(), member);
+        let settings = settings_path(self.dir.path(), name);
         command.args(args).arg("--config").arg(settings).env_clear();
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.endpoint);
         command.env("OTEL_TRACES_SAMPLER", self.sampler);

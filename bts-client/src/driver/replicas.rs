@@ -174,7 +174,7 @@ mod tests {
         let authority = Authority::create(Validity::days(1)).expect("an authority");
         let member = |index| {
             let subject = Subject::replica(index, &["127.0.0.1"]).expect("a name");
-            let local = authority.member(&subject, Validity::days(1));
+            let local = authority.issue_identity(&subject, Validity::days(1));
             let identity = local.expect("a certificate").identity().clone();
             ReplicaInfo {
                 name: identity.name,

@@ -3,7 +3,7 @@
 #   docker compose up --detach
 #   docker compose run --rm client status
 #
-# Each volume has the private key of one member. `docker compose down --volumes` deletes the cluster.
+# Each volume has the private key of one replica or client. `docker compose down --volumes` deletes the cluster.
 name: bts
 
 x-container: &container

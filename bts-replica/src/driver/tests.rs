@@ -315,7 +315,9 @@ fn settings_among(replicas: u32) -> Settings {
     let authority = Authority::create(Validity::days(2)).expect("an authority");
     let local = |number| {
         let subject = Subject::replica(number, &["localhost"]).expect("a subject");
-        authority.member(&subject, Validity::days(1)).expect("made")
+        authority
+            .issue_identity(&subject, Validity::days(1))
+            .expect("made")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();
     let info = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
-use bts_certs::directory::load_member;
+use bts_certs::directory::load_identity;
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber};
@@ -115,8 +115,8 @@ impl Fixture {
         self.dir.path()
     }
 
-    pub(crate) fn member(&self, name: &str) -> LocalIdentity {
-        load_member(self.path(), name).expect("a member")
+    pub(crate) fn identity(&self, name: &str) -> LocalIdentity {
+        load_identity(self.path(), name).expect("an identity")
     }
 
     pub(crate) fn settings(&self, index: u16) -> Settings {
@@ -176,7 +176,7 @@ impl Fixture {
 
     /// Connects to a replica, and sends this Hello.
     pub(crate) async fn greet(&self, name: &str, index: u16, hello: &Hello) -> (Link, HelloReply) {
-        let local = self.member(name);
+        let local = self.identity(name);
         let mut link = self.dial(&local, index).await.expect("a link").link;
         let reply = say(&mut link, hello).await;
         (link, reply)
@@ -296,7 +296,7 @@ pub(crate) async fn raw_hello(
     hello: &Hello,
     then: &[u8],
 ) -> (quinn::Connection, quinn::SendStream) {
-    let config = bts_link::client_config(&rig.member(name)).expect("settings of TLS");
+    let config = bts_link::client_config(&rig.identity(name)).expect("settings of TLS");
     let connection = raw_dial(rig, config, index).await.expect("a connection");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
     send.write_all(b"BTS\x01").await.expect("greeted");

@@ -1,7 +1,7 @@
 //! The cluster file: the replicas, their addresses and keys, how many of them may be faulty, and the rights of clients.
 //!
-//! When members connect, they compare the hash of everything except the names and addresses of replicas. Errors in the file are reported with
-//! line and reason. [`Cluster::new`] also parses the file that it writes, so that all checks are in one place.
+//! When two processes connect, they compare the hash of everything except the names and addresses of replicas. Errors in the file
+//! are reported with line and reason. [`Cluster::new`] formats a cluster file and parses it, so that all checks are in one place.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -111,7 +111,7 @@ impl Dialer {
     }
 }
 
-/// Returns the identity of the peer. Closes the connection if its certificate is not a member's.
+/// Returns the identity of the peer. Closes the connection if the certificate is not that of a replica or client.
 pub(crate) fn peer_identity(connection: &Connection) -> Result<Identity, LinkError> {
     let chain = connection
         .peer_identity()

@@ -188,7 +188,7 @@ mod tests {
         assert!(!newcomers.iter_mut().any(is_taken_over));
     }
 
-    /// All members of a data centre may share one /64 network with an attacker.
+    /// All hosts of a data centre may share one /64 network with an attacker.
     #[test]
     fn limiter_addresses_of_one_ipv6_network_share_its_slots() {
         let limiter = HandshakeLimiter::default();

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 /// Maximum length of a name in bytes, as for common names in X.509.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The role of a member.
+/// The role that a certificate states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// A server that holds the tuples and votes.
@@ -61,13 +61,13 @@ pub struct Identity {
     pub not_after: SystemTime,
 }
 
-/// Why a certificate cannot be that of a member.
+/// Why a certificate cannot be that of a replica or client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
     #[error("it is not a well-formed X.509 certificate")]
     Malformed,
-    #[error("it is the certificate of an authority, not of a member")]
+    #[error("it is the certificate of an authority, not of a replica or client")]
     Authority,
     #[error("its key is not an Ed25519 key")]
     NotEd25519,

@@ -1,4 +1,4 @@
-//! Authenticated links between the members of a BTS deployment, and the cluster file that lists the replicas.
+//! Authenticated links between the replicas and clients of BTS, and the cluster file that lists the replicas.
 //!
 //! Every replica and every client has an Ed25519 certificate (package `bts-certs`). The authority of the deployment has issued
 //! it or, if there is none, the cluster file lists its key. The key of the certificate is the identity of its holder in the protocol: it authenticates TLS connections, and it signs protocol
@@ -17,8 +17,8 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 //! let authority = Authority::create(Validity::days(1))?;
-//! let replica = authority.member(&Subject::replica(0, &["127.0.0.1"])?, Validity::days(1))?;
-//! let client = authority.member(&Subject::client("w1")?, Validity::days(1))?;
+//! let replica = authority.issue_identity(&Subject::replica(0, &["127.0.0.1"])?, Validity::days(1))?;
+//! let client = authority.issue_identity(&Subject::client("w1")?, Validity::days(1))?;
 //!
 //! let mut listener = Listener::bind("127.0.0.1:0".parse()?, &replica, LinkLimits::default())?;
 //! let dialer = Dialer::bind("127.0.0.1:0".parse()?, &client, LinkLimits::default())?;

@@ -30,7 +30,7 @@ const ACCEPTED_MAX: usize = 64;
 /// Minimum time between two refusals that are logged at info, so that attackers do not fill the disk.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Accepts links from members. Links that exist stay open when the listener is dropped.
+/// Accepts links from replicas and clients. Links that exist stay open when the listener is dropped.
 #[derive(Debug)]
 pub struct Listener {
     endpoint: Endpoint,

@@ -36,7 +36,7 @@ pub struct LocalIdentity {
 pub(crate) enum Trust {
     /// Peers with a certificate of one of these authorities.
     Authorities(Arc<RootCertStore>),
-    /// The members in the cluster file.
+    /// Peers whose key is in the cluster file.
     Pinned(Arc<PinnedKeys>),
 }
 
@@ -89,8 +89,9 @@ impl LocalIdentity {
         Ok(local)
     }
 
-    /// Loads the identity of a member of this cluster. Without an authority, the process trusts the keys in the cluster file.
-    pub fn load_member(
+    /// Loads the identity of a replica or client of `cluster`. Without an authority, the process trusts the keys in the cluster
+    /// file.
+    pub fn load_for_cluster(
         certificate: &Path,
         key: &Path,
         authority: Option<&Path>,
@@ -106,7 +107,7 @@ impl LocalIdentity {
     }
 
     /// Returns this identity for the next configuration of its cluster. Without an authority, it trusts the keys of the next
-    /// configuration. It also trusts those of the one before, so that removed members can learn of their removal.
+    /// configuration. It also trusts those of the one before, so that removed replicas and clients can learn of their removal.
     #[must_use]
     pub fn also_trusting(mut self, next: &Cluster) -> Self {
         if let Trust::Pinned(keys) = &mut self.trust {

@@ -17,11 +17,11 @@ use rustls::{
 use crate::cluster::Cluster;
 use crate::identity::{Identity, Role};
 
-/// The public keys of all members, with their roles.
+/// The public keys of all replicas and clients, with their roles.
 #[derive(Debug)]
 pub(crate) struct PinnedKeys {
     current: Roles,
-    /// The members of the previous configuration.
+    /// The keys of the previous configuration.
     previous: Roles,
 }
 
@@ -45,7 +45,7 @@ impl PinnedKeys {
         }
     }
 
-    /// Checks the role too, because each member writes its own certificate.
+    /// Checks the role too, because the certificates are self-signed.
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let identity = holder(certificate)?;
         let has_role = |roles: &Roles| roles.get(&identity.key) == Some(&identity.role);
@@ -130,7 +130,7 @@ impl ClientCertVerifier for PinnedKeys {
 }
 
 impl ServerCertVerifier for PinnedKeys {
-    /// Accepts every member. [`ReplicaDialer`](crate::ReplicaDialer) then checks that the expected replica has answered.
+    /// Accepts every pinned key. [`ReplicaDialer`](crate::ReplicaDialer) then checks that the expected replica has answered.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -180,7 +180,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the certificate of one member with the private key of another one, or of the same.
+    /// Loads a certificate and a private key by their names. They need not belong together.
     fn shown(dir: &Path, (certificate, key): (&str, &str)) -> Arc<SingleCertAndKey> {
         let certificate = CertificateDer::from_pem_file(dir.join(format!("{certificate}.crt")));
         let key = PrivateKeyDer::from_pem_file(dir.join(format!("{key}.key")));
@@ -189,7 +189,7 @@ mod tests {
         Arc::new(CertifiedKey::new(chain, key.expect("an Ed25519 key")).into())
     }
 
-    /// Runs a handshake in a cluster of the replica `paris` and the client `alice`. `mallory` is not a member.
+    /// Runs a handshake in a cluster of the replica `paris` and the client `alice`. `mallory` is not in the cluster file.
     fn handshake(
         client: (&str, &str),
         server: (&str, &str),
@@ -230,7 +230,7 @@ mod tests {
     const MALLORY: (&str, &str) = ("mallory", "mallory");
 
     #[test]
-    fn pinned_keys_admit_only_members_in_their_roles() {
+    fn pinned_keys_admit_only_listed_keys_in_their_roles() {
         let refused = Err(CertificateError::ApplicationVerificationFailure.into());
         assert_eq!(handshake(ALICE, PARIS, |_| {}), Ok(()));
         assert_eq!(handshake(MALLORY, PARIS, |_| {}), refused);

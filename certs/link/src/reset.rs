@@ -2,7 +2,7 @@
 //!
 //! A killed process cannot close its connections. Its peers would use them until the idle timeout. With a stateless reset (RFC
 //! 9000, section 10.3), the restarted process ends such a connection at the next packet. A reset needs the secret token that
-//! the killed process had announced. So a listener derives its tokens from the member's private key, instead of drawing them at
+//! the killed process had announced. So a listener derives its tokens from its private key, instead of drawing them at
 //! random.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const PURPOSE: &[u8] = b"bts/1 stateless reset";
 /// Bytes of a connection id.
 const ID_BYTES: usize = 8;
 
-/// Returns the endpoint settings of a listener. Only one process at a time may listen as a member, because two processes with the
+/// Returns the endpoint settings of a listener. Only one process at a time may listen with a key, because two processes with the
 /// same tokens would reset each other's links.
 pub(crate) fn endpoint_config(local: &LocalIdentity) -> EndpointConfig {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, local.signing_key().as_bytes());

@@ -5,8 +5,8 @@ mod common;
 use bts_certs::{Authority, Subject, Validity};
 use bts_link::{LinkError, LocalIdentity, Refusal, Role};
 use common::{
-    authority, client, dial, dialer, eventually, expired, listen, raw, raw_config, raw_member,
-    replica, within,
+    authority, client, dial, dialer, eventually, expired, listen, raw, raw_authenticated,
+    raw_config, replica, within,
 };
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
@@ -36,7 +36,7 @@ async fn admission_both_sides_learn_role_name_and_key() {
 async fn admission_replica_may_dial_and_is_known_as_replica() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
-    let other = member(
+    let other = issue(
         &authority,
         &Subject::replica(1, &[""; 0]).expect("a subject"),
     );
@@ -85,7 +85,7 @@ async fn admission_expired_client_is_refused_and_told() {
     let authority = authority();
     let (_listener, address) = listen(&replica(&authority));
     let late = authority
-        .member(&Subject::client("late").expect("a subject"), expired())
+        .issue_identity(&Subject::client("late").expect("a subject"), expired())
         .expect("a certificate");
     assert_refused_by_peer(dial(&late, address).await.err(), Refusal::Expired);
 }
@@ -95,7 +95,7 @@ async fn admission_expired_replica_is_refused_by_the_dialer() {
     let authority = authority();
     let subject = Subject::replica(0, &[""; 0]).expect("a subject");
     let late = authority
-        .member(&subject, expired())
+        .issue_identity(&subject, expired())
         .expect("a certificate");
     let (_listener, address) = listen(&late);
     assert_refused_peer(dial(&client(&authority), address).await.err(), "expired");
@@ -207,7 +207,7 @@ async fn admission_other_protocol_is_refused() {
 async fn admission_other_greeting_is_refused_and_told() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
-    let connection = raw_member(&client(&authority), address).await;
+    let connection = raw_authenticated(&client(&authority), address).await;
     let (mut send, _recv) = connection.open_bi().await.expect("one stream is allowed");
     send.write_all(b"GET ").await.expect("it is written");
     let error = within(connection.closed())
@@ -227,10 +227,10 @@ async fn admission_other_greeting_is_refused_and_told() {
 }
 
 #[tokio::test]
-async fn admission_silent_member_is_disconnected_and_delays_nobody() {
+async fn admission_silent_client_is_disconnected_and_delays_nobody() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
-    let silent = raw_member(&client(&authority), address).await;
+    let silent = raw_authenticated(&client(&authority), address).await;
     let client = client(&authority);
     let (dialed, accepted) = tokio::join!(dial(&client, address), listener.accept());
     assert!(dialed.is_ok() && accepted.is_some());
@@ -242,7 +242,7 @@ async fn admission_silent_member_is_disconnected_and_delays_nobody() {
 }
 
 #[tokio::test]
-async fn admission_crowd_of_members_all_get_in() {
+async fn admission_crowd_of_clients_all_get_in() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
     let client = client(&authority);
@@ -320,10 +320,10 @@ async fn closed_by(config: quinn::ClientConfig, address: std::net::SocketAddr) -
     }
 }
 
-fn member(authority: &Authority, subject: &Subject) -> LocalIdentity {
+fn issue(authority: &Authority, subject: &Subject) -> LocalIdentity {
     authority
-        .member(subject, Validity::days(1))
-        .expect("a member is made")
+        .issue_identity(subject, Validity::days(1))
+        .expect("an identity is issued")
 }
 
 type Edit = fn(&mut CertificateParams) -> Result<(), rcgen::Error>;

@@ -1,4 +1,4 @@
-//! Attackers without a certificate do not keep members from connecting.
+//! Attackers without a certificate do not keep clients from connecting.
 #![cfg(target_os = "linux")] // Elsewhere a host has one loopback address only.
 
 mod common;
@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 /// Maximum number of handshakes that a listener has under way.
 const HANDSHAKES_MAX: usize = 256;
 
-/// Members can connect although attackers from four addresses occupy all slots with unfinished handshakes.
+/// Clients can connect although attackers from four addresses occupy all slots with unfinished handshakes.
 #[tokio::test]
-async fn flood_of_unfinished_handshakes_does_not_block_members() {
+async fn flood_of_unfinished_handshakes_does_not_block_clients() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
     let (admitted, mut admissions) = mpsc::unbounded_channel();

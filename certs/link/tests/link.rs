@@ -6,7 +6,8 @@ use std::net::SocketAddr;
 
 use bts_link::{FrameError, FrameWriter, Link, LinkError, Listener, SendError};
 use common::{
-    LIMITS, authority, client, dial, eventually, link_pair, listen, raw_member, replica, within,
+    LIMITS, authority, client, dial, eventually, link_pair, listen, raw_authenticated, replica,
+    within,
 };
 use quinn::{RecvStream, SendStream};
 
@@ -418,7 +419,7 @@ async fn end_of_link_to_killed() -> Option<LinkError> {
     within(dialed.link.closer.closed()).await
 }
 
-/// A member that has opened a link, and writes arbitrary bytes to it.
+/// A client that has opened a link, and writes arbitrary bytes to it.
 struct Raw {
     connection: quinn::Connection,
     send: SendStream,
@@ -434,7 +435,7 @@ async fn raw_pair() -> (Link, Raw, Listener) {
 }
 
 async fn greeted(local: &bts_link::LocalIdentity, address: SocketAddr) -> Raw {
-    let connection = raw_member(local, address).await;
+    let connection = raw_authenticated(local, address).await;
     let (mut send, mut recv) = connection.open_bi().await.expect("one stream is allowed");
     send.write_all(b"BTS\x01").await.expect("it is written");
     let mut greeting = [0; 4];

@@ -116,7 +116,7 @@ pub(crate) enum Command {
         /// The request in PEM.
         request: PathBuf,
         #[command(flatten)]
-        member: MemberArgs,
+        subject: SubjectArgs,
         #[command(flatten)]
         options: Options,
     },
@@ -170,7 +170,7 @@ pub(crate) struct PlaceArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct MemberArgs {
+pub(crate) struct SubjectArgs {
     /// Index of the replica that gets the certificate.
     #[arg(long, required_unless_present = "name", conflicts_with = "name")]
     index: Option<u32>,
@@ -198,25 +198,25 @@ pub(crate) struct Options {
 }
 
 impl PlaceArgs {
-    pub(crate) fn plan(self, members: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
+    pub(crate) fn plan(self, certificates: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
         let ports = self.base_port..=u16::MAX;
         let local = ports.map(|port| format!("127.0.0.1:{port}"));
         let addresses = match self.addresses.as_slice() {
-            [] => local.take(members.replicas as usize).collect(),
+            [] => local.take(certificates.replicas as usize).collect(),
             _ => self.addresses,
         };
-        let faults_max = ClusterSize::faults_max(members.replicas as usize);
+        let faults_max = ClusterSize::faults_max(certificates.replicas as usize);
         DeploymentPlan {
             faults: self.faults.unwrap_or(faults_max),
             addresses,
-            members,
+            certificates,
             operators,
             in_memory: false,
         }
     }
 }
 
-impl MemberArgs {
+impl SubjectArgs {
     pub(crate) fn subject(&self) -> Result<Subject, SubjectError> {
         match (self.index, &self.name) {
             (Some(index), _) => Subject::replica(index, &self.hosts),

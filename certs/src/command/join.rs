@@ -9,12 +9,12 @@ use clap::Subcommand;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Without an authority, step 1: make the private key and the settings of one member, and print its join code.
+    /// Without an authority, step 1: make the private key and the settings of one replica or client, and print its join code.
     Join {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
         folder: PathBuf,
-        /// Name of the member. It must differ from those of all other members.
+        /// Name of the replica or client. It must be unique in the cluster.
         #[arg(long)]
         name: String,
         /// Join as a replica that others reach at this address [default: as a client].
@@ -24,7 +24,7 @@ pub(crate) enum Command {
         #[arg(long, conflicts_with = "replica")]
         operator: bool,
     },
-    /// Without an authority, step 2: make cluster.toml from the codes of all members. Anybody can do this.
+    /// Without an authority, step 2: make cluster.toml from the join codes of all replicas and clients. Anybody can do this.
     Combine {
         /// Directory for the file. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -36,7 +36,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "F")]
         faults: Option<usize>,
     },
-    /// Without an authority, step 3: check that cluster.toml contains your members, and print all members and its hash.
+    /// Without an authority, step 3: check that cluster.toml contains your replicas and clients, and print its content and hash.
     Check {
         /// The directory of `join`, with a copy of cluster.toml.
         #[arg(value_name = "DIR")]
@@ -71,7 +71,7 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
             faults,
         } => {
             let path = join::combine(&folder, &codes, faults)?;
-            print_members(&codes);
+            print_codes(&codes);
             eprintln!(
                 "made {}; send it to all owners, who then run `bts-certs check`",
                 path.display()
@@ -84,7 +84,7 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
 
 fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
     let checked = join::check(folder, faults)?;
-    print_members(&checked.codes);
+    print_codes(&checked.codes);
     if !checked
         .codes
         .iter()
@@ -99,12 +99,12 @@ fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
     }
     println!("hash     {}", checked.hash);
     eprintln!(
-        "start only if you expect exactly these members and rights, and the owner of each confirms this hash"
+        "start only if you expect exactly these replicas, clients and rights, and the owner of each confirms this hash"
     );
     Ok(())
 }
 
-fn print_members(codes: &[JoinCode]) {
+fn print_codes(codes: &[JoinCode]) {
     for JoinCode { role, name, key } in codes {
         let key = hex(&key.0);
         match role {

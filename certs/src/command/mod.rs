@@ -1,7 +1,7 @@
 //! `bts-certs`: makes and shows the certificates of a deployment.
 //!
-//! For each new member, it prints a line to stdout: name, role and public key in hexadecimal. Everything else goes to stderr. The
-//! exit code is 2 for wrong arguments or input, and 1 for other errors.
+//! For each new certificate, the command prints a line to stdout: name, role and public key in hexadecimal. Everything else goes
+//! to stderr. The exit code is 2 for wrong arguments or input, and 1 for other errors.
 
 mod args;
 mod join;
@@ -106,14 +106,14 @@ fn run(command: Command) -> Result<(), Failure> {
         } => {
             operators.retain(|name| !name.is_empty());
             let validity = options.validity();
-            let members = ClusterPlan {
+            let certificates = ClusterPlan {
                 replicas,
                 hosts,
                 clients: with_operators(clients, &operators),
                 authority_validity: validity,
                 validity,
             };
-            let plan = place.plan(members, operators);
+            let plan = place.plan(certificates, operators);
             cluster(&folder, plan, existing(options.force))
         }
         Command::Request {
@@ -124,9 +124,9 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::SignRequest {
             folder,
             request,
-            member,
+            subject,
             options,
-        } => sign_request(&folder, &request, &member.subject()?, &options),
+        } => sign_request(&folder, &request, &subject.subject()?, &options),
         Command::Renew { folder, days } => renew(&folder, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
@@ -149,7 +149,8 @@ fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure
     Ok(())
 }
 
-/// Issues a certificate. If the role is known, also writes the settings, and says how to add the member to a running cluster.
+/// Issues a certificate. If the role is known, also writes the settings, and says how to add the replica or client to a running
+/// cluster.
 fn add(
     folder: &Path,
     subject: &Subject,
@@ -158,7 +159,7 @@ fn add(
 ) -> Result<(), Failure> {
     let authority = directory::open_authority(folder)?;
     let (validity, existing) = (options.validity(), existing(options.force));
-    let identity = directory::add_member(folder, &authority, subject, validity, existing)?;
+    let identity = directory::add_identity(folder, &authority, subject, validity, existing)?;
     print(&identity);
     if let Some(role) = role {
         let (name, key) = (identity.name, PublicKey(identity.key));
@@ -181,7 +182,7 @@ fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<()
         "made a cluster of {} replicas in {folder}, of which {} may be faulty; start each with\n\
          \x20   bts replica --config {folder}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
-        plan.members.replicas, plan.faults,
+        plan.certificates.replicas, plan.faults,
     );
     Ok(())
 }
@@ -191,7 +192,7 @@ fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
         .iter()
         .for_each(print);
     eprintln!(
-        "copy ca.crt and each certificate to its host, and restart the members one after the other"
+        "copy ca.crt and each certificate to its host, and restart the replicas and clients one after the other"
     );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! An authority, and members with its certificates.
+//! An authority, and replicas and clients with its certificates.
 #![allow(dead_code, reason = "each test file uses its own part")]
 
 use bts_certs::{Authority, Subject, Validity};
@@ -14,14 +14,14 @@ pub(crate) fn authority() -> Authority {
 pub(crate) fn replica(authority: &Authority) -> LocalIdentity {
     let subject = Subject::replica(0, &["127.0.0.1"]).expect("a proper subject");
     authority
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a replica is made")
 }
 
 pub(crate) fn client(authority: &Authority) -> LocalIdentity {
     let subject = Subject::client("w1").expect("a proper subject");
     authority
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a client is made")
 }
 

@@ -23,7 +23,7 @@ pub(super) async fn flood(attacker: &Attacker) {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
     let subject = Subject::client("stranger").expect("a legal name");
     let stranger = authority
-        .member(&subject, Validity::days(1))
+        .issue_identity(&subject, Validity::days(1))
         .expect("a certificate");
     let config = client_config(&stranger).expect("a configuration");
     let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).expect("a socket");

@@ -96,7 +96,7 @@ pub fn certificate(bytes: &[u8]) {
     }
     if let Ok(identity) = Identity::from_der(bytes) {
         assert!(identity.name.len() <= 64 && identity.to_string().is_ascii());
-        assert!(described.is_ok(), "a member can be described");
+        assert!(described.is_ok(), "a valid certificate can be described");
     }
 }
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
-use bts_certs::directory::{Existing, add_member, load_member, open_authority};
+use bts_certs::directory::{Existing, add_identity, load_identity, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -111,7 +111,7 @@ impl Deployment {
     }
 
     pub fn address_of(&self, replica: ReplicaId) -> SocketAddr {
-        let address = &self.member(replica).address;
+        let address = &self.info(replica).address;
         address.parse().expect("addresses here are numbers")
     }
 
@@ -143,7 +143,7 @@ impl Deployment {
 
     fn issue(&self, subject: &Subject) -> Identity {
         let authority = open_authority(self.path()).expect("the authority is there");
-        let made = add_member(
+        let made = add_identity(
             self.path(),
             &authority,
             subject,
@@ -155,21 +155,21 @@ impl Deployment {
 
     /// Returns the same cluster with other addresses for these replicas.
     pub fn cluster_through(&self, addresses: &BTreeMap<ReplicaId, SocketAddr>) -> Cluster {
-        let moved = |(id, member): (ReplicaId, &ReplicaInfo)| match addresses.get(&id) {
+        let moved = |(id, info): (ReplicaId, &ReplicaInfo)| match addresses.get(&id) {
             Some(address) => ReplicaInfo {
                 address: address.to_string(),
-                ..member.clone()
+                ..info.clone()
             },
-            None => member.clone(),
+            None => info.clone(),
         };
-        let members: Vec<ReplicaInfo> = self.cluster.replicas().map(moved).collect();
+        let replicas: Vec<ReplicaInfo> = self.cluster.replicas().map(moved).collect();
         let configuration = self.cluster.configuration();
         let faults = configuration.size().faults();
-        Cluster::new(self.cluster.id(), faults, &members, configuration.policy())
+        Cluster::new(self.cluster.id(), faults, &replicas, configuration.policy())
             .expect("only addresses changed")
     }
 
-    fn member(&self, replica: ReplicaId) -> &ReplicaInfo {
+    fn info(&self, replica: ReplicaId) -> &ReplicaInfo {
         self.cluster
             .replica(replica)
             .expect("a replica of this cluster")
@@ -179,7 +179,7 @@ impl Deployment {
 /// Loads the cluster file and the key and certificate of a client from the folder of a deployment.
 pub(crate) fn load(folder: &Path, number: usize) -> (Cluster, LocalIdentity) {
     let cluster = Cluster::load(&settings_path(folder, "cluster"));
-    let client = load_member(folder, &client_name(number));
+    let client = load_identity(folder, &client_name(number));
     let cluster = cluster.expect("the cluster file was written with the deployment");
     (cluster, client.expect("as many clients were made"))
 }

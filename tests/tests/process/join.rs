@@ -26,18 +26,18 @@ fn config(dir: &Path, name: &str) -> Config {
 }
 
 #[tokio::test]
-async fn join_cluster_serves_members_refuses_others_and_replaces_a_replica() {
+async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replica() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let dir = |party: &str| folder.path().join(party);
     let addresses = DeploymentPlan::temporary(5, Vec::new())
         .expect("ports")
         .addresses;
     let roles = addresses.iter().cloned().map(JoinRole::Replica);
-    let members = REPLICAS
+    let roles = REPLICAS
         .into_iter()
         .zip(roles)
         .chain([("alice", JoinRole::Operator)]);
-    let codes = members.map(|(name, role)| join(&dir(name), name, role).expect("a new folder"));
+    let codes = roles.map(|(name, role)| join(&dir(name), name, role).expect("a new folder"));
     let file = combine(&dir("office"), &codes.collect::<Vec<_>>(), None).expect("good codes");
     let hand_out = |file: &Path, party| fs::copy(file, dir(party).join("cluster.toml"));
     for party in REPLICAS.into_iter().chain(["alice"]) {

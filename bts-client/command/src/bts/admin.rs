@@ -132,7 +132,7 @@ impl ChangeArgs {
     }
 }
 
-/// Removes a member. Returns its index if it is a replica.
+/// Removes a replica or client. Returns its index if it is a replica.
 fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
     let policy = &change.policy;
     let listed = match &policy.clients {
@@ -169,7 +169,7 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
     Ok(replica)
 }
 
-/// Adds a member. A replica gets the index of a removed one, so that the others keep theirs.
+/// Adds a replica or client. A replica gets the index of a removed one, so that the others keep theirs.
 fn add(
     change: &mut ConfigurationChange,
     code: &JoinCode,
@@ -215,7 +215,7 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
     let added = new.difference(&old).map(|it| format!("+ {it}"));
     let lines: Vec<_> = removed.chain(added).collect();
     match lines.is_empty() {
-        true => vec!["the members and their rights stay the same".into()],
+        true => vec!["the replicas, the clients and their rights stay the same".into()],
         false => lines,
     }
 }

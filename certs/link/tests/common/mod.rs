@@ -12,8 +12,8 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
 
 #[path = "../../../tests/common/mod.rs"]
-mod members;
-pub(crate) use members::*;
+mod identities;
+pub(crate) use identities::*;
 
 pub(crate) const LIMITS: LinkLimits = LinkLimits {
     frame_bytes_max: 1000,
@@ -50,10 +50,15 @@ pub(crate) async fn link_pair() -> (Authenticated, Authenticated, Listener) {
     )
 }
 
-/// Connects as a member, but does not open a link.
-pub(crate) async fn raw_member(local: &LocalIdentity, address: SocketAddr) -> quinn::Connection {
+/// Completes the TLS handshake as `local`, but does not open a link.
+pub(crate) async fn raw_authenticated(
+    local: &LocalIdentity,
+    address: SocketAddr,
+) -> quinn::Connection {
     let config = bts_link::client_config(local).expect("the settings are made");
-    raw(config, address).await.expect("a member is let in")
+    raw(config, address)
+        .await
+        .expect("a trusted certificate is accepted")
 }
 
 pub(crate) async fn raw(

@@ -1,4 +1,4 @@
-//! The directory of `bts up`, with the keys, settings and data of all members of the cluster.
+//! The directory of `bts up`, with the keys, settings and data of all replicas and clients of the cluster.
 
 use std::error::Error;
 use std::fs::{self, File, TryLockError};
@@ -72,8 +72,8 @@ impl Directory {
     }
 
     /// Returns the path of the settings of a replica or client.
-    pub(super) fn settings(&self, member: &str) -> PathBuf {
-        settings_path(&self.path, member)
+    pub(super) fn settings(&self, name: &str) -> PathBuf {
+        settings_path(&self.path, name)
     }
 
     pub(super) fn config(&self, client: &str) -> Result<Config, Failure> {
@@ -101,8 +101,8 @@ fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     let mut plan = DeploymentPlan::temporary(REPLICAS, clients.map(String::from).collect())?;
     plan.in_memory = false;
     plan.operators = vec![USER.into()];
-    plan.members.validity = Validity::days(3650);
-    plan.members.authority_validity = Validity::days(3650);
+    plan.certificates.validity = Validity::days(3650);
+    plan.certificates.authority_validity = Validity::days(3650);
     create_deployment(path, &plan, Existing::Keep)?;
     for index in 0..REPLICAS {
         let mut settings = File::options()
