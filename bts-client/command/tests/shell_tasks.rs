@@ -2,6 +2,7 @@
 
 #[path = "../../tests/cluster/mod.rs"]
 mod cluster;
+mod script;
 
 use std::io::Write;
 use std::process::{Child, Command, Stdio};
@@ -20,6 +21,14 @@ fn start(cluster: &Cluster, client: &str, arguments: &[&str]) -> Child {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the command was built")
+}
+
+/// Pushes `count` tasks, and returns their ids, one on each line.
+fn push(cluster: &Cluster, queue: &str, count: usize) -> String {
+    let mut push = start(cluster, "alice", &["tasks", "push", queue]);
+    let tasks = b"x\n".repeat(count);
+    drop(push.stdin.take().map(|mut input| input.write_all(&tasks)));
+    end(push)
 }
 
 fn end(child: Child) -> String {
@@ -83,9 +92,7 @@ fn shell_task_farm_survives_a_dead_worker_and_a_dead_replica() {
 #[test]
 fn shell_task_does_not_wait_for_daemons() {
     let cluster = Cluster::start();
-    let mut push = start(&cluster, "alice", &["tasks", "push", "daemons"]);
-    drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
-    end(push);
+    push(&cluster, "daemons", 1);
     let program = "setsid sleep 60 & yes | head -c 50000000 >&2; echo done";
     let work = ["tasks", "work", "daemons", "--", "sh", "-c", program];
     let began = Instant::now();
@@ -100,6 +107,44 @@ fn shell_task_does_not_wait_for_daemons() {
     );
     worker.kill().expect("it runs");
     worker.wait().expect("it is ours");
+}
+
+#[test]
+fn shell_task_program_gets_the_id_that_push_printed() {
+    let cluster = Cluster::start();
+    let id = push(&cluster, "ids", 1);
+    end(start(&cluster, "alice", &["tasks", "close", "ids"]));
+    let work = ["tasks", "work", "ids", "--", "printenv", "BTS_TASK_ID"];
+    end(start(&cluster, "bob", &work));
+    let results = end(start(&cluster, "alice", &["tasks", "results", "ids"]));
+    let expected = format!(r#""result":"{}""#, id.trim());
+    assert!(results.contains(&expected), "{results}");
+}
+
+/// Otherwise the program would keep running while another worker executes the same task.
+#[cfg(target_os = "linux")]
+#[test]
+fn shell_task_program_and_its_children_die_with_a_killed_worker() {
+    let cluster = Cluster::start();
+    push(&cluster, "orphans", 1);
+    let file = cluster.file("pids");
+    // The worker writes the task after it has started the watchdog.
+    let program = r#"read -r task; sleep 100 & echo $$ $! > "$0"; wait"#;
+    let path = file.to_str().expect("a UTF-8 path");
+    let work = ["tasks", "work", "orphans", "--", "sh", "-c", program, path];
+    let mut worker = start(&cluster, "bob", &work);
+    let pids = || std::fs::read_to_string(&file).unwrap_or_default();
+    let running = || {
+        let is_running = |pid: &&str| {
+            // Zombies have an empty command line.
+            std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
+        };
+        pids().split_whitespace().filter(is_running).count()
+    };
+    script::until(|| running() == 2);
+    worker.kill().expect("it runs");
+    worker.wait().expect("it is ours");
+    script::until(|| running() == 0);
 }
 
 /// A failed attempt is logged with its reason.
@@ -142,9 +187,7 @@ fn shell_task_failure_is_logged_with_the_id_that_push_printed() {
 #[test]
 fn shell_task_list_shows_when_the_last_heartbeat_was() {
     let cluster = Cluster::start();
-    let mut push = start(&cluster, "alice", &["tasks", "push", "silent"]);
-    drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
-    end(push);
+    push(&cluster, "silent", 1);
     let work = [
         "tasks",
         "work",
@@ -178,10 +221,7 @@ fn shell_task_list_shows_when_the_last_heartbeat_was() {
 #[test]
 fn shell_task_results_end_with_their_reader_and_keep_the_rest() {
     let cluster = Cluster::start();
-    let mut push = start(&cluster, "alice", &["tasks", "push", "echo"]);
-    let tasks = b"x\n".repeat(20);
-    drop(push.stdin.take().map(|mut input| input.write_all(&tasks)));
-    let ids = end(push);
+    let ids = push(&cluster, "echo", 20);
     end(start(&cluster, "alice", &["tasks", "close", "echo"]));
     end(start(
         &cluster,

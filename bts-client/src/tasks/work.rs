@@ -90,18 +90,26 @@ impl Counts {
 
 /// Lets a running task report its progress, and learn that it is no longer wanted.
 #[derive(Clone, Debug)]
-pub struct Progress(TaskChannels);
+pub struct Progress {
+    id: String,
+    channels: TaskChannels,
+}
 
 impl Progress {
+    /// Returns the id of the task. It is the same in every attempt, so it can make side effects idempotent.
+    pub fn task_id(&self) -> &str {
+        &self.id
+    }
+
     /// Reports the progress of the task. `bts tasks ls` shows the text.
     pub fn report(&self, text: impl Into<String>) {
-        self.0.progress.send_replace(text.into());
+        self.channels.progress.send_replace(text.into());
     }
 
     /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because
     /// its result is not wanted.
     pub fn is_lost(&self) -> bool {
-        *self.0.is_lost.borrow()
+        *self.channels.is_lost.borrow()
     }
 }
 
@@ -234,7 +242,11 @@ where
         let _busy = counts.busy.read().await;
         let (id, channels) = (claim.id().to_owned(), claim.channels());
         let (task, completion) = claim.into_parts();
-        let result = on_thread(Arc::clone(&run), task, channels.clone())?;
+        let progress = Progress {
+            id: id.clone(),
+            channels: channels.clone(),
+        };
+        let result = on_thread(Arc::clone(&run), task, progress)?;
         // The thread answers even if the function panics.
         let result = result
             .await
@@ -263,7 +275,7 @@ where
 fn on_thread<T, R, F, Fut>(
     run: Arc<F>,
     task: T,
-    channels: TaskChannels,
+    progress: Progress,
 ) -> Result<oneshot::Receiver<Result<Field, String>>, TaskError>
 where
     T: Send + 'static,
@@ -274,10 +286,10 @@ where
     let (sender, receiver) = oneshot::channel();
     let runtime = Handle::current();
     let execute = move || {
-        let mut is_lost = channels.is_lost.subscribe();
+        let mut is_lost = progress.channels.is_lost.subscribe();
         let running = async {
             tokio::select! {
-                output = run(task, Progress(channels.clone())) => to_field(&output.into_result()?),
+                output = run(task, progress) => to_field(&output.into_result()?),
                 _ = is_lost.wait_for(|is_lost| *is_lost) => Err("the claim was lost".into()),
             }
         };

@@ -10,6 +10,7 @@ mod unix {
     use std::fs::File;
     use std::io::{self, IsTerminal};
     use std::os::unix::process::ExitStatusExt;
+    use std::process::Stdio;
     use std::time::{Duration, Instant};
 
     use rustix::process::{
@@ -28,6 +29,8 @@ mod unix {
         /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
         kill_on_drop: bool,
+        /// Holds the pipe to the [watchdog](start_watchdog) open.
+        _watchdog: Option<Child>,
     }
 
     impl Drop for ProcessTree {
@@ -49,9 +52,12 @@ mod unix {
             Self::spawn(command, false)
         }
 
-        /// Starts a program in its own process group. Dropping the tree kills the group.
+        /// Starts a program in its own process group. The group is killed when the tree is dropped or this process dies.
         pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
-            Self::spawn(command.process_group(0), true)
+            let mut tree = Self::spawn(command.process_group(0), true)?;
+            // A system without a shell must still be able to run the program.
+            tree._watchdog = start_watchdog(tree.root).ok();
+            Ok(tree)
         }
 
         fn spawn(command: &mut Command, kill_on_drop: bool) -> io::Result<Self> {
@@ -62,6 +68,7 @@ mod unix {
                 root: root.expect("a new process has an id"),
                 signalled: Vec::new(),
                 kill_on_drop,
+                _watchdog: None,
             })
         }
 
@@ -142,6 +149,21 @@ mod unix {
             let _ = kill_process(pid, signal);
             let _ = kill_process(pid, Signal::CONT);
         }
+    }
+
+    /// Adds a shell to a process group. The shell kills the group when its stdin closes, which happens even if `bts` gets SIGKILL.
+    ///
+    /// `PR_SET_PDEATHSIG` would need `unsafe` code, and would not reach the descendants of the program.
+    fn start_watchdog(group: Pid) -> io::Result<Child> {
+        // The shell ignores the signals that a program may send to its own group.
+        let script = "trap '' HUP INT QUIT TERM; read -r line; kill -s KILL 0";
+        Command::new("/bin/sh")
+            .args(["-c", script])
+            .process_group(group.as_raw_nonzero().get())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null())
+            .spawn()
     }
 }
 

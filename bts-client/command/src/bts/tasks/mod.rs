@@ -31,8 +31,13 @@ pub(crate) enum Command {
     },
     /// Run a program for each task, until the queue is closed and empty or Ctrl-C is pressed
     ///
-    /// The program reads the task from its standard input, and writes the result to its standard output. If it fails, the task is
-    /// tried again. Run the same command on any number of hosts.
+    /// The program reads the task from its standard input, and writes the result to its standard output. If the program fails,
+    /// the task is tried again. Run the same command on any number of hosts.
+    ///
+    /// A task can run more than once, for example if its worker dies. The environment variable BTS_TASK_ID contains the id of the
+    /// task, which is the same in every attempt. Use it to make side effects idempotent.
+    ///
+    /// If the worker dies, even by SIGKILL, the program and its process group are killed too. This needs /bin/sh.
     Work {
         queue: String,
         #[command(flatten)]

@@ -4,8 +4,7 @@ use std::env;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bts_client::Field;
@@ -40,27 +39,19 @@ pub(super) async fn run(
         .heartbeat_timeout(work.heartbeat_timeout)
         .attempts(work.attempts)
         .order(work.order.into());
-    let bar = Arc::new(Bar::new(queue.name()));
-    let (running, name) = (Arc::clone(&bar), queue.name().to_owned());
-    let worked = queue.work(jobs, move |task| {
-        let (program, bar) = (Arc::clone(&program), Arc::clone(&running));
+    let tally = Arc::new(Mutex::new(Tally::new(queue.name())));
+    let (shared, name) = (Arc::clone(&tally), queue.name());
+    let worked = queue.work_with(jobs, move |task, progress| {
+        let (program, tally) = (Arc::clone(&program), Arc::clone(&shared));
         async move {
-            bar.change(&bar.running, 1);
-            let result = execute(&program, task, size_limit).await;
-            bar.change(&bar.running, u64::MAX);
-            bar.change(
-                if result.is_ok() {
-                    &bar.done
-                } else {
-                    &bar.failed
-                },
-                1,
-            );
+            lock(&tally).on_started();
+            let result = execute(&program, progress.task_id(), task, size_limit).await;
+            lock(&tally).on_ended(result.is_ok());
             result
         }
     });
     let worked = worked.await;
-    bar.bar.finish_and_clear();
+    lock(&tally).spinner.finish_and_clear();
     let worked = worked?;
     output.line(&match output.json {
         true => format!(
@@ -106,11 +97,17 @@ fn check(program: &[String]) -> Result<(), Failure> {
     }
 }
 
-/// Runs the program once. The error says how it ended, and what it last wrote to its standard error.
-async fn execute(program: &[String], task: Field, size_limit: u64) -> Result<Field, String> {
+/// Runs the program for one task. The error contains the program's exit status, and the end of its standard error.
+async fn execute(
+    program: &[String],
+    id: &str,
+    task: Field,
+    size_limit: u64,
+) -> Result<Field, String> {
     let mut command = Command::new(&program[0]);
     command
         .args(&program[1..])
+        .env("BTS_TASK_ID", id)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped());
@@ -199,38 +196,49 @@ async fn read(
     read.map(|()| bytes)
 }
 
-/// Shows the progress of the worker on a terminal.
-struct Bar {
+/// The numbers of running and ended attempts, which a spinner shows on the terminal.
+struct Tally {
     queue: String,
-    bar: ProgressBar,
-    running: AtomicU64,
-    done: AtomicU64,
-    failed: AtomicU64,
+    spinner: ProgressBar,
+    running: u64,
+    done: u64,
+    failed: u64,
 }
 
-impl Bar {
+impl Tally {
     fn new(queue: &str) -> Self {
-        let bar = Self {
-            queue: escape(queue),
-            bar: spinner(),
-            running: AtomicU64::new(0),
-            done: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
-        };
-        bar.change(&bar.done, 0);
-        bar
+        let queue = escape(queue);
+        Self {
+            spinner: spinner().with_message(format!("{queue}: waiting for tasks")),
+            queue,
+            running: 0,
+            done: 0,
+            failed: 0,
+        }
     }
 
-    fn change(&self, counter: &AtomicU64, by: u64) {
-        counter.fetch_add(by, Ordering::Relaxed);
-        let [running, done, failed] = [&self.running, &self.done, &self.failed]
-            .map(|counter| counter.load(Ordering::Relaxed));
-        self.bar.set_message(match (running, done + failed) {
-            (0, 0) => format!("{}: waiting for tasks", self.queue),
-            _ => format!(
-                "{}: {running} running, {done} done, {failed} failed",
-                self.queue
-            ),
-        });
+    fn on_started(&mut self) {
+        self.running += 1;
+        self.show();
     }
+
+    fn on_ended(&mut self, has_succeeded: bool) {
+        self.running -= 1;
+        match has_succeeded {
+            true => self.done += 1,
+            false => self.failed += 1,
+        }
+        self.show();
+    }
+
+    fn show(&self) {
+        self.spinner.set_message(format!(
+            "{}: {} running, {} done, {} failed",
+            self.queue, self.running, self.done, self.failed
+        ));
+    }
+}
+
+fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
+    tally.lock().unwrap_or_else(PoisonError::into_inner)
 }
