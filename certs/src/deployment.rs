@@ -58,6 +58,15 @@ impl DeploymentPlan {
             in_memory: true,
         })
     }
+
+    /// Like [`temporary`](Self::temporary), but the replicas keep their data, and the certificates are valid for ten years.
+    pub fn durable(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
+        let mut plan = Self::temporary(replicas, clients)?;
+        plan.in_memory = false;
+        plan.certificates.validity = Validity::days(3650);
+        plan.certificates.authority_validity = Validity::days(3650);
+        Ok(plan)
+    }
 }
 
 /// Returns different addresses with free ports. All sockets stay open until the end, so that no port is returned twice.

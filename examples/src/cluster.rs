@@ -6,7 +6,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use bts_certs::Validity;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::{DirectoryError, Existing};
 use bts_client::{Client, Config, Space};
@@ -244,10 +243,7 @@ pub fn create_files(replicas: u32, clients: &[&str]) -> Result<TempDir, ClusterE
 
 /// Creates the files of a cluster on loopback whose replicas keep their data, with the client [`CLIENT`].
 pub fn create_durable_files(folder: &Path, replicas: u32) -> Result<(), ClusterError> {
-    let mut plan = DeploymentPlan::temporary(replicas, vec![CLIENT.into()])?;
-    plan.in_memory = false;
-    plan.certificates.validity = Validity::days(3650);
-    plan.certificates.authority_validity = Validity::days(3650);
+    let plan = DeploymentPlan::durable(replicas, vec![CLIENT.into()])?;
     create_deployment(folder, &plan, Existing::Keep)?;
     Ok(())
 }

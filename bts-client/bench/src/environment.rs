@@ -17,7 +17,7 @@ use crate::load::Load;
 use crate::options::Bench;
 use crate::recorder::HistoryRecorder;
 use crate::temporary::TemporaryCluster;
-use crate::tuples::{Tag, everything, exactly, is_ours};
+use crate::tuples::{Tag, everything, is_ours};
 use crate::usage;
 use crate::worker::{Clock, Common, Worker};
 use crate::workload::{QUEUE, Workload};
@@ -198,7 +198,7 @@ impl Environment {
             let next = move || left.lock().unwrap_or_else(PoisonError::into_inner).pop();
             async move {
                 while let Some(tuple) = next() {
-                    worker.inp(&exactly(&tuple)).await?;
+                    worker.inp(&tuple.into()).await?;
                 }
                 Ok(())
             }

@@ -90,10 +90,6 @@ pub(crate) fn any_of(tag: Tag, queue: usize) -> Template {
     ])
 }
 
-pub(crate) fn exactly(tuple: &Tuple) -> Template {
-    tuple.fields().iter().cloned().map(Pattern::Exact).collect()
-}
-
 /// Returns a template for all tuples of the benchmark. It may match others too.
 pub(crate) fn everything() -> Template {
     Template(vec![Pattern::Any; 4])
@@ -118,7 +114,7 @@ mod tests {
                 assert!(found <= size && found + 2 >= size, "{found} is not {size}");
                 assert!(with_number(Tag::Live, queue, number).matches(&tuple));
                 assert!(any_of(Tag::Live, queue).matches(&tuple));
-                assert!(exactly(&tuple).matches(&tuple) && everything().matches(&tuple));
+                assert!(everything().matches(&tuple));
                 assert!(is_ours(&tuple));
                 assert_eq!(number_of(&tuple), Some(number));
             }

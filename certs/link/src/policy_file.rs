@@ -67,7 +67,8 @@ impl PolicyFile {
             replicas,
             clients: Allow::All,
         };
-        let operators = rights.operators(&self.operators)?;
+        // Operators need not be in `policy.clients`, so they are checked before `rights.clients` is set.
+        let operators = rights.keys(&self.operators)?;
         if let Some(approvals) = &self.approvals
             && usize::from(approvals.get_ref().get()) > operators.len()
         {
@@ -121,11 +122,6 @@ impl Rights<'_> {
             read: self.allow(&space.read)?,
             take: self.allow(&space.take)?,
         })
-    }
-
-    /// Must be called before `clients` is set, because operators need not be in `policy.clients`.
-    fn operators(&self, entries: &[Spanned<String>]) -> Result<BTreeSet<PublicKey>, FileError> {
-        self.keys(entries)
     }
 
     fn allow(&self, allow: &AllowFile) -> Result<Allow, FileError> {

@@ -35,11 +35,6 @@ enum Failure {
     Subject(#[from] SubjectError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error("cannot read {}: {source}", file.display())]
-    Read {
-        file: PathBuf,
-        source: std::io::Error,
-    },
     #[error("{} holds no certificate in PEM", .0.display())]
     NoCertificate(PathBuf),
     #[error("{}: {source}", file.display())]
@@ -245,7 +240,7 @@ fn show(file: &Path) -> Result<(), Failure> {
 }
 
 fn read_certificate(file: &Path) -> Result<CertificateDer<'static>, Failure> {
-    let text = fs::read(file).map_err(|source| Failure::Read {
+    let text = fs::read(file).map_err(|source| DirectoryError::Read {
         file: file.into(),
         source,
     })?;
@@ -288,7 +283,7 @@ impl Failure {
                 JoinError::Directory(_) | JoinError::Altered(_) | JoinError::Faults { .. },
             ) => 1,
             Self::Join(_) => 2,
-            Self::Read { .. } | Self::Folder(_) => 1,
+            Self::Folder(_) => 1,
         }
     }
 }

@@ -8,7 +8,7 @@ use bts_bench::Bench;
 use bts_client::text::{
     ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
 };
-use bts_client::{Config, SpaceName, Template, Tuple};
+use bts_client::{Client, Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
@@ -19,6 +19,7 @@ use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
+use crate::output::Output;
 use crate::seal::{self, SealCommand};
 use crate::tasks;
 use crate::up::{LIAR_COMMAND, Up, demo};
@@ -349,9 +350,15 @@ impl Args {
         self.space.as_deref().unwrap_or("default")
     }
 
-    /// Returns the global options that `backup` and `restore` need.
-    pub(crate) fn for_backup(&self) -> backup::Globals<'_> {
-        backup::Globals {
+    /// Returns the context in which `backup` and `restore` run.
+    pub(crate) fn backup_context<'a>(
+        &'a self,
+        client: &'a Client,
+        output: &'a Output,
+    ) -> backup::Context<'a> {
+        backup::Context {
+            client,
+            output,
             space: self.space.as_deref(),
             sealed: self.sealed.as_deref(),
             raw: self.raw,

@@ -32,8 +32,10 @@ pub(crate) struct Restore {
     old_key: Option<PathBuf>,
 }
 
-/// The global options that both commands use.
-pub(crate) struct Globals<'a> {
+/// The client, the output and the global options that both commands use.
+pub(crate) struct Context<'a> {
+    pub(crate) client: &'a Client,
+    pub(crate) output: &'a Output,
     pub(crate) space: Option<&'a str>,
     pub(crate) sealed: Option<&'a str>,
     pub(crate) raw: bool,
@@ -41,45 +43,35 @@ pub(crate) struct Globals<'a> {
 }
 
 impl Backup {
-    pub(crate) async fn run(
-        &self,
-        client: &Client,
-        globals: Globals<'_>,
-        output: &Output,
-    ) -> Result<Exit, Failure> {
-        let spaces = globals.spaces(&self.spaces)?;
-        let saved = backup::save(client, &self.file, &spaces, globals.size_limit).await;
-        print(&saved.map_err(failure)?, "saved", output)
+    pub(crate) async fn run(&self, context: Context<'_>) -> Result<Exit, Failure> {
+        let spaces = context.spaces(&self.spaces)?;
+        let saved = backup::save(context.client, &self.file, &spaces, context.size_limit).await;
+        print(&saved.map_err(failure)?, "saved", context.output)
     }
 }
 
 impl Restore {
-    pub(crate) async fn run(
-        &self,
-        client: &Client,
-        globals: Globals<'_>,
-        output: &Output,
-    ) -> Result<Exit, Failure> {
-        let sealed = match (globals.sealed, self.old_key.clone()) {
+    pub(crate) async fn run(&self, context: Context<'_>) -> Result<Exit, Failure> {
+        let sealed = match (context.sealed, self.old_key.clone()) {
             (Some(founder), old_key) => SealedTuples::Reseal {
                 founder: founder.into(),
                 old_key,
             },
             (None, Some(_)) => return Err(Failure::new(Exit::Usage, "--old-key needs --sealed")),
-            (None, None) if globals.raw => SealedTuples::Raw,
+            (None, None) if context.raw => SealedTuples::Raw,
             (None, None) => SealedTuples::Report,
         };
         let options = RestoreOptions {
-            spaces: globals.spaces(&self.spaces)?,
+            spaces: context.spaces(&self.spaces)?,
             merge: self.merge,
             sealed,
         };
-        let restored = backup::restore(client, &self.file, &options).await;
-        print(&restored.map_err(failure)?, "restored", output)
+        let restored = backup::restore(context.client, &self.file, &options).await;
+        print(&restored.map_err(failure)?, "restored", context.output)
     }
 }
 
-impl Globals<'_> {
+impl Context<'_> {
     fn spaces(&self, others: &[String]) -> Result<Vec<SpaceName>, Failure> {
         let names = others.iter().map(String::as_str).chain(self.space);
         let spaces: Result<_, _> = names.map(SpaceName::new).collect();

@@ -176,8 +176,8 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Barrier { name, parties } => {
             output.value(Some(space.barrier(name, *parties).wait().await?.into()))
         }
-        Command::Backup(it) => it.run(client, args.for_backup(), output).await,
-        Command::Restore(it) => it.run(client, args.for_backup(), output).await,
+        Command::Backup(it) => it.run(args.backup_context(client, output)).await,
+        Command::Restore(it) => it.run(args.backup_context(client, output)).await,
         Command::Status => status::run(client, args.status_timeout(), output).await,
         Command::Console(options) => console::run(client, *options, output).await,
         Command::Serve(it) => it.run(client, args.size_limit, output).await,
@@ -213,7 +213,13 @@ async fn on_tuples(
         }
         None if args.raw => tuples::run(client, &space.raw(), command, output).await,
         None => {
-            tuples::check_not_sealed(space, command).await?;
+            if tuples::needs_sealing_key(command) {
+                let name = space.name();
+                let message = format!(
+                    "the space {name} is sealed: pass --sealed FOUNDER, or --raw to bypass the encryption"
+                );
+                seal::check_not_sealed(space, Failure::new(Exit::Usage, message)).await?;
+            }
             tuples::run(client, space, command, output).await
         }
     }

@@ -1,7 +1,7 @@
 //! `bts seal`: creates the key of a sealed space, and changes its members.
 
 use bts_client::seal::{Protection, SealingKey};
-use bts_client::{Client, PublicKey, Space};
+use bts_client::{Client, Error, PublicKey, Space};
 use bts_link::hex;
 use clap::Subcommand;
 
@@ -83,6 +83,16 @@ pub(crate) async fn run(
         SealCommand::Show => open().await?,
     };
     print(client, &key, output).await
+}
+
+/// Fails with `refusal` if the space is sealed.
+pub(crate) async fn check_not_sealed<E: From<Error>>(space: &Space, refusal: E) -> Result<(), E> {
+    match space.is_sealed().await {
+        // A client may have the right to write, but not to read.
+        Ok(false) | Err(Error::Refused { .. }) => Ok(()),
+        Ok(true) => Err(refusal),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn print(client: &Client, key: &SealingKey, output: &Output) -> Result<Exit, Failure> {

@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal, Write, stdout};
 
-use bts_client::{Authored, Client, Error, Field, Mode, Query, Space, Tuple};
+use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
 
 use crate::args::{Read, Swap, TupleCommand};
 use crate::authors::ShowAuthors;
@@ -68,27 +68,14 @@ pub(crate) async fn run<M: Mode>(
     }
 }
 
-/// Refuses to write unencrypted tuples into a sealed space, or to make a backup of it that nobody could restore.
-pub(crate) async fn check_not_sealed(space: &Space, command: &TupleCommand) -> Result<(), Failure> {
+/// Returns whether a command needs `--sealed` or `--raw` in a sealed space. Without them, it would write unencrypted tuples, or
+/// dump tuples that `load` cannot restore.
+pub(crate) fn needs_sealing_key(command: &TupleCommand) -> bool {
     use TupleCommand::{Dump, Load, Out, Swap, Swapp};
-    if !matches!(
+    matches!(
         command,
         Out { .. } | Load { .. } | Swap(_) | Swapp(_) | Dump { .. }
-    ) {
-        return Ok(());
-    }
-    match space.is_sealed().await {
-        // A client may have the right to write, but not to read.
-        Ok(false) | Err(Error::Refused { .. }) => Ok(()),
-        Ok(true) => {
-            let name = space.name();
-            let message = format!(
-                "the space {name} is sealed: pass --sealed FOUNDER, or --raw to bypass the encryption"
-            );
-            Err(Failure::new(Exit::Usage, message))
-        }
-        Err(error) => Err(error.into()),
-    }
+    )
 }
 
 struct Printer<'a> {

@@ -38,6 +38,14 @@ pub(crate) fn json(field: &Field) -> String {
     without_brackets(&show_tuple_as_json(&Tuple(vec![field.clone()])))
 }
 
+/// Formats a JSON object with its fields in this order. The values must already be JSON.
+pub(crate) fn json_object(fields: &[(&str, String)]) -> String {
+    let fields = fields
+        .iter()
+        .map(|(name, value)| format!(r#""{name}":{value}"#));
+    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
+}
+
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().filter(|seconds| *seconds >= 0.1);
     let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());

@@ -10,7 +10,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use bts_client::text::json::{field_value, replacement_of, template_of, tuple_of, tuple_values};
-use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions};
+use bts_client::{Authored, Event, Field, Query, Space, Tuple, WatchOptions};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::authors;
+use crate::seal::check_not_sealed;
 
 #[derive(Clone, Copy)]
 enum Search {
@@ -99,7 +100,7 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         timeout,
     } = parse(&body)?;
     let (space, tuple) = (server.space(&space, timeout, ttl)?, tuple_of(tuple)?);
-    check_not_sealed(&space).await?;
+    check_not_sealed(&space, sealed()).await?;
     space.out(tuple).await?;
     answer(json!({}))
 }
@@ -138,7 +139,7 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
     let (template, new) = (template_of(template)?, replacement_of(tuple)?);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
-    check_not_sealed(&space).await?;
+    check_not_sealed(&space, sealed()).await?;
     let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
     let old = match wait {
         true => Some(space.swap(template.with_author(), fill).await?),
@@ -228,14 +229,7 @@ fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
     json!({ "tuple": tuple, "author": author })
 }
 
-/// Refuses to write unencrypted tuples into a sealed space.
-async fn check_not_sealed(space: &Space) -> Result<(), Problem> {
-    match space.is_sealed().await {
-        // A client may have the right to write, but not to read.
-        Ok(false) | Err(Error::Refused { .. }) => Ok(()),
-        Ok(true) => Err(Kind::Refused.because(
-            "the space is sealed, and `bts serve` cannot seal tuples: use `bts --sealed`",
-        )),
-        Err(error) => Err(error.into()),
-    }
+fn sealed() -> Problem {
+    Kind::Refused
+        .because("the space is sealed, and `bts serve` cannot seal tuples: use `bts --sealed`")
 }

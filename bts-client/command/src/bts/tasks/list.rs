@@ -2,14 +2,12 @@
 
 use std::time::SystemTime;
 
-use bts_client::Tuple;
 use bts_client::tasks::{TaskInfo, TaskState};
-use bts_client::text::show_tuple;
 
 use super::Queue;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::value::json;
+use crate::value;
 
 /// Maximum length of a task, a worker, a progress report or an error in the table, in characters.
 const WIDTH: usize = 60;
@@ -58,8 +56,7 @@ fn as_text(tasks: &[TaskInfo], now: SystemTime) -> String {
             },
             _ => continue,
         };
-        let shown = show_tuple(&Tuple(vec![task.task.clone()]));
-        let shown = shortened(&shown[1..shown.len() - 1]);
+        let shown = shortened(&value::show(&task.task));
         text += &format!("\n{:8} {}  {shown}  {details}", state(task), task.id);
     }
     text
@@ -87,34 +84,34 @@ fn shortened(text: &str) -> String {
 }
 
 fn as_json(task: &TaskInfo) -> String {
-    let text = |text: &str| json(&text.into());
-    let mut members = vec![
-        format!(r#""id":{}"#, text(&task.id)),
-        format!(r#""task":{}"#, json(&task.task)),
-        format!(r#""state":{}"#, text(state(task))),
+    let text = |text: &str| value::json(&text.into());
+    let unix = |time: &SystemTime| {
+        let time = time.duration_since(SystemTime::UNIX_EPOCH);
+        time.unwrap_or_default().as_secs().to_string()
+    };
+    let mut fields = vec![
+        ("id", text(&task.id)),
+        ("task", value::json(&task.task)),
+        ("state", text(state(task))),
     ];
     match &task.state {
-        TaskState::Blocked { by } => members.push(format!(r#""by":{}"#, text(by))),
+        TaskState::Blocked { by } => fields.push(("by", text(by))),
         TaskState::Running {
             worker,
             since,
             heartbeat,
             progress,
-        } => {
-            let unix = |time: &SystemTime| {
-                let time = time.duration_since(SystemTime::UNIX_EPOCH);
-                time.unwrap_or_default().as_secs()
-            };
-            members.push(format!(r#""worker":{}"#, text(worker)));
-            members.push(format!(r#""since":{}"#, unix(since)));
-            members.push(format!(r#""heartbeat":{}"#, unix(heartbeat)));
-            members.push(format!(r#""progress":{}"#, text(progress)));
-        }
+        } => fields.extend([
+            ("worker", text(worker)),
+            ("since", unix(since)),
+            ("heartbeat", unix(heartbeat)),
+            ("progress", text(progress)),
+        ]),
         _ => {}
     }
     if !task.errors.is_empty() {
         let errors: Vec<String> = task.errors.iter().map(|error| text(error)).collect();
-        members.push(format!(r#""errors":[{}]"#, errors.join(",")));
+        fields.push(("errors", format!("[{}]", errors.join(","))));
     }
-    format!("{{{}}}", members.join(","))
+    value::json_object(&fields)
 }

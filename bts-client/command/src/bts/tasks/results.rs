@@ -12,7 +12,7 @@ use crate::exit::{Exit, Failure};
 use crate::interrupted;
 use crate::output::Output;
 use crate::pipe;
-use crate::value::json;
+use crate::value::{json, json_object};
 
 pub(super) async fn run(
     queue: &Queue,
@@ -63,12 +63,12 @@ fn progress(queue: &str, printed: u64, count: Option<u64>) -> String {
 }
 
 fn line(finished: &Finished<Field, Field>) -> String {
-    let (id, task) = (json(&finished.id.as_str().into()), json(&finished.task));
-    let (name, value) = match &finished.result {
+    let outcome = match &finished.result {
         Ok(result) => ("result", json(result)),
         Err(failed) => ("error", json(&failed.to_string().into())),
     };
-    escape_json(&format!(r#"{{"id":{id},"task":{task},"{name}":{value}}}"#))
+    let id = ("id", json(&finished.id.as_str().into()));
+    escape_json(&json_object(&[id, ("task", json(&finished.task)), outcome]))
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use bts_certs::Validity;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
 use bts_client::Config;
@@ -98,11 +97,8 @@ pub(super) fn contains(settings: &Path) -> bool {
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;
     let clients = [USER, PRODUCER].into_iter().chain(WORKERS);
-    let mut plan = DeploymentPlan::temporary(REPLICAS, clients.map(String::from).collect())?;
-    plan.in_memory = false;
+    let mut plan = DeploymentPlan::durable(REPLICAS, clients.map(String::from).collect())?;
     plan.operators = vec![USER.into()];
-    plan.certificates.validity = Validity::days(3650);
-    plan.certificates.authority_validity = Validity::days(3650);
     create_deployment(path, &plan, Existing::Keep)?;
     for index in 0..REPLICAS {
         let mut settings = File::options()
