@@ -90,11 +90,11 @@ impl FromStr for JoinCode {
         let key = PublicKey(*bytes.first_chunk().ok_or(JoinCodeError::Damaged)?);
         let name = name.to_owned();
         let code = Self { role, name, key };
-        // This compares the checksum.
+        // Formatting computes the checksum again, so this comparison verifies it.
         if code.to_string() != text {
             return Err(JoinCodeError::Damaged);
         }
-        // An authority names its replicas by their index. `join` does not allow these names.
+        // Codes from an authority contain names such as `replica-4`, which `JoinRole::subject` would refuse as reserved.
         let index = code.name.rsplit('-').next().and_then(|it| it.parse().ok());
         match (&code.role, index.map(replica_name)) {
             (JoinRole::Replica(address), Some(name)) if name == code.name => {

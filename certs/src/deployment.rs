@@ -69,7 +69,8 @@ impl DeploymentPlan {
     }
 }
 
-/// Returns different addresses with free ports. All sockets stay open until the end, so that no port is returned twice.
+/// Returns `count` loopback addresses with free ports. All sockets stay open until the function returns, so that no port is
+/// returned twice.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     let mut sockets = Vec::with_capacity(count);
     for _ in 0..100 * count {
@@ -99,7 +100,7 @@ pub fn create_deployment(
         .map(|name| settings_path(dir, &name))
         .collect();
     check_absent(paths.iter(), existing)?;
-    cluster_of(plan, &stand_ins(plan), Policy::default())?;
+    cluster_of(plan, &placeholder_keys(plan), Policy::default())?;
     let identities = create_cluster(dir, &plan.certificates, existing)?;
     let replicas = identities.iter().filter(|one| one.role == Role::Replica);
     let keys: Vec<PublicKey> = replicas.map(|one| PublicKey(one.key)).collect();
@@ -140,7 +141,7 @@ pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
 }
 
 /// Returns random keys, to check a plan before the real keys are made.
-fn stand_ins(plan: &DeploymentPlan) -> Vec<PublicKey> {
+fn placeholder_keys(plan: &DeploymentPlan) -> Vec<PublicKey> {
     let key = |_| SigningKey::from_bytes(&rand::random());
     (0..plan.certificates.replicas)
         .map(key)

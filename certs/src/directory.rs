@@ -15,7 +15,7 @@ use crate::subject::{Subject, SubjectError};
 
 pub(crate) const AUTHORITY: &str = "ca";
 
-/// The treatment of existing files.
+/// What to do if a file already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
     /// Keep them. The call fails before it writes anything.

@@ -1,7 +1,7 @@
 //! Creates a cluster without an authority, so that no owner holds a private key of another one.
 //!
 //! Each owner calls [`join`], and publishes its join codes. Anybody calls [`combine`]. Each owner then calls [`check`], and
-//! compares the hash with those of the others. Nobody has to trust the combiner:
+//! compares the hash with those of the others. Nobody has to trust the caller of `combine`:
 //!
 //! - If it alters or omits a code, the check of that code's owner fails.
 //! - If it adds a replica or client, every check lists the addition.

@@ -38,7 +38,7 @@ pub enum SubjectError {
     Reserved(String),
     #[error("`{0}` is neither an IP address nor a DNS name; give hosts without port")]
     Host(String),
-    #[error("{0} hosts in one certificate are too many, at most {HOSTS_MAX} are possible")]
+    #[error("a certificate can list at most {HOSTS_MAX} hosts, not {0}")]
     TooManyHosts(usize),
 }
 

@@ -77,7 +77,7 @@ fn deployment_with_contradictions_writes_nothing() {
 }
 
 #[test]
-fn deployment_settings_that_exist_are_kept_unless_told() {
+fn deployment_existing_settings_are_replaced_only_on_request() {
     let dir = tempfile::tempdir().expect("a directory");
     let plan = plan(1, 0, &["127.0.0.1:1"]);
     let settings = settings_path(dir.path(), "w1");

@@ -50,7 +50,7 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
 }
 
 #[test]
-fn directory_existing_files_stay_unless_told_otherwise() {
+fn directory_existing_files_are_replaced_only_on_request() {
     let temporary = dir();
     let path = temporary.path();
     create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
@@ -157,7 +157,7 @@ fn directory_load_errors_name_the_file() {
 }
 
 #[test]
-fn directory_load_tells_expired_and_foreign_certificates() {
+fn directory_load_reports_expired_and_foreign_certificates() {
     let temporary = dir();
     let path = temporary.path();
     let authority =

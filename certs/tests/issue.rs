@@ -4,7 +4,7 @@ mod common;
 
 use bts_certs::{Authority, Description, IssueError, Request, Subject, Validity};
 use bts_link::{CertificateError, Identity, LoadError, LocalIdentity, Role};
-use common::{authority, certificate, client, expired, replica};
+use common::{authority, certificate, client, expired, issue_client, replica};
 use ed25519_dalek::{Signer, VerifyingKey};
 use proptest::prelude::*;
 use rcgen::{
@@ -71,12 +71,7 @@ fn issue_expired_authority_issues_nothing() {
 fn issue_authority_can_be_loaded_from_its_files() {
     let first = authority();
     let again = Authority::from_pem(first.certificate_pem(), &first.key_pem()).expect("it loads");
-    let issued = again
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&again);
     let der = certificate(&issued.certificate_pem);
     let ca = certificate(first.certificate_pem());
     parse(&der)
@@ -89,12 +84,7 @@ fn issue_authority_of_mixed_or_wrong_files_is_refused() {
     let (one, two) = (authority(), authority());
     let mixed = Authority::from_pem(one.certificate_pem(), &two.key_pem());
     assert!(matches!(mixed, Err(IssueError::Authority(_))), "{mixed:?}");
-    let issued = one
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&one);
     let promoted = Authority::from_pem(&issued.certificate_pem, &issued.key_pem);
     assert!(
         matches!(promoted, Err(IssueError::Authority(_))),
@@ -240,12 +230,7 @@ fn identity_of_an_authority_or_garbage_is_refused() {
     let ca = certificate(authority().certificate_pem());
     assert_eq!(Identity::from_der(&ca), Err(CertificateError::Authority));
     assert_eq!(Identity::from_der(b""), Err(CertificateError::Malformed));
-    let issued = authority()
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&authority());
     let mut der = certificate(&issued.certificate_pem).to_vec();
     assert!(Identity::from_der(&der).is_ok());
     der.push(0);
@@ -293,12 +278,7 @@ fn local_parts_that_do_not_belong_together_are_refused() {
 #[test]
 fn local_debug_shows_no_secret() {
     let authority = authority();
-    let issued = authority
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&authority);
     let local = issued.local(&authority).expect("it fits");
     let shown = format!("{authority:?} {issued:?} {local:?}");
     assert!(!shown.contains("PRIVATE KEY"));

@@ -150,7 +150,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
     let (paris, alice) = (&parties.codes[0], &parties.codes[4]);
     let key = || fs::read(parties.folder.path().join("alice/alice.key")).expect("a key");
     let before = key();
-    for (line, told) in [
+    for (line, message) in [
         ("join alice --name alice".into(), "exists already"),
         ("join x --name ../x".into(), "not a usable name"),
         ("join x --name x --replica x".into(), "expected `host:port`"),
@@ -169,7 +169,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
         let output = parties.run(&line);
         assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
         assert!(
-            String::from_utf8_lossy(&output.stderr).contains(told),
+            String::from_utf8_lossy(&output.stderr).contains(message),
             "{line}: {output:?}"
         );
     }

@@ -37,7 +37,7 @@ pub enum ClusterError {
     System(#[from] io::Error),
     /// The files of an earlier run are damaged.
     #[error(
-        "cannot start the embedded cluster: {0}. To begin again without data, delete its folder"
+        "cannot start the embedded cluster: {0}. To begin again without data, delete its directory"
     )]
     Settings(#[from] FileError),
 }
@@ -59,7 +59,7 @@ pub struct Cluster {
 #[derive(Debug)]
 enum Folder {
     Temporary(TempDir),
-    /// A folder that stays. Only the process that has locked the file runs the replicas.
+    /// A folder that outlives the process. Only the process that has locked the file runs the replicas.
     Kept {
         path: PathBuf,
         _lock: File,

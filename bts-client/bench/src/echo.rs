@@ -151,20 +151,20 @@ impl EchoClient {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
         let dialer = Dialer::bind(any, &self.local, LinkLimits::default());
         let dialer = dialer.map_err(|error| failed(&error))?;
-        let (heard, mut answers) = mpsc::unbounded_channel();
+        let (replies, mut answers) = mpsc::unbounded_channel();
         let (mut writers, mut readers) = (Vec::new(), JoinSet::new());
         for (index, address) in (0..).zip(&self.addresses) {
             let peer = dialer.connect(*address, &replica_name(index)).await;
             let Authenticated { link, .. } = peer.map_err(|error| failed(&error))?;
             let (mut reader, writer, closer) = link.split();
             writers.push(writer);
-            let heard = heard.clone();
+            let replies = replies.clone();
             readers.spawn(async move {
                 let _open = closer;
                 while let Ok(true) = reader.more().await {
                     while let Ok(Some(frame)) = reader.arrived() {
                         // Fails only after the end of the measurement.
-                        let _ = heard.send(frame.first_chunk::<8>().copied().unwrap_or_default());
+                        let _ = replies.send(frame.first_chunk::<8>().copied().unwrap_or_default());
                     }
                 }
             });
@@ -203,7 +203,7 @@ impl EchoClient {
 }
 
 pub(crate) fn failed(error: &dyn std::fmt::Display) -> BenchError {
-    BenchError::failed(format!("cannot measure the floors: {error}"))
+    BenchError::failed(format!("cannot measure the minimum costs: {error}"))
 }
 
 pub(crate) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, BenchError> {
@@ -230,14 +230,14 @@ impl TaskThread {
     /// Starts a task. If `work` ends early, its output is the reason.
     fn start(name: &str, work: impl Future<Output = String> + Send + 'static) -> io::Result<Self> {
         let (stop, stopped) = oneshot::channel::<()>();
-        let (say, ended) = oneshot::channel();
+        let (end_reason, ended) = oneshot::channel();
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new().name(name.into());
         let thread = thread.spawn(move || {
             runtime.block_on(async {
                 tokio::select! {
                     // Fails only if the handle is dropped.
-                    why = work => drop(say.send(why)),
+                    why = work => drop(end_reason.send(why)),
                     _ = stopped => {}
                 }
             });
@@ -273,7 +273,7 @@ struct Server {
 
 impl Server {
     fn start(local: LocalIdentity) -> io::Result<Self> {
-        let (told, address) = std::sync::mpsc::channel();
+        let (sender, address) = std::sync::mpsc::channel();
         let serving = TaskThread::start("bts-echo", async move {
             let any = SocketAddr::from(([127, 0, 0, 1], 0));
             let bound = Listener::bind(any, &local, LinkLimits::default())
@@ -281,10 +281,10 @@ impl Server {
             // Sending fails only if nobody waits for the address any more.
             match bound {
                 Ok((address, listener)) => {
-                    let _ = told.send(Ok(address));
+                    let _ = sender.send(Ok(address));
                     serve(listener).await;
                 }
-                Err(error) => drop(told.send(Err(io::Error::other(error)))),
+                Err(error) => drop(sender.send(Err(io::Error::other(error)))),
             }
             "an echo server ended".into()
         })?;

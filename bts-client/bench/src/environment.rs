@@ -34,9 +34,9 @@ const CONCURRENT: usize = 128;
 const CLIENTS: usize = 4;
 
 pub(crate) struct Environment {
-    own: Option<TemporaryCluster>,
+    temporary: Option<TemporaryCluster>,
     /// The settings of all clients, if `--cluster` selects a running cluster.
-    given: Option<Config>,
+    running: Option<Config>,
     context: Context,
     options: Bench,
     clients: Vec<Client>,
@@ -48,9 +48,9 @@ pub(crate) struct Environment {
 impl Environment {
     /// Starts a cluster, or loads the settings of the running cluster.
     pub(crate) fn prepare(options: &Bench, context: Context) -> Result<Self, BenchError> {
-        let given = options.cluster.then(|| Config::load(&context.config));
-        let given = given.transpose().map_err(BenchError::Config)?;
-        let own = match &given {
+        let running = options.cluster.then(|| Config::load(&context.config));
+        let running = running.transpose().map_err(BenchError::Config)?;
+        let temporary = match &running {
             Some(_) => None,
             None => Some(TemporaryCluster::start(options)?),
         };
@@ -59,8 +59,8 @@ impl Environment {
             .as_ref()
             .map(|_| HistoryRecorder::new(context.space.clone()));
         Ok(Self {
-            own,
-            given,
+            temporary,
+            running,
             options: options.clone(),
             clients: Vec::new(),
             common: Arc::new(Common {
@@ -79,8 +79,8 @@ impl Environment {
     pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
         let all_seen = async {
             loop {
-                if let Some(own) = &mut self.own {
-                    own.check()?;
+                if let Some(temporary) = &mut self.temporary {
+                    temporary.check()?;
                 }
                 let config = self.config(0)?.with_connect_timeout(START_TIMEOUT);
                 if self.clients.is_empty() {
@@ -97,16 +97,16 @@ impl Environment {
             }
         };
         let seen = timeout(START_TIMEOUT, all_seen).await;
-        match (seen, &mut self.own) {
+        match (seen, &mut self.temporary) {
             (Ok(seen), _) => seen?,
             (Err(_), None) => {}
-            (Err(_), Some(own)) => {
+            (Err(_), Some(temporary)) => {
                 let links = self.clients.first().map(Client::links).unwrap_or_default();
                 let missing = links
                     .into_iter()
                     .filter(|(_, link)| *link != LinkState::Connected);
                 let missing = missing.map(|(replica, link)| {
-                    let log = own.end_of_log(replica).unwrap_or_default();
+                    let log = temporary.end_of_log(replica).unwrap_or_default();
                     format!("\n{replica}: {link}; its log file:\n{log}")
                 });
                 let why = format!(
@@ -147,7 +147,10 @@ impl Environment {
             .memory()
             .zip(before)
             .map(|(after, before)| after.saturating_sub(before));
-        let replicas = self.own.as_ref().map_or(1, |own| own.pids().len()) as f64;
+        let replicas = self
+            .temporary
+            .as_ref()
+            .map_or(1, |temporary| temporary.pids().len()) as f64;
         Ok(more
             .filter(|_| live >= LIVE_MIN)
             .map(|more| more as f64 / live as f64 / replicas))
@@ -155,10 +158,11 @@ impl Environment {
 
     /// Returns the memory of all replicas together, in bytes.
     fn memory(&self) -> Option<u64> {
-        usage::memory_of_all(&self.own.as_ref()?.pids())
+        usage::memory_of_all(&self.temporary.as_ref()?.pids())
     }
 
-    /// Fills the queues of all workers with jobs for the duration `within`, unless `out` has filled them.
+    /// Writes the tuples that the workload `inp` takes, for the duration `within`. Does nothing if the workload `out` has left
+    /// such tuples for all workers.
     pub(crate) async fn stock(&mut self, load: Load, within: Duration) -> Result<(), BenchError> {
         let workers = load.workers();
         if self.stocked < workers {
@@ -179,7 +183,7 @@ impl Environment {
 
     /// Removes the benchmark's tuples from a running cluster (`--cluster`).
     pub(crate) async fn clear(&mut self) -> Result<(), BenchError> {
-        if self.given.is_none() {
+        if self.running.is_none() {
             return Ok(());
         }
         // If the measurement was interrupted, its operations may write tuples until their clients have closed.
@@ -245,14 +249,14 @@ impl Environment {
                 space: self.space(client)?,
                 common: self.common.clone(),
                 clock: clock.clone(),
-                took: Histogram::default(),
+                latencies: Histogram::default(),
             })
         };
         (0..load.workers()).map(worker).collect()
     }
 
-    pub(crate) fn own(&mut self) -> Option<&mut TemporaryCluster> {
-        self.own.as_mut()
+    pub(crate) fn temporary(&mut self) -> Option<&mut TemporaryCluster> {
+        self.temporary.as_mut()
     }
 
     pub(crate) fn recorder(&self) -> Option<&HistoryRecorder> {
@@ -274,12 +278,12 @@ impl Environment {
     }
 
     fn config(&self, client: usize) -> Result<Config, BenchError> {
-        let config = match (&self.given, &self.own) {
-            (Some(given), _) => given.clone(),
-            (None, Some(own)) => own.config(client)?,
+        let config = match (&self.running, &self.temporary) {
+            (Some(running), _) => running.clone(),
+            (None, Some(temporary)) => temporary.config(client)?,
             (None, None) => unreachable!("the cluster is either temporary or running"),
         };
-        Ok((self.context.limit)(config))
+        Ok((self.context.apply_timeout)(config))
     }
 
     fn space(&self, client: usize) -> Result<Space, BenchError> {

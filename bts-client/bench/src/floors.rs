@@ -1,4 +1,4 @@
-//! Estimates the minimum cost of operations on this machine.
+//! Estimates the *floors*: the minimum latency and CPU time of each operation on this machine.
 //!
 //! The minimum latency consists of a round trip to a quorum, signatures, signature checks and a disk sync. Each is measured
 //! separately, in the same run and with the same libraries as the operations. The minimum CPU time is that of the messages alone,
@@ -126,12 +126,12 @@ impl Floors {
         let loaded = self.loaded.iter().map(|echoed| {
             let Load { clients, in_flight } = echoed.load;
             let cpu = echoed.cpu.map_or(0.0, |cpu| cpu.as_secs_f64() * 1e6);
-            format!("; a message of {clients} x {in_flight} costs {cpu:.1} us of CPU")
+            format!("; CPU per message with {clients}x{in_flight} clients {cpu:.1} us")
         });
         format!(
-            "floors: echo to {} servers, {} answers {}; sign {}; verify {}{}{}",
-            self.size.replicas(),
+            "floors (minimum costs): round trip to {} of {} servers {}; sign {}; verify {}{}{}",
             self.size.quorum(),
+            self.size.replicas(),
             us(self.echo),
             us(self.sign),
             us(self.verify),
@@ -191,7 +191,6 @@ fn sync(folder: &Path) -> io::Result<Duration> {
 mod tests {
     use super::*;
 
-    /// The floor of a take contained the signatures of votes, for which its client does not wait.
     #[test]
     fn floors_only_swaps_wait_for_signed_votes() {
         let us = Duration::from_micros;

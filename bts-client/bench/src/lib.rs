@@ -18,7 +18,7 @@ mod plot;
 pub mod program;
 mod recorder;
 mod report;
-mod setting;
+mod setup;
 mod temporary;
 mod tuples;
 pub mod usage;
@@ -33,7 +33,7 @@ use environment::Environment;
 use floors::Floors;
 use measure::Figures;
 use report::Report;
-use setting::Setting;
+use setup::Setup;
 
 pub use error::BenchError;
 pub use node::Node;
@@ -46,7 +46,7 @@ pub struct Context {
     pub config: PathBuf,
     pub space: SpaceName,
     /// Applies the timeout of the command line to settings.
-    pub limit: Box<dyn Fn(Config) -> Config>,
+    pub apply_timeout: Box<dyn Fn(Config) -> Config>,
     /// Whether the command line has a timeout.
     pub has_timeout: bool,
     /// Whether to print one JSON object instead of a table.
@@ -69,16 +69,16 @@ pub async fn run(
     until(interrupted(), environment.open()).await?;
     let cluster = environment.cluster_config()?;
     let size = cluster.cluster().configuration().size();
-    let floors = match environment.own() {
-        Some(own) => {
+    let floors = match environment.temporary() {
+        Some(temporary) => {
             let name = temporary::client_name(0);
-            let (folder, loads) = (own.folder(), &options.clients);
+            let (folder, loads) = (temporary.folder(), &options.clients);
             let floors = Floors::measure(folder, &name, size, options.durability, loads);
             Some(until(interrupted(), floors).await?)
         }
         None => None,
     };
-    let mut report = Report::new(Setting::of(options, size), floors);
+    let mut report = Report::new(Setup::of(options, size), floors);
     let mut all = Vec::new();
     let table = |text: &str| if json { Ok(()) } else { print(text) };
     let measuring = measure_all(options, &mut environment, &mut report, &table, &mut all);
@@ -95,7 +95,7 @@ pub async fn run(
     let cleared = cleared.await;
     measured.and(cleared)?;
     if let Some(file) = &options.plot {
-        let written = std::fs::write(file, plot::svg(&all, &report.circumstances()));
+        let written = std::fs::write(file, plot::svg(&all, &report.describe_setup()));
         written.map_err(|error| cannot_write(file, &error))?;
     }
     if json {
@@ -104,7 +104,7 @@ pub async fn run(
     Ok(())
 }
 
-/// Drops `work` if the process is interrupted.
+/// Runs `work`, and cancels it if the process is interrupted.
 async fn until<T>(
     interrupted: impl Future<Output = ()>,
     work: impl Future<Output = Result<T, BenchError>>,
@@ -124,12 +124,12 @@ async fn measure_all(
     print: &dyn Fn(&str) -> Result<(), BenchError>,
     all: &mut Vec<Figures>,
 ) -> Result<(), BenchError> {
-    print(&report.circumstances())?;
+    print(&report.describe_setup())?;
     report.bytes_per_tuple = environment.fill().await?;
     print(&report.head())?;
-    if let Some(own) = environment.own() {
-        own.slow_down(&options.slow);
-        own.keep_busy(options.busy)?;
+    if let Some(temporary) = environment.temporary() {
+        temporary.slow_down(&options.slow);
+        temporary.keep_busy(options.busy)?;
     }
     for &load in &options.clients {
         for workload in options.workloads() {

@@ -24,9 +24,9 @@ pub(crate) struct Figures {
     pub(crate) workload: Workload,
     pub(crate) load: Load,
     pub(crate) elapsed: Duration,
-    pub(crate) took: Histogram,
+    pub(crate) latencies: Histogram,
     /// Number of operations of the slowest worker, divided by the mean. `None` if workers do not compete.
-    pub(crate) evenness: Option<f64>,
+    pub(crate) slowest_share: Option<f64>,
     /// CPU time of all replicas, if known.
     pub(crate) replicas_cpu: Option<Duration>,
     /// CPU time of this process, if known.
@@ -39,29 +39,29 @@ pub(crate) struct Figures {
 
 impl Figures {
     pub(crate) fn per_second(&self) -> f64 {
-        self.took.total() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
+        self.latencies.total() as f64 / self.elapsed.as_secs_f64().max(f64::MIN_POSITIVE)
     }
 
     /// Returns the latency in microseconds that `per_mille` of 1000 operations did not exceed.
     pub(crate) fn us(&self, per_mille: u64) -> Option<f64> {
-        Some(self.took.per_mille(per_mille)?.as_secs_f64() * 1e6)
+        Some(self.latencies.per_mille(per_mille)?.as_secs_f64() * 1e6)
     }
 
     pub(crate) fn bytes_per_op(&self) -> Option<f64> {
-        let total = self.took.total();
+        let total = self.latencies.total();
         (total > 0 && self.workload != Workload::Connect).then(|| self.bytes as f64 / total as f64)
     }
 
     /// Returns the share of decisions that took the fast path, or `None` if there were no decisions.
     pub(crate) fn fast_share(&self) -> Option<f64> {
         let count = |name| self.counters.get(name).copied().unwrap_or(0) as f64;
-        let (decided, locked) = (count(counters::DECIDED), count(counters::COMMIT_VOTES));
-        (decided > 0.0).then(|| (1.0 - locked / decided).max(0.0))
+        let (decided, commit_votes) = (count(counters::DECIDED), count(counters::COMMIT_VOTES));
+        (decided > 0.0).then(|| (1.0 - commit_votes / decided).max(0.0))
     }
 
     /// Divides the CPU time of all operations by their number. Returns microseconds.
     pub(crate) fn us_per_op(&self, all: Option<Duration>) -> Option<f64> {
-        let total = self.took.total();
+        let total = self.latencies.total();
         all.filter(|_| total > 0)
             .map(|all| all.as_secs_f64() * 1e6 / total as f64)
     }
@@ -76,7 +76,10 @@ struct Counts {
 
 impl Counts {
     fn now(environment: &mut Environment) -> Self {
-        let pids = environment.own().map(|own| own.pids()).unwrap_or_default();
+        let pids = environment
+            .temporary()
+            .map(|temporary| temporary.pids())
+            .unwrap_or_default();
         Self {
             replicas_cpu: usage::cpu_of_all(&pids),
             clients_cpu: usage::cpu_of_this(),
@@ -108,10 +111,10 @@ pub(crate) async fn measure(
     let (began, before) = (Instant::now(), Counts::now(environment));
     let ended = clock.over().await;
     let after = Counts::now(environment);
-    let (took, evenness) = finish(working).await?;
+    let (latencies, slowest_share) = finish(working).await?;
     workload.clean(&workers[0]).await?;
-    if let Some(own) = environment.own() {
-        own.check()?;
+    if let Some(temporary) = environment.temporary() {
+        temporary.check()?;
     }
     if workload == Workload::Out {
         environment.stocked = load.workers();
@@ -123,8 +126,8 @@ pub(crate) async fn measure(
         workload,
         load,
         elapsed: ended.saturating_duration_since(began),
-        took,
-        evenness: evenness.filter(|_| workload.do_workers_compete()),
+        latencies,
+        slowest_share: slowest_share.filter(|_| workload.do_workers_compete()),
         replicas_cpu: spent(before.replicas_cpu, after.replicas_cpu),
         clients_cpu: spent(before.clients_cpu, after.clients_cpu),
         bytes: bytes(after).saturating_sub(bytes(before)),
@@ -158,8 +161,8 @@ async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), BenchE
     while let Some(done) = working.join_next().await {
         match done.map_err(BenchError::failed).flatten() {
             Ok(Some(worker)) => {
-                all.merge(&worker.took);
-                each.push(worker.took.total());
+                all.merge(&worker.latencies);
+                each.push(worker.latencies.total());
             }
             Ok(None) => {}
             Err(failure) => failed = failed.or(Some(failure)),

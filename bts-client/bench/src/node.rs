@@ -82,11 +82,11 @@ impl Node {
     }
 }
 
-/// Suspends a process most of the time, until it has ended.
-pub(crate) async fn pulse(pid: u32) {
-    while signal(pid, Pulse::Stop) {
+/// Suspends a process for 45 of every 50 ms, until it exits.
+pub(crate) async fn throttle(pid: u32) {
+    while signal(pid, JobControl::Stop) {
         sleep(SUSPENDED_FOR).await;
-        if !signal(pid, Pulse::Go) {
+        if !signal(pid, JobControl::Continue) {
             break;
         }
         sleep(RUNNING_FOR).await;
@@ -94,25 +94,25 @@ pub(crate) async fn pulse(pid: u32) {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Pulse {
+enum JobControl {
     Stop,
-    Go,
+    Continue,
 }
 
 /// Sends a signal. Returns false if the process has ended.
 #[cfg(unix)]
-fn signal(pid: u32, pulse: Pulse) -> bool {
+fn signal(pid: u32, action: JobControl) -> bool {
     use rustix::process::{Pid, Signal, kill_process};
 
-    let signal = match pulse {
-        Pulse::Stop => Signal::STOP,
-        Pulse::Go => Signal::CONT,
+    let signal = match action {
+        JobControl::Stop => Signal::STOP,
+        JobControl::Continue => Signal::CONT,
     };
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
     pid.is_some_and(|pid| kill_process(pid, signal).is_ok())
 }
 
 #[cfg(not(unix))]
-fn signal(_pid: u32, _pulse: Pulse) -> bool {
+fn signal(_pid: u32, _action: JobControl) -> bool {
     false
 }

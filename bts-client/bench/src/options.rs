@@ -37,7 +37,7 @@ pub struct Bench {
     #[arg(long, value_name = "BYTES", default_value_t = 64,
           value_parser = value_parser!(u32).range(SIZE_MIN as i64..=TUPLE_BYTES_MAX as i64))]
     pub(crate) size: u32,
-    /// Number of tuples that stay in the space all the time
+    /// Number of live tuples, which stay in the space during all measurements
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = value_parser!(u64).range(1..=100_000_000))]
     pub(crate) live: u64,
@@ -63,7 +63,7 @@ pub struct Bench {
     /// Replicas that are suspended for 45 of every 50 ms
     #[arg(long, value_name = "INDEX,...", value_delimiter = ',')]
     pub(crate) slow: Vec<u16>,
-    /// Number of other processes that use a processor all the time
+    /// Number of additional processes that each keep a CPU busy
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub(crate) busy: u16,
     /// Number of workers that write tuples in `queue` and `queues` [default: half of them]
@@ -72,7 +72,7 @@ pub struct Bench {
     /// Measure the cluster of `--config`, instead of a temporary one
     #[arg(long, conflicts_with_all = ["replicas", "faults", "durability", "dir", "replica_program", "dead", "slow", "busy"])]
     pub(crate) cluster: bool,
-    /// Draw the latencies as SVG
+    /// Write a plot of the latencies as SVG
     #[arg(long, value_name = "FILE")]
     pub(crate) plot: Option<PathBuf>,
     /// Write the history of all operations, for the program `check-history`
@@ -149,7 +149,7 @@ impl Bench {
         let mut replicas = programs.chain(self.dead.iter().chain(&self.slow).copied());
         if let Some(replica) = replicas.find(|replica| usize::from(*replica) >= n) {
             let why = format!(
-                "there is no replica s{replica}: the replicas are s0 to s{}",
+                "there is no replica with index {replica}: the indexes are 0 to {}",
                 n - 1
             );
             return Err(BenchError::usage(why));
@@ -157,7 +157,7 @@ impl Bench {
         let dead: BTreeSet<u16> = self.dead.iter().copied().collect();
         if dead.len() > f {
             let why = format!(
-                "{} replicas cannot be dead: at most {f} may be faulty",
+                "--dead names {} replicas, but at most {f} may be faulty",
                 dead.len()
             );
             return Err(BenchError::usage(why));

@@ -83,7 +83,7 @@ impl Scale {
 
 fn micros(figures: &Figures, nines: f64) -> Option<f64> {
     let share = 1.0 - 10_f64.powf(-nines);
-    let took = figures.took.quantile(share)?;
+    let took = figures.latencies.quantile(share)?;
     Some((took.as_secs_f64() * 1e6).max(0.1))
 }
 

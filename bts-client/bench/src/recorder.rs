@@ -20,21 +20,21 @@ use crate::tuples::number_of;
 pub(crate) struct HistoryRecorder {
     space: SpaceName,
     began: Instant,
-    notes: Mutex<Vec<(Note, Instant)>>,
+    calls: Mutex<Vec<(Call, Instant)>>,
 }
 
 /// A finished operation.
 #[derive(Debug)]
-pub(crate) struct Note {
+pub(crate) struct Call {
     pub(crate) client: usize,
     pub(crate) op: Op,
     pub(crate) arg: Argument,
     pub(crate) began: Instant,
-    pub(crate) answer: Answered,
+    pub(crate) answer: Answer,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Answered {
+pub(crate) enum Answer {
     Written(VersionId),
     Found(Tuple),
     /// The tuple that was taken, and its replacement.
@@ -49,48 +49,48 @@ impl HistoryRecorder {
         Self {
             space,
             began: Instant::now(),
-            notes: Mutex::default(),
+            calls: Mutex::default(),
         }
     }
 
     /// Adds an operation that ends now.
-    pub(crate) fn note(&self, note: Note) {
-        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
-        notes.push((note, Instant::now()));
+    pub(crate) fn record(&self, call: Call) {
+        let mut calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        calls.push((call, Instant::now()));
     }
 
     pub(crate) fn write(&self, file: &Path) -> io::Result<()> {
         let mut file = BufWriter::new(File::create(file)?);
         writeln!(file, "{}", HistoryLine::Begin("bench".into()))?;
-        let notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
-        let index = Index::new(&self.space, notes.iter().map(|(note, _)| note));
-        for (note, ended) in notes.iter() {
-            let line = self.line(&index, note, *ended);
+        let calls = self.calls.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = Index::new(&self.space, calls.iter().map(|(call, _)| call));
+        for (call, ended) in calls.iter() {
+            let line = self.line(&index, call, *ended);
             writeln!(file, "{}", HistoryLine::Operation(Box::new(line)))?;
         }
         file.flush()
     }
 
-    fn line(&self, index: &Index<'_>, note: &Note, ended: Instant) -> OperationLine {
-        let (outcome, entry) = match (&note.answer, &note.arg) {
-            (Answered::Written(_), Argument::Tuple(tuple)) => (Outcome::Ok, Some(tuple)),
-            (Answered::Found(tuple) | Answered::Swapped(tuple, _), _) => (Outcome::Ok, Some(tuple)),
-            (Answered::Nothing, _) => (Outcome::None, None),
-            (Answered::Written(_) | Answered::Unknown, _) => (Outcome::Unknown, None),
+    fn line(&self, index: &Index<'_>, call: &Call, ended: Instant) -> OperationLine {
+        let (outcome, entry) = match (&call.answer, &call.arg) {
+            (Answer::Written(_), Argument::Tuple(tuple)) => (Outcome::Ok, Some(tuple)),
+            (Answer::Found(tuple) | Answer::Swapped(tuple, _), _) => (Outcome::Ok, Some(tuple)),
+            (Answer::Nothing, _) => (Outcome::None, None),
+            (Answer::Written(_) | Answer::Unknown, _) => (Outcome::Unknown, None),
         };
-        let replacement = match &note.answer {
-            Answered::Swapped(_, replacement) => Some(replacement),
+        let replacement = match &call.answer {
+            Answer::Swapped(_, replacement) => Some(replacement),
             _ => None,
         };
         let is_known = outcome != Outcome::Unknown;
         OperationLine {
-            client: format!("client-{}", note.client),
+            client: format!("client-{}", call.client),
             session: 0,
             space: self.space.to_string(),
-            op: note.op,
-            arg: note.arg.clone(),
+            op: call.op,
+            arg: call.arg.clone(),
             puts: replacement.map(|replacement| vec![replacement.clone()]),
-            start_ns: self.ns(note.began),
+            start_ns: self.ns(call.began),
             end_ns: is_known.then(|| self.ns(ended)),
             outcome,
             tuple: entry.cloned(),
@@ -102,7 +102,7 @@ impl HistoryRecorder {
             listed: Vec::new(),
             may: match is_known {
                 true => Vec::new(),
-                false => index.effects(&note.arg),
+                false => index.effects(&call.arg),
             },
             hidden: Vec::new(),
         }
@@ -122,20 +122,20 @@ struct Index<'a> {
 }
 
 impl<'a> Index<'a> {
-    fn new(space: &'a SpaceName, notes: impl Iterator<Item = &'a Note> + Clone) -> Self {
+    fn new(space: &'a SpaceName, calls: impl Iterator<Item = &'a Call> + Clone) -> Self {
         let (mut ids, mut written, mut taken) = (HashMap::new(), Vec::new(), HashSet::new());
         let mut origins = HashMap::new();
-        for note in notes {
-            match (&note.answer, &note.arg) {
-                (Answered::Written(id), Argument::Tuple(tuple)) => {
+        for call in calls {
+            match (&call.answer, &call.arg) {
+                (Answer::Written(id), Argument::Tuple(tuple)) => {
                     ids.insert(number(tuple), id.clone());
                     written.push(tuple);
                 }
-                (Answered::Unknown, Argument::Tuple(tuple)) => written.push(tuple),
-                (Answered::Found(tuple), _) if matches!(note.op, Op::In | Op::Inp) => {
+                (Answer::Unknown, Argument::Tuple(tuple)) => written.push(tuple),
+                (Answer::Found(tuple), _) if matches!(call.op, Op::In | Op::Inp) => {
                     taken.insert(number(tuple));
                 }
-                (Answered::Swapped(from, to), _) => {
+                (Answer::Swapped(from, to), _) => {
                     taken.insert(number(from));
                     written.push(to);
                     origins.insert(number(to), number(from));
@@ -155,7 +155,8 @@ impl<'a> Index<'a> {
         index
     }
 
-    /// Finds the id of a tuple that a swap has put, and those of the tuples that it replaced.
+    /// Assigns ids along the chain of swaps that led to `replacement`. `origins` maps each replacement to the tuple that it
+    /// replaced.
     fn follow(&mut self, origins: &HashMap<u64, u64>, replacement: u64) {
         let mut line = vec![replacement];
         while let Some(last) = line.last().copied()
@@ -227,8 +228,8 @@ mod tests {
     use super::*;
     use crate::tuples::{Tag, any_of, tuple};
 
-    fn note(op: Op, arg: Argument, answer: Answered) -> Note {
-        Note {
+    fn call(op: Op, arg: Argument, answer: Answer) -> Call {
+        Call {
             client: 1,
             op,
             arg,
@@ -245,16 +246,16 @@ mod tests {
         let jobs = || Argument::Template(any_of(Tag::Job, 0));
         let id = VersionId::written(space, PublicKey([1; 32]), Session(5), Seq(9));
         // A read may be recorded before the `out` of its tuple, and a swap before an earlier one of the same entry.
-        recorder.note(note(Op::Rdp, jobs(), Answered::Found(job(7))));
-        recorder.note(note(Op::Swap, jobs(), Answered::Swapped(job(8), job(9))));
-        recorder.note(note(Op::Swap, jobs(), Answered::Swapped(job(7), job(8))));
-        recorder.note(note(
+        recorder.record(call(Op::Rdp, jobs(), Answer::Found(job(7))));
+        recorder.record(call(Op::Swap, jobs(), Answer::Swapped(job(8), job(9))));
+        recorder.record(call(Op::Swap, jobs(), Answer::Swapped(job(7), job(8))));
+        recorder.record(call(
             Op::Out,
             Argument::Tuple(job(7)),
-            Answered::Written(id.clone()),
+            Answer::Written(id.clone()),
         ));
-        recorder.note(note(Op::Inp, jobs(), Answered::Unknown));
-        recorder.note(note(Op::Out, Argument::Tuple(job(1)), Answered::Unknown));
+        recorder.record(call(Op::Inp, jobs(), Answer::Unknown));
+        recorder.record(call(Op::Out, Argument::Tuple(job(1)), Answer::Unknown));
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         recorder.write(file.path()).expect("it can be written");
         let text = std::fs::read_to_string(file.path()).expect("it was just written");
@@ -272,7 +273,7 @@ mod tests {
         assert_eq!(lines[2].new_ids, [second]);
         let taken = lines[4].may.iter().flat_map(|effect| &effect.takes);
         let taken: Vec<u64> = taken.map(|entry| number(&entry.tuple)).collect();
-        assert_eq!(taken, [9, 1], "what is gone for sure was not taken by it");
+        assert_eq!(taken, [9, 1], "it cannot have taken what others took");
         assert_eq!(lines[4].end_ns, None);
         assert_eq!(lines[5].may[0].puts[0].tuple, job(1));
     }

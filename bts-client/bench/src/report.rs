@@ -6,11 +6,11 @@ use serde_json::{Value, json};
 
 use crate::floors::Floors;
 use crate::measure::Figures;
-use crate::setting::Setting;
+use crate::setup::Setup;
 
 #[derive(Debug)]
 pub(crate) struct Report {
-    setting: Setting,
+    setup: Setup,
     /// `None` for a running cluster (`--cluster`), which may run on other machines.
     floors: Option<Floors>,
     /// Bytes of memory that a replica needs for each live tuple, if known.
@@ -54,21 +54,21 @@ const COLUMNS: &[Column] = &[
 const NAMES: usize = 10;
 
 impl Report {
-    pub(crate) fn new(setting: Setting, floors: Option<Floors>) -> Self {
+    pub(crate) fn new(setup: Setup, floors: Option<Floors>) -> Self {
         Self {
-            setting,
+            setup,
             floors,
             bytes_per_tuple: None,
         }
     }
 
     /// Describes the machine, the cluster and the floors.
-    pub(crate) fn circumstances(&self) -> String {
+    pub(crate) fn describe_setup(&self) -> String {
         let floors = self
             .floors
             .as_ref()
             .map(|floors| format!("\n{}", floors.as_text()));
-        format!("{}{}", self.setting.as_text(), floors.unwrap_or_default())
+        format!("{}{}", self.setup.as_text(), floors.unwrap_or_default())
     }
 
     /// Returns the lines above the rows.
@@ -94,10 +94,10 @@ impl Report {
         });
         let name = figures.workload.name();
         let mut rows = vec![format!("{name:NAMES$}{}", cells.collect::<String>())];
-        if let Some(evenness) = figures.evenness {
-            let share = evenness * 100.0;
+        if let Some(slowest_share) = figures.slowest_share {
+            let share = slowest_share * 100.0;
             rows.push(format!(
-                "{:NAMES$}  the slowest worker had {share:.0} % of the mean",
+                "{:NAMES$}  the slowest worker completed {share:.0} % of the mean number of operations",
                 ""
             ));
         }
@@ -105,7 +105,7 @@ impl Report {
     }
 
     pub(crate) fn as_json(&self, all: &[Figures]) -> Value {
-        let mut value = self.setting.as_json();
+        let mut value = self.setup.as_json();
         value["version"] = env!("CARGO_PKG_VERSION").into();
         value["memory_bytes_per_live_tuple"] = self.bytes_per_tuple.into();
         value["floors"] = self.floors.as_ref().map_or(Value::Null, floors_as_json);
@@ -138,7 +138,7 @@ impl Report {
             "name": figures.workload.name(),
             "clients": figures.load.clients,
             "in_flight": figures.load.workers(),
-            "ops": figures.took.total(),
+            "ops": figures.latencies.total(),
             "seconds": figures.elapsed.as_secs_f64(),
             "ops_per_s": figures.per_second(),
             "p50_us": figures.us(500),
@@ -151,7 +151,7 @@ impl Report {
             "wire_bytes_per_op": figures.bytes_per_op(),
             "fast_share": figures.fast_share(),
             "counters": figures.counters,
-            "slowest_worker_share": figures.evenness,
+            "slowest_worker_share": figures.slowest_share,
             "floor_us": self.floor(figures).map(micros),
             "ratio_to_floor": self.ratio(figures),
         })

@@ -22,7 +22,7 @@ pub(crate) struct TemporaryCluster {
     // Fields are dropped in this order: the processes must end before their files are deleted.
     nodes: Vec<(ReplicaId, Node)>,
     /// Tasks that suspend the slow replicas.
-    pulses: JoinSet<()>,
+    throttles: JoinSet<()>,
     /// Processes that use a processor all the time.
     busy: Vec<Process>,
     folder: TempDir,
@@ -50,23 +50,23 @@ impl TemporaryCluster {
         create_deployment(folder.path(), &plan, Existing::Keep).map_err(|error| failed(&error))?;
         let cluster = Cluster::load(&settings_path(folder.path(), "cluster"));
         let cluster = cluster.map_err(|error| failed(&error))?;
-        let mut own = Self {
+        let mut started = Self {
             nodes: Vec::new(),
-            pulses: JoinSet::new(),
+            throttles: JoinSet::new(),
             busy: Vec::new(),
             folder,
         };
         let is_alive = |(replica, _): &(ReplicaId, _)| !options.dead.contains(&replica.0);
         for (replica, info) in cluster.replicas().filter(is_alive) {
-            let settings = settings_path(own.folder.path(), &info.name);
+            let settings = settings_path(started.folder.path(), &info.name);
             let command = command_of(options, replica)?;
             let node = Node::start(Command::new(&command[0]).args(&command[1..]), &settings);
             let node = node.map_err(|error| {
                 BenchError::usage(format!("cannot start {}: {error}", command[0]))
             })?;
-            own.nodes.push((replica, node));
+            started.nodes.push((replica, node));
         }
-        Ok(own)
+        Ok(started)
     }
 
     pub(crate) fn keep_busy(&mut self, count: u16) -> Result<(), BenchError> {
@@ -81,7 +81,7 @@ impl TemporaryCluster {
             .iter()
             .filter(|(one, _)| replicas.contains(&one.0))
         {
-            self.pulses.spawn(node::pulse(node.pid()));
+            self.throttles.spawn(node::throttle(node.pid()));
         }
     }
 

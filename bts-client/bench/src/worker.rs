@@ -9,7 +9,7 @@ use bts_client::{Config, Error, Space, Template, Tuple};
 use tokio::sync::Notify;
 
 use crate::histogram::Histogram;
-use crate::recorder::{Answered, HistoryRecorder, Note};
+use crate::recorder::{Answer, Call, HistoryRecorder};
 use crate::tuples::{Tag, tuple};
 
 /// How long a worker waits for a tuple, unless the command line has a timeout.
@@ -47,7 +47,7 @@ impl Clock {
         self.stopped.get().is_some() || Instant::now() >= self.until
     }
 
-    /// Waits for the end of the measurement, and returns when it was.
+    /// Waits until the measurement ends, and returns the time of its end.
     pub(crate) async fn over(&self) -> Instant {
         // Created before the check, so that it cannot miss a notification.
         let stopping = self.stopping.notified();
@@ -65,6 +65,7 @@ impl Clock {
     }
 }
 
+/// The state that all workers share.
 #[derive(Debug)]
 pub(crate) struct Common {
     /// The number of the next tuple.
@@ -82,7 +83,7 @@ pub(crate) struct Worker {
     pub(crate) space: Space,
     pub(crate) common: Arc<Common>,
     pub(crate) clock: Arc<Clock>,
-    pub(crate) took: Histogram,
+    pub(crate) latencies: Histogram,
 }
 
 impl Worker {
@@ -90,7 +91,7 @@ impl Worker {
     pub(crate) fn count(&mut self, began: Instant) {
         let ended = Instant::now();
         if ended >= self.clock.from && ended <= self.clock.end() {
-            self.took.add(ended - began);
+            self.latencies.add(ended - began);
         }
     }
 
@@ -103,9 +104,9 @@ impl Worker {
     pub(crate) async fn out(&self, tuple: Tuple) -> Result<(), Error> {
         let began = Instant::now();
         let written = self.space.out(&tuple).await;
-        self.note(Op::Out, Argument::Tuple(tuple), began, || match &written {
-            Ok(id) => Answered::Written(id.clone()),
-            Err(_) => Answered::Unknown,
+        self.record(Op::Out, Argument::Tuple(tuple), began, || match &written {
+            Ok(id) => Answer::Written(id.clone()),
+            Err(_) => Answer::Unknown,
         });
         written.map(drop)
     }
@@ -113,14 +114,14 @@ impl Worker {
     pub(crate) async fn rdp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
         let began = Instant::now();
         let found = self.space.rdp(template).await;
-        self.note_found(Op::Rdp, template, began, &found);
+        self.record_found(Op::Rdp, template, began, &found);
         found
     }
 
     pub(crate) async fn inp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
         let began = Instant::now();
         let found = self.space.inp(template).await;
-        self.note_found(Op::Inp, template, began, &found);
+        self.record_found(Op::Inp, template, began, &found);
         found
     }
 
@@ -131,10 +132,10 @@ impl Worker {
             true => self.space.take(template).await,
             false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await,
         };
-        self.note(Op::In, Argument::Template(template.clone()), began, || {
+        self.record(Op::In, Argument::Template(template.clone()), began, || {
             taken
                 .as_ref()
-                .map_or(Answered::Unknown, |it| Answered::Found(it.clone()))
+                .map_or(Answer::Unknown, |it| Answer::Found(it.clone()))
         });
         taken
     }
@@ -148,20 +149,20 @@ impl Worker {
         let began = Instant::now();
         let puts = replacement.clone();
         let swapped = self.space.swapp(template, move |_| puts.clone()).await;
-        self.note(
+        self.record(
             Op::Swapp,
             Argument::Template(template.clone()),
             began,
             || match &swapped {
-                Ok(Some(taken)) => Answered::Swapped(taken.clone(), replacement),
-                Ok(None) => Answered::Nothing,
-                Err(_) => Answered::Unknown,
+                Ok(Some(taken)) => Answer::Swapped(taken.clone(), replacement),
+                Ok(None) => Answer::Nothing,
+                Err(_) => Answer::Unknown,
             },
         );
         Ok(swapped?.is_some())
     }
 
-    fn note_found(
+    fn record_found(
         &self,
         op: Op,
         template: &Template,
@@ -169,16 +170,16 @@ impl Worker {
         found: &Result<Option<Tuple>, Error>,
     ) {
         let arg = Argument::Template(template.clone());
-        self.note(op, arg, began, || match found {
-            Ok(Some(tuple)) => Answered::Found(tuple.clone()),
-            Ok(None) => Answered::Nothing,
-            Err(_) => Answered::Unknown,
+        self.record(op, arg, began, || match found {
+            Ok(Some(tuple)) => Answer::Found(tuple.clone()),
+            Ok(None) => Answer::Nothing,
+            Err(_) => Answer::Unknown,
         });
     }
 
-    fn note(&self, op: Op, arg: Argument, began: Instant, answer: impl FnOnce() -> Answered) {
+    fn record(&self, op: Op, arg: Argument, began: Instant, answer: impl FnOnce() -> Answer) {
         if let Some(recorder) = &self.common.recorder {
-            recorder.note(Note {
+            recorder.record(Call {
                 client: self.client,
                 op,
                 arg,

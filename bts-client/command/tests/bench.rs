@@ -29,7 +29,7 @@ fn bench_leaves_nothing_in_a_given_cluster() {
             .env("BTS_CONFIG", &settings)
             .output()
             .expect("the command was built");
-        assert!(output.status.success(), "{}", told(&output));
+        assert!(output.status.success(), "{}", stderr(&output));
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     let quick = ["--seconds", "0.2", "--clients", "2", "--live", "10"];
@@ -65,13 +65,13 @@ fn interrupt_bench(settings: &Path) {
     assert_eq!(status.code(), Some(130));
 }
 
-fn told(output: &Output) -> String {
+fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 /// Each workload has its figures, the history contains the operations, and no files are left.
 #[test]
-fn bench_measures_all_that_it_is_asked_for() {
+fn bench_measures_all_requested_workloads() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
     let (dir, history, plot) = (path("data"), path("history"), path("plot"));
@@ -94,7 +94,7 @@ fn bench_measures_all_that_it_is_asked_for() {
         "--live",
         "10",
     ]);
-    assert!(output.status.success(), "{}", told(&output));
+    assert!(output.status.success(), "{}", stderr(&output));
     let left = std::fs::read_dir(&dir).expect("it was just made").count();
     assert_eq!(left, 0, "the cluster is gone");
     let figures: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
@@ -130,22 +130,22 @@ fn check_history(file: &Path) {
 }
 
 #[test]
-fn bench_of_a_replica_that_ends_says_what_that_said() {
+fn bench_shows_the_log_of_a_replica_that_exits() {
     let output = bench(&["--replica-program", "2=cargo nonsense", "--seconds", "0.1"]);
-    assert_eq!(output.status.code(), Some(6), "{}", told(&output));
-    let said = told(&output);
+    assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
+    let message = stderr(&output);
     assert!(
-        said.contains("replica s2 has ended") && said.contains("nonsense"),
-        "{said}"
+        message.contains("replica s2 has ended") && message.contains("nonsense"),
+        "{message}"
     );
 }
 
 #[test]
-fn bench_names_a_seat_that_is_not_there() {
+fn bench_refuses_an_unknown_replica_index() {
     let output = bench(&["--replica-program", "4=bts-replica"]);
     assert_eq!(output.status.code(), Some(2));
     assert_eq!(
-        told(&output),
-        "bts: there is no replica s4: the replicas are s0 to s3\n"
+        stderr(&output),
+        "bts: there is no replica with index 4: the indexes are 0 to 3\n"
     );
 }

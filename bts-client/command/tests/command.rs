@@ -12,14 +12,14 @@ fn bts(arguments: &[&str]) -> Output {
 }
 
 /// Returns the exit code and stderr of a command that must print nothing to stdout.
-fn complaint(arguments: &[&str]) -> (i32, String) {
+fn failure(arguments: &[&str]) -> (i32, String) {
     let output = bts(arguments);
     assert!(
         output.stdout.is_empty(),
         "stdout is for results: {output:?}"
     );
-    let told = String::from_utf8(output.stderr).expect("messages are text");
-    (output.status.code().expect("no signal"), told)
+    let message = String::from_utf8(output.stderr).expect("messages are text");
+    (output.status.code().expect("no signal"), message)
 }
 
 #[test]
@@ -61,7 +61,7 @@ For more information, try '--help'.
         ),
     ];
     for (arguments, expected) in cases {
-        assert_eq!(complaint(arguments), (2, expected.to_owned()));
+        assert_eq!(failure(arguments), (2, expected.to_owned()));
     }
 }
 
@@ -72,19 +72,19 @@ fn command_messages_escape_what_they_quote() {
         &["\u{202e}\u{9b}"],
         &["rdp", "(_)", "--config", "\u{202e}\u{9b}"],
     ] {
-        let (_, told) = complaint(arguments);
-        assert!(told.contains("\\u{202e}\\u{9b}"), "{told:?}");
-        assert!(!told.contains(['\u{202e}', '\u{9b}']), "{told:?}");
+        let (_, message) = failure(arguments);
+        assert!(message.contains("\\u{202e}\\u{9b}"), "{message:?}");
+        assert!(!message.contains(['\u{202e}', '\u{9b}']), "{message:?}");
     }
 }
 
 #[test]
 fn command_without_settings_names_the_searched_paths() {
-    let (code, told) = complaint(&["rdp", "(_)", "--config", "no/client.toml"]);
+    let (code, message) = failure(&["rdp", "(_)", "--config", "no/client.toml"]);
     assert_eq!(code, 2);
     assert!(
-        told.starts_with("bts: cannot read no/client.toml: "),
-        "{told}"
+        message.starts_with("bts: cannot read no/client.toml: "),
+        "{message}"
     );
 }
 

@@ -170,8 +170,7 @@ fn shell_lock_stops_the_children_of_its_program() {
     ]);
 }
 
-/// Runs each line in a shell, and checks its exit code and its output.
-/// A program that asks for a `u64` gets what the command wrote, and the command what the program wrote.
+/// Integers that the command writes match a program's template for `u64`, and the other way round.
 #[tokio::test]
 async fn shell_integers_match_those_of_programs() {
     let cluster = Cluster::start();
@@ -291,10 +290,10 @@ fn shell_refused_client_is_told_why() {
     std::fs::write(&path, other).expect("the folder can be written to");
     let refused = bts(&cluster, &["rdp", "(1)", "--timeout", "30"]);
     expect(&refused, 4, "");
-    let told = stderr(&refused);
+    let message = stderr(&refused);
     assert!(
-        told.contains("refuses this client: this replica belongs to another cluster"),
-        "{told}"
+        message.contains("refuses this client: this replica belongs to another cluster"),
+        "{message}"
     );
 }
 

@@ -165,7 +165,7 @@ fn shell_evidence_is_checked_with_the_cluster_file_alone() {
     }
 }
 
-/// Returns a line of evidence with first votes for these two Takes.
+/// Returns a line of evidence with first votes for these two take requests.
 fn two_votes(cluster: &Cluster, signer: &str, takes: [u8; 2]) -> String {
     let local =
         bts_certs::directory::load_identity(&cluster.file(""), signer).expect("an identity");

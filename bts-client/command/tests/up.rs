@@ -12,7 +12,7 @@ use bts_link::cluster::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[test]
 fn up_prints_commands_that_work_and_continues_with_its_data() {
@@ -45,7 +45,7 @@ fn up_prints_commands_that_work_and_continues_with_its_data() {
     drop(up);
     let began = Instant::now();
     while replica_ports(home).is_none() {
-        assert!(began.elapsed() < PATIENCE, "a replica still runs");
+        assert!(began.elapsed() < TIMEOUT, "a replica still runs");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -162,7 +162,7 @@ impl Running {
 
     fn request(&self, line: &str, body: &str) -> BufReader<TcpStream> {
         let mut socket = TcpStream::connect(&self.host).expect("the console listens");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
         let request = format!(
             "{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
@@ -194,7 +194,7 @@ impl Running {
             if is_wanted(&data["data: ".len()..].parse().expect("JSON")) {
                 return;
             }
-            assert!(began.elapsed() < PATIENCE, "the last event has {data}");
+            assert!(began.elapsed() < TIMEOUT, "the last event has {data}");
         }
         panic!("the console has stopped");
     }

@@ -58,7 +58,7 @@ impl Cluster {
         self.id == derive_id(&keys, configuration.size().faults(), configuration.policy())
     }
 
-    /// Returns a change that keeps everything as it is. Operators edit it.
+    /// Returns a change whose next configuration equals this one, as the starting point for an operator's edits.
     pub fn unchanged(&self) -> ConfigurationChange {
         let current = &self.configuration;
         let (faults, policy) = (current.size().faults(), current.policy().clone());
@@ -190,7 +190,7 @@ struct ReplicaEntry {
 }
 
 fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaInfo>, FileError> {
-    let (mut names, mut addresses, mut keys) = (Taken::new(), Taken::new(), Taken::new());
+    let (mut names, mut addresses, mut keys) = (Seen::new(), Seen::new(), Seen::new());
     let mut replicas = Vec::new();
     for entry in entries {
         let name = entry.name.get_ref();
@@ -203,14 +203,14 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
             return Err(file.wrong(entry.address.span(), reason));
         }
         let key = key_of(file, &entry.key)?;
-        take(file, &mut names, &entry.name, name.to_ascii_lowercase())?;
-        take(
+        check_unique(file, &mut names, &entry.name, name.to_ascii_lowercase())?;
+        check_unique(
             file,
             &mut addresses,
             &entry.address,
             address.to_ascii_lowercase(),
         )?;
-        take(file, &mut keys, &entry.key, hex(&key.0))?;
+        check_unique(file, &mut keys, &entry.key, hex(&key.0))?;
         replicas.push(ReplicaInfo {
             name: name.clone(),
             address: address.clone(),
@@ -221,16 +221,16 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
 }
 
 /// Values that must be unique, and the index of the replica that has each.
-type Taken = BTreeMap<String, usize>;
+type Seen = BTreeMap<String, usize>;
 
-fn take(
+fn check_unique(
     file: &TomlFile,
-    taken: &mut Taken,
+    seen: &mut Seen,
     entry: &Spanned<String>,
     value: String,
 ) -> Result<(), FileError> {
-    let next = taken.len();
-    match taken.insert(value, next) {
+    let next = seen.len();
+    match seen.insert(value, next) {
         None => Ok(()),
         Some(first) => {
             let reason = format!("s{first} and s{next} both have {}", entry.get_ref());
@@ -295,7 +295,7 @@ fn render(
             quoted(&replica.address),
             hex(&replica.key.0),
         )
-        .expect("a string takes all that is written to it");
+        .expect("writing to a string cannot fail");
     }
     text.push_str(&render_policy(policy));
     text

@@ -1,9 +1,9 @@
 //! Limits the handshakes under way, so that attackers without a certificate do not keep others out.
 //!
 //! Anybody can start a handshake and never finish it. Each handshake occupies one of a limited number of slots until the link is
-//! open. When all slots are taken, a newcomer can take over a slot of the network that occupies the most, or of the address that
-//! occupies the most in its own network. It can do this only if the slots are then shared more evenly, so attackers cannot use it
-//! to start more handshakes. An IPv6 host can use every address of its /64 network, so these addresses share the slots of one
+//! open. When all slots are taken, a newcomer can take over a slot from the network with the most slots, or from the address with
+//! the most slots in the newcomer's network. A takeover must make the shares more even, so attackers cannot use takeovers to
+//! start more handshakes. An IPv6 host can use every address of its /64 network, so these addresses share the slots of one
 //! network.
 //!
 //! If attackers have as many networks as there are slots, the shares are even. A newcomer from another network then takes over
@@ -26,7 +26,7 @@ pub(crate) struct HandshakeLimiter {
     state: Arc<Mutex<State>>,
 }
 
-/// The treatment of a connection attempt.
+/// What the listener must do with a connection attempt.
 #[derive(Debug)]
 pub(crate) enum Admission {
     /// Start the handshake. The slot is free again when it is dropped.
@@ -125,8 +125,8 @@ impl State {
         }
     }
 
-    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the newcomer would then occupy more than those
-    /// that it takes from.
+    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the newcomer would then occupy more slots than
+    /// the address or network that loses one.
     fn choose_takeover(&self, newcomer: IpAddr) -> Option<u64> {
         let count = |counts: &HashMap<IpAddr, usize>, of| counts.get(&of).copied().unwrap_or(0);
         let own_network = network_of(newcomer);
@@ -179,7 +179,13 @@ mod tests {
         assert!(is_ignored(&limiter, v4(0)), "its share is used up");
         let mut newcomers: Vec<_> = (4..8).map(|i| accept(&limiter, v4(i))).collect();
         let cancelled: Vec<bool> = attackers.iter_mut().map(is_taken_over).collect();
-        assert_eq!(cancelled.iter().filter(|is_so| **is_so).count(), 4);
+        assert_eq!(
+            cancelled
+                .iter()
+                .filter(|is_cancelled| **is_cancelled)
+                .count(),
+            4
+        );
         assert!(!cancelled[..4].contains(&false), "the oldest go first");
         // The attackers do not get the slots of the newcomers back, however often they try.
         for i in 0..1000 {

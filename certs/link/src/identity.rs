@@ -52,10 +52,10 @@ impl fmt::Display for Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub role: Role,
-    /// The name of the holder; `replica-<index>` for a replica. It has at most 64 characters, only `a-z A-Z 0-9 . _ -`, so it is
-    /// safe to print.
+    /// The name of the holder. An authority names replicas `replica-<index>`. A name has at most 64 characters, only `a-z A-Z 0-9
+    /// . _ -`, so it is safe to print.
     pub name: String,
-    /// Its Ed25519 public key, which is its identity in the protocol.
+    /// The Ed25519 public key, which identifies the holder in the protocol.
     pub key: [u8; 32],
     /// When the certificate expires. Links that exist at this time stay open.
     pub not_after: SystemTime,
@@ -74,10 +74,10 @@ pub enum CertificateError {
     /// The key has a small order, so its signatures prove nothing.
     #[error("its key is weak")]
     WeakKey,
-    /// The subject has not exactly one common name, or it is not usable.
+    /// The subject's common name is missing, repeated or invalid.
     #[error("its subject has no usable common name")]
     Name,
-    /// The subject has not exactly one role, or it is unknown.
+    /// The subject's role is missing, repeated or unknown.
     #[error("its subject has no role: the organizational unit must be bts-replica or bts-client")]
     Role,
     #[error("its extended key usage does not fit the role {0}")]

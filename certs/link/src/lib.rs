@@ -1,9 +1,9 @@
 //! Authenticated links between the replicas and clients of BTS, and the cluster file that lists the replicas.
 //!
-//! Every replica and every client has an Ed25519 certificate (package `bts-certs`). The authority of the deployment has issued
-//! it or, if there is none, the cluster file lists its key. The key of the certificate is the identity of its holder in the protocol: it authenticates TLS connections, and it signs protocol
-//! messages ([`LocalIdentity`]). [`Listener`] and [`Dialer`] open QUIC connections on which both sides have proved their keys. A
-//! [`Link`] carries frames over such a connection.
+//! Every replica and every client has an Ed25519 certificate (package `bts-certs`). Either the authority of the deployment has
+//! issued the certificate, or the cluster file lists its public key. This key identifies its holder in the protocol: the private
+//! key authenticates TLS connections, and signs protocol messages ([`LocalIdentity`]). [`Listener`] and [`Dialer`] open QUIC
+//! connections on which both sides have proved their keys. A [`Link`] carries frames over such a connection.
 //!
 //! A certificate gives no rights. Before a caller uses a [`Link`], it must compare the [`Identity`] of the peer with the
 //! configuration of the cluster ([`cluster`]).

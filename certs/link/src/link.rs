@@ -123,7 +123,7 @@ impl FrameReader {
     /// Waits for more data. Call it only after [`FrameReader::arrived`] has returned `None`. Returns false when the peer has
     /// finished the stream. Cancel-safe.
     pub async fn more(&mut self) -> Result<bool, LinkError> {
-        // The old chunk must go before the wait. Otherwise it would be decoded again if the wait is cancelled.
+        // The old chunk must be dropped before the wait. Otherwise it would be decoded again if the wait is cancelled.
         (self.chunk, self.chunk_read) = (None, 0);
         let read = self.stream.read_chunk(CHUNK_BYTES_MAX, true).await;
         self.chunk = read.map_err(|error| self.failed(error))?;
@@ -140,8 +140,8 @@ impl FrameReader {
         self.decoder.set_frame_bytes_max(bytes);
     }
 
-    /// Returns whether a frame has begun to arrive and is incomplete. A peer that leaves it incomplete for long occupies our
-    /// memory on purpose.
+    /// Returns whether a frame has begun to arrive and is incomplete. A malicious peer can occupy memory by never completing a
+    /// frame.
     pub fn is_within_frame(&self) -> bool {
         self.decoder.is_within_frame()
     }
@@ -189,8 +189,8 @@ impl Closer {
         }
     }
 
-    /// Increases the windows of the connection, in both directions. Accepted links begin with small windows, because anybody with
-    /// a certificate can open many links.
+    /// Increases the flow-control windows of the connection, in both directions. Accepted links begin with small windows, because
+    /// anybody with a certificate can open many links.
     pub fn widen(&self) {
         let receive = quinn::VarInt::from_u32(crate::tls::RECEIVE_WINDOW_BYTES);
         self.connection.set_receive_window(receive);

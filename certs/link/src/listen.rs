@@ -1,8 +1,8 @@
 //! Accepts links.
 //!
 //! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that attackers cannot delay other
-//! peers. [`Listener::accept`] returns only peers that have proved a certificate of the authority and opened their link. All
-//! others are counted and logged. The caller decides whether a peer may have a link, and how many, and closes the others with a
+//! peers. [`Listener::accept`] returns only peers that have authenticated with a trusted certificate and sent their greeting. The
+//! listener counts and logs all other attempts. The caller decides how many links a peer may have, and closes excess links with a
 //! reason.
 
 use std::net::{SocketAddr, UdpSocket};

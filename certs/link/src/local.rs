@@ -19,7 +19,7 @@ use crate::cluster::Cluster;
 use crate::identity::{CertificateError, Identity};
 use crate::pinned::PinnedKeys;
 
-/// Largest file that is read as PEM, in bytes.
+/// Maximum size of a PEM file, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
 
 /// The identity of this process, and whom it trusts.
@@ -111,7 +111,7 @@ impl LocalIdentity {
     #[must_use]
     pub fn also_trusting(mut self, next: &Cluster) -> Self {
         if let Trust::Pinned(keys) = &mut self.trust {
-            *keys = Arc::new(keys.and(next));
+            *keys = Arc::new(keys.followed_by(next));
         }
         self
     }

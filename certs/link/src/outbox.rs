@@ -49,8 +49,8 @@ struct Outbox {
     bytes_max: usize,
     /// Notifies the writing task of new frames, and of the end of all writers.
     filled: Notify,
-    /// Notifies senders of room in the queue, and of the end of the link.
-    room: Notify,
+    /// Notifies senders when bytes leave the queue, and at the end of the link.
+    drained: Notify,
     /// Notifies the writing task when all writers are dropped.
     no_sender: Notify,
 }
@@ -71,7 +71,7 @@ pub(crate) fn outbox(frame_bytes_max: usize, bytes_max: usize) -> (FrameWriter, 
         frame_bytes_max,
         bytes_max: bytes_max.max(frame_bytes_max.saturating_add(HEADER_BYTES)),
         filled: Notify::new(),
-        room: Notify::new(),
+        drained: Notify::new(),
         no_sender: Notify::new(),
     });
     let sender = Arc::new(Sender {
@@ -92,16 +92,17 @@ impl FrameWriter {
         self.sender.outbox.push(write)
     }
 
-    /// Waits for room, and queues a frame. Cancel-safe: if the future is dropped, the frame is queued completely or not at all.
+    /// Waits until the frame fits into the queue, and queues it. Cancel-safe: if the future is dropped, the frame is queued
+    /// completely or not at all.
     pub async fn send(&self, frame: impl AsRef<[u8]>) -> Result<(), SendError> {
         // Yields so that a busy sender cannot starve other tasks on the same thread.
         tokio::task::coop::consume_budget().await;
         loop {
             // Registered before the attempt, so that no notification is missed.
-            let mut room = std::pin::pin!(self.sender.outbox.room.notified());
-            room.as_mut().enable();
+            let mut drained = std::pin::pin!(self.sender.outbox.drained.notified());
+            drained.as_mut().enable();
             match self.try_send(frame.as_ref()) {
-                Err(SendError::Full) => room.await,
+                Err(SendError::Full) => drained.await,
                 sent => return sent,
             }
         }
@@ -129,7 +130,7 @@ impl Receiver {
         let mut state = self.outbox.lock();
         state.taken = state.taken.saturating_sub(bytes);
         drop(state);
-        self.outbox.room.notify_waiters();
+        self.outbox.drained.notify_waiters();
     }
 
     /// Waits until the last writer is dropped.
@@ -146,14 +147,14 @@ impl Outbox {
         if state.has_no_receiver {
             return Err(SendError::Ended);
         }
-        let (before, room) = (state.waiting.len(), self.bytes_max - state.bytes());
-        if room <= HEADER_BYTES {
+        let (before, free) = (state.waiting.len(), self.bytes_max - state.bytes());
+        if free <= HEADER_BYTES {
             return Err(SendError::Full);
         }
         let length = append(&mut state.waiting, write);
         let error = if length == 0 || length > self.frame_bytes_max {
             SendError::Length(length)
-        } else if length + HEADER_BYTES > room {
+        } else if length + HEADER_BYTES > free {
             SendError::Full
         } else {
             if before == 0 {
@@ -203,7 +204,7 @@ impl Drop for Receiver {
         state.has_no_receiver = true;
         (state.waiting, state.taken) = (Vec::new(), 0);
         drop(state);
-        self.outbox.room.notify_waiters();
+        self.outbox.drained.notify_waiters();
     }
 }
 

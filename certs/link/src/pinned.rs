@@ -37,8 +37,8 @@ impl PinnedKeys {
         })
     }
 
-    /// Returns the keys of the current configuration and of the next one.
-    pub(crate) fn and(&self, next: &Cluster) -> Self {
+    /// Returns the keys to trust after a change to `next`. The current keys become the previous ones.
+    pub(crate) fn followed_by(&self, next: &Cluster) -> Self {
         Self {
             current: roles(next),
             previous: self.current.clone(),
@@ -217,7 +217,8 @@ mod tests {
         let mut to: Connection = ServerConnection::new(server.into())?.into();
         while from.is_handshaking() || to.is_handshaking() {
             let mut bytes = Vec::new();
-            from.write_tls(&mut bytes).expect("a vector has room");
+            from.write_tls(&mut bytes)
+                .expect("writing to a vector cannot fail");
             to.read_tls(&mut bytes.as_slice()).expect("a short flight");
             to.process_new_packets()?;
             std::mem::swap(&mut from, &mut to);

@@ -18,9 +18,9 @@ use crate::local::LocalIdentity;
 use crate::outbox::SendError;
 use crate::replica_dialer::ReplicaDialer;
 
-/// How long a replica may take to reply. It may be busy with a merge.
+/// How long a replica may take to reply. During a change, the replica may be busy merging snapshots.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection may take. QUIC repeats lost packets at ever longer intervals, so a new attempt is faster.
+/// Timeout for connecting. QUIC retransmits with exponential backoff, so a new attempt succeeds sooner than an old one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A connection to one replica that carries one request at a time. It is opened when it is needed.
@@ -85,7 +85,7 @@ impl Poller {
         let hello = Hello {
             version: PROTOCOL_VERSION,
             cluster: self.cluster,
-            // Each request names its configuration.
+            // Unused, because each request names its own configuration.
             configuration: Digest([0; 32]),
             role: HelloRole::Reconfiguration,
         };

@@ -35,7 +35,7 @@ pub enum FileError {
         file: String,
         /// The line, from 1.
         line: usize,
-        /// The fault, and advice.
+        /// What is wrong, and how to correct it.
         reason: String,
     },
 }
@@ -49,7 +49,7 @@ impl TomlFile {
         let bytes = fs::metadata(path).map_err(|error| failed(error.to_string()))?;
         if bytes.len() > FILE_BYTES_MAX {
             return Err(failed(format!(
-                "{} bytes are too many for this file",
+                "the file has {} bytes, but the limit is {FILE_BYTES_MAX}",
                 bytes.len()
             )));
         }

@@ -5,8 +5,8 @@ mod common;
 use bts_certs::{Authority, Subject, Validity};
 use bts_link::{LinkError, LocalIdentity, Refusal, Role};
 use common::{
-    authority, client, dial, dialer, eventually, expired, listen, raw, raw_authenticated,
-    raw_config, replica, within,
+    authority, client, dial, dialer, eventually, expired, issue_client, listen, raw,
+    raw_authenticated, raw_config, replica, within,
 };
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
@@ -64,12 +64,7 @@ async fn admission_client_of_another_authority_is_refused_and_told() {
     let ours = authority();
     let theirs = Authority::create(Validity::days(1)).expect("an authority");
     let (listener, address) = listen(&replica(&ours));
-    let issued = theirs
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&theirs);
     let impostor = LocalIdentity::from_pem(
         issued.certificate_pem.as_bytes(),
         issued.key_pem.as_bytes(),
@@ -188,12 +183,7 @@ async fn admission_key_other_than_ed25519_is_refused() {
 async fn admission_other_protocol_is_refused() {
     let authority = authority();
     let (listener, address) = listen(&replica(&authority));
-    let issued = authority
-        .issue(
-            &Subject::client("w1").expect("a subject"),
-            Validity::days(1),
-        )
-        .expect("a certificate");
+    let issued = issue_client(&authority);
     let pair = Some((issued.certificate_pem.as_str(), issued.key_pem.as_str()));
     assert!(
         raw(raw_config(&authority, pair, b"h3"), address)
@@ -242,7 +232,7 @@ async fn admission_silent_client_is_disconnected_and_delays_nobody() {
 }
 
 #[tokio::test]
-async fn admission_crowd_of_clients_all_get_in() {
+async fn admission_many_concurrent_clients_all_connect() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
     let client = client(&authority);

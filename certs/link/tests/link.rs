@@ -83,8 +83,8 @@ async fn link_queue_for_a_slow_peer_is_bounded() {
     for i in 0..queued {
         assert_eq!(next(&mut accepted.link).await, Some(numbered(i)));
     }
-    eventually("the queue has room again", || writer.queued_bytes() == 0).await;
-    writer.try_send(b"again").expect("there is room");
+    eventually("the queue is empty again", || writer.queued_bytes() == 0).await;
+    writer.try_send(b"again").expect("the frame fits");
     assert_eq!(next(&mut accepted.link).await, Some(b"again".to_vec()));
 }
 
@@ -106,12 +106,12 @@ async fn link_queue_limit_includes_frame_headers() {
 async fn link_frame_that_was_not_queued_is_not_sent() {
     let (dialed, mut accepted, _listener) = link_pair().await;
     let writer = &dialed.link.writer;
-    writer.try_send([1; 900]).expect("there is room");
+    writer.try_send([1; 900]).expect("the frame fits");
     let long = LIMITS.frame_bytes_max + 1;
     assert_eq!(writer.try_send(vec![2; long]), Err(SendError::Length(long)));
     assert_eq!(writer.try_send([]), Err(SendError::Length(0)));
     for _ in 0..3 {
-        writer.try_send([3; 900]).expect("there is room");
+        writer.try_send([3; 900]).expect("the frame fits");
     }
     assert_eq!(writer.try_send([4; 900]), Err(SendError::Full));
     writer.try_send([5]).expect("a small one fits");
@@ -169,8 +169,8 @@ async fn link_too_long_frame_is_refused_and_the_peer_told() {
         }
         other => panic!("{other:?}"),
     }
-    let told = raw.connection.closed().await.to_string();
-    assert!(told.contains("over the limit of 1000"), "{told}");
+    let reason = raw.connection.closed().await.to_string();
+    assert!(reason.contains("over the limit of 1000"), "{reason}");
     assert!(link.reader.next().await.is_err());
     let ended = || link.writer.try_send(vec![1]) == Err(SendError::Ended);
     eventually("the writer notices", ended).await;
@@ -246,8 +246,8 @@ async fn link_peer_that_stops_reading_loses_the_link() {
         link.closer.ended().is_some()
     })
     .await;
-    let told = raw.connection.closed().await.to_string();
-    assert!(told.contains("stopped reading"), "{told}");
+    let reason = raw.connection.closed().await.to_string();
+    assert!(reason.contains("stopped reading"), "{reason}");
 }
 
 #[tokio::test]
@@ -340,11 +340,11 @@ async fn link_dropped_by_all_ends_even_if_the_peer_does_not_read() {
     let (_reader, writer, closer) = link.split();
     fill(&writer).await;
     drop(writer);
-    let told = within(raw.connection.closed())
+    let reason = within(raw.connection.closed())
         .await
         .expect("the link is left")
         .to_string();
-    assert!(told.contains("in time"), "{told}");
+    assert!(reason.contains("in time"), "{reason}");
     assert!(closer.ended().is_some());
 }
 
@@ -389,7 +389,7 @@ async fn link_to_a_killed_process_ends_when_it_restarts() {
             other => panic!("{other:?}"),
         }
     }
-    panic!("it says goodbye each time");
+    panic!("the runtime closed the link in all 10 attempts");
 }
 
 async fn end_of_link_to_killed() -> Option<LinkError> {

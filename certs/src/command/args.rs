@@ -91,12 +91,12 @@ pub(crate) enum Command {
         )]
         hosts: Vec<String>,
         #[command(flatten)]
-        place: PlaceArgs,
+        topology: TopologyArgs,
         #[command(flatten)]
         options: Options,
     },
-    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The key
-    /// stays here.
+    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The
+    /// private key never leaves this directory.
     Request {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -152,7 +152,7 @@ pub(crate) struct ReplicaArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct TopologyArgs {
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
@@ -197,7 +197,7 @@ pub(crate) struct Options {
     pub(crate) force: bool,
 }
 
-impl PlaceArgs {
+impl TopologyArgs {
     pub(crate) fn plan(self, certificates: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
         let ports = self.base_port..=u16::MAX;
         let local = ports.map(|port| format!("127.0.0.1:{port}"));

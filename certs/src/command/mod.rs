@@ -96,7 +96,7 @@ fn run(command: Command) -> Result<(), Failure> {
             clients,
             mut operators,
             hosts,
-            place,
+            topology,
             options,
         } => {
             operators.retain(|name| !name.is_empty());
@@ -108,7 +108,7 @@ fn run(command: Command) -> Result<(), Failure> {
                 authority_validity: validity,
                 validity,
             };
-            let plan = place.plan(certificates, operators);
+            let plan = topology.plan(certificates, operators);
             cluster(&folder, plan, existing(options.force))
         }
         Command::Request {
@@ -195,7 +195,7 @@ fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
 fn request(folder: &Path, name: &str, existing: Existing) -> Result<(), Failure> {
     let path = directory::add_request(folder, name, existing)?;
     eprintln!(
-        "made {}; now sign it with `bts-certs sign-request`, where the authority is",
+        "made {}; now run `bts-certs sign-request` on the host that has ca.key",
         path.display()
     );
     Ok(())

@@ -1,7 +1,7 @@
 //! An authority, and replicas and clients with its certificates.
 #![allow(dead_code, reason = "each test file uses its own part")]
 
-use bts_certs::{Authority, Subject, Validity};
+use bts_certs::{Authority, Issued, Subject, Validity};
 use bts_link::LocalIdentity;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -23,6 +23,14 @@ pub(crate) fn client(authority: &Authority) -> LocalIdentity {
     authority
         .issue_identity(&subject, Validity::days(1))
         .expect("a client is made")
+}
+
+/// Returns the certificate and the private key of a new client.
+pub(crate) fn issue_client(authority: &Authority) -> Issued {
+    let subject = Subject::client("w1").expect("a proper subject");
+    authority
+        .issue(&subject, Validity::days(1))
+        .expect("a certificate")
 }
 
 pub(crate) fn expired() -> Validity {

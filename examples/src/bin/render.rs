@@ -1,6 +1,6 @@
 //! `render`: a task farm. Workers compute the tiles of a picture, which grows in the terminal.
 //!
-//! Meanwhile one of the four servers lies, one worker is killed, and one worker stops responding. The picture in `render.png` is
+//! Meanwhile one of the four replicas lies, one worker is killed, and one worker stops responding. The picture in `render.png` is
 //! still correct. To build a task farm of your own, copy `factors.rs` instead.
 
 use std::io::{IsTerminal, stdout};
@@ -16,7 +16,7 @@ use bts_examples::workers::{Worker, settings_of_worker};
 use bts_examples::{Result, Target};
 use clap::Parser;
 
-/// After this time others get the task of a worker that stopped responding.
+/// After this time, other workers get the task of a worker that stopped responding.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
@@ -91,7 +91,7 @@ async fn render(target: Target) -> Result {
     Ok(())
 }
 
-/// Estimates how long this process needs for all tiles, from every fifth.
+/// Estimates how long this process needs for all tiles, by rendering every fifth tile.
 fn alone() -> Duration {
     let (began, mut rendered) = (Instant::now(), 0);
     for tile in Tile::all().step_by(5) {

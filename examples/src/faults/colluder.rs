@@ -49,7 +49,7 @@ impl Collusion {
         }
     }
 
-    /// Returns a replica that takes part.
+    /// Wraps a replica, so that it tells the lie.
     pub fn corrupt(&self, replica: Replica) -> impl StateMachine + use<> {
         Colluder {
             replica,
@@ -58,7 +58,7 @@ impl Collusion {
         }
     }
 
-    /// Names the cluster, because the hashes of forged tuples depend on its id. Call this before a client reads.
+    /// Sets the cluster, because the hashes of forged tuples depend on its id. Call this before a client reads.
     pub fn set_cluster(&self, cluster: &Cluster) {
         let context = cluster.configuration().signing_context();
         self.context.get_or_init(|| *context);

@@ -68,7 +68,7 @@ impl Network {
 pub struct Unreliable<M> {
     machine: M,
     network: Network,
-    /// The messages in the order of their arrival. The number keeps equal times apart.
+    /// The messages in the order of their arrival. A sequence number breaks ties.
     in_flight: BTreeMap<(Time, u64), Message>,
     sent: u64,
 }

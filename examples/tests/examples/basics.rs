@@ -75,7 +75,7 @@ fn hello_prints_what_it_reads() {
 }
 
 #[test]
-fn lock_numbers_rise() {
+fn lock_fencing_tokens_increase() {
     let output = run(&mut Command::new(env!("CARGO_BIN_EXE_lock")));
     assert!(output.status.success(), "{}", text(&output.stderr));
     let shown = text(&output.stdout);

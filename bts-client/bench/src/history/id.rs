@@ -1,10 +1,10 @@
-//! Ids of entries as text, such as `jobs:<client key in hex>/5.17+3`. This is version 3 of entry 17, which that client wrote to
+//! Version ids as text, such as `jobs:<client key in hex>/5.17+3`. This is version 3 of entry 17, which that client wrote to
 //! the space `jobs` in session 5.
 
 use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use thiserror::Error;
 
-/// A text that is not a valid entry id.
+/// A text that is not a valid version id.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0:?} is not the id of an entry, such as jobs:0707...07/5.17+1")]
 pub struct BadId(String);

@@ -159,9 +159,9 @@ pub enum InvalidLine {
     #[error("invalid line in a history: {0}")]
     Json(#[from] serde_json::Error),
     /// A tuple or a template is invalid.
-    #[error("{member}: {source}")]
+    #[error("{field}: {source}")]
     Text {
-        member: &'static str,
+        field: &'static str,
         source: bts_client::text::ParseError,
     },
     /// The id of an entry is invalid.
@@ -299,7 +299,7 @@ mod tests {
             HistoryLine::parse(&good.replace(change.0, change.1)).map_err(|error| error.to_string())
         };
         assert!(line(("", "")).is_ok());
-        for (change, told) in [
+        for (change, expected) in [
             (("unknown", "ok"), "\"ok\" needs \"id\" and \"tuple\""),
             (
                 ("unknown", "none"),
@@ -312,7 +312,7 @@ mod tests {
                 "arg: field 0: only templates can contain wildcards",
             ),
         ] {
-            assert_eq!(line(change), Err(told.to_owned()));
+            assert_eq!(line(change), Err(expected.to_owned()));
         }
         assert!(line(("\"space\"", "\"place\"")).is_err());
         assert!(HistoryLine::parse(r#"{"history":"x","format":2}"#).is_err());

@@ -22,7 +22,7 @@ struct Header {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Members {
+struct RawLine {
     client: String,
     session: u64,
     space: String,
@@ -42,25 +42,25 @@ struct Members {
     #[serde(default)]
     new_ids: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    listed: Vec<Named>,
+    listed: Vec<RawEntry>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    may: Vec<Step>,
+    may: Vec<RawEffect>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    hidden: Vec<Named>,
+    hidden: Vec<RawEntry>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Named {
+struct RawEntry {
     id: String,
     tuple: Vec<Value>,
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Step {
-    takes: Option<Named>,
-    puts: Vec<Named>,
+struct RawEffect {
+    takes: Option<RawEntry>,
+    puts: Vec<RawEntry>,
 }
 
 pub(super) fn show(line: &HistoryLine) -> String {
@@ -69,7 +69,7 @@ pub(super) fn show(line: &HistoryLine) -> String {
             history: name.clone(),
             format: FORMAT,
         }),
-        HistoryLine::Operation(line) => serde_json::to_string(&members(line)),
+        HistoryLine::Operation(line) => serde_json::to_string(&raw_line(line)),
     };
     text.expect("keys are strings and nothing else can fail")
 }
@@ -89,8 +89,8 @@ pub(super) fn parse(text: &str) -> Result<HistoryLine, InvalidLine> {
     Ok(HistoryLine::Operation(Box::new(line)))
 }
 
-fn members(line: &OperationLine) -> Members {
-    Members {
+fn raw_line(line: &OperationLine) -> RawLine {
+    RawLine {
         client: line.client.clone(),
         session: line.session,
         space: line.space.clone(),
@@ -110,45 +110,42 @@ fn members(line: &OperationLine) -> Members {
         tuple: line.tuple.as_ref().map(text::json::tuple_values),
         id: line.id.as_ref().map(show_id),
         new_ids: line.new_ids.iter().map(show_id).collect(),
-        listed: line.listed.iter().map(named).collect(),
+        listed: line.listed.iter().map(raw_entry).collect(),
         may: line
             .may
             .iter()
-            .map(|effect| Step {
-                takes: effect.takes.as_ref().map(named),
-                puts: effect.puts.iter().map(named).collect(),
+            .map(|effect| RawEffect {
+                takes: effect.takes.as_ref().map(raw_entry),
+                puts: effect.puts.iter().map(raw_entry).collect(),
             })
             .collect(),
-        hidden: line.hidden.iter().map(named).collect(),
+        hidden: line.hidden.iter().map(raw_entry).collect(),
     }
 }
 
-fn line(members: Members) -> Result<OperationLine, InvalidLine> {
-    let puts = members.puts.map(|puts| all(puts, |put| tuple("puts", put)));
+fn line(raw: RawLine) -> Result<OperationLine, InvalidLine> {
+    let puts = raw.puts.map(|puts| all(puts, |put| tuple("puts", put)));
     let line = OperationLine {
-        arg: argument(members.op, members.arg)?,
-        client: members.client,
-        session: members.session,
-        space: members.space,
-        op: members.op,
+        arg: argument(raw.op, raw.arg)?,
+        client: raw.client,
+        session: raw.session,
+        space: raw.space,
+        op: raw.op,
         puts: puts.transpose()?,
-        start_ns: members.start_ns,
-        end_ns: members.end_ns,
-        outcome: members.outcome,
-        tuple: members
-            .tuple
-            .map(|fields| tuple("tuple", fields))
-            .transpose()?,
-        id: members.id.as_deref().map(parse_id).transpose()?,
-        new_ids: all(members.new_ids, |id| Ok(parse_id(&id)?))?,
-        listed: all(members.listed, entry)?,
-        may: all(members.may, |step| {
+        start_ns: raw.start_ns,
+        end_ns: raw.end_ns,
+        outcome: raw.outcome,
+        tuple: raw.tuple.map(|fields| tuple("tuple", fields)).transpose()?,
+        id: raw.id.as_deref().map(parse_id).transpose()?,
+        new_ids: all(raw.new_ids, |id| Ok(parse_id(&id)?))?,
+        listed: all(raw.listed, entry)?,
+        may: all(raw.may, |effect| {
             Ok(PossibleEffect {
-                takes: step.takes.map(entry).transpose()?,
-                puts: all(step.puts, entry)?,
+                takes: effect.takes.map(entry).transpose()?,
+                puts: all(effect.puts, entry)?,
             })
         })?,
-        hidden: all(members.hidden, entry)?,
+        hidden: all(raw.hidden, entry)?,
     };
     match violation(&line) {
         Some(why) => Err(InvalidLine::Contradiction(why)),
@@ -178,7 +175,7 @@ fn violation(line: &OperationLine) -> Option<&'static str> {
 
 fn argument(op: Op, value: Value) -> Result<Argument, InvalidLine> {
     let text = |source| InvalidLine::Text {
-        member: "arg",
+        field: "arg",
         source,
     };
     match (op, value) {
@@ -192,22 +189,22 @@ fn argument(op: Op, value: Value) -> Result<Argument, InvalidLine> {
     }
 }
 
-fn named(entry: &Entry) -> Named {
-    Named {
+fn raw_entry(entry: &Entry) -> RawEntry {
+    RawEntry {
         id: show_id(&entry.id),
         tuple: text::json::tuple_values(&entry.tuple),
     }
 }
 
-fn entry(named: Named) -> Result<Entry, InvalidLine> {
+fn entry(raw: RawEntry) -> Result<Entry, InvalidLine> {
     Ok(Entry {
-        id: parse_id(&named.id)?,
-        tuple: tuple("tuple", named.tuple)?,
+        id: parse_id(&raw.id)?,
+        tuple: tuple("tuple", raw.tuple)?,
     })
 }
 
-fn tuple(member: &'static str, fields: Vec<Value>) -> Result<Tuple, InvalidLine> {
-    text::json::tuple_of(fields).map_err(|source| InvalidLine::Text { member, source })
+fn tuple(field: &'static str, fields: Vec<Value>) -> Result<Tuple, InvalidLine> {
+    text::json::tuple_of(fields).map_err(|source| InvalidLine::Text { field, source })
 }
 
 fn all<T, U>(

@@ -109,11 +109,11 @@ mod tests {
     use super::*;
 
     /// Returns the number of producers, and the queue of each taker.
-    fn dealt(workers: usize, producers: Option<usize>, queues: usize) -> (usize, Vec<usize>) {
+    fn assigned(workers: usize, producers: Option<usize>, queues: usize) -> (usize, Vec<usize>) {
         let (mut last, mut taken, mut credit) = (Vec::new(), Vec::new(), Vec::new());
         for role in roles(workers, producers, queues) {
             match role {
-                Role::None => panic!("everybody has a part"),
+                Role::None => panic!("every worker has a role"),
                 Role::Producer { credits, takers } => {
                     credit.push(credits);
                     last.extend(takers);
@@ -135,16 +135,20 @@ mod tests {
             sorted(taken.clone()),
             "one last tuple for each"
         );
-        assert_eq!(sorted(given), sorted(twice), "and something to begin with");
+        assert_eq!(
+            sorted(given),
+            sorted(twice),
+            "initial credits for each taker"
+        );
         (credit.len(), taken)
     }
 
     #[test]
     fn exchange_every_taker_is_served() {
-        assert_eq!(dealt(2, None, QUEUES), (1, vec![0]));
-        assert_eq!(dealt(8, Some(3), 1), (3, vec![0; 5]));
-        assert_eq!(dealt(5, Some(99), 2), (4, vec![0]));
-        let (producers, takers) = dealt(256, None, QUEUES);
+        assert_eq!(assigned(2, None, QUEUES), (1, vec![0]));
+        assert_eq!(assigned(8, Some(3), 1), (3, vec![0; 5]));
+        assert_eq!(assigned(5, Some(99), 2), (4, vec![0]));
+        let (producers, takers) = assigned(256, None, QUEUES);
         assert_eq!((producers, takers.len(), takers[127]), (128, 128, 31));
     }
 }

@@ -12,41 +12,41 @@ use crate::worker::Worker;
 /// Measures the time from the start of the `out` until both operations have ended. The last tuple is written after the end of the
 /// measurement, so that no taker waits forever.
 pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
-    let mut giver = assignment.other;
+    let mut writer = assignment.partner;
     let template = any_of(Tag::Worker, assignment.worker);
-    let (waits, mut is_waiting) = mpsc::unbounded_channel();
-    let (has, mut is_over) = mpsc::unbounded_channel();
-    let clock = giver.clock.clone();
+    let (waiting, mut is_waiting) = mpsc::unbounded_channel();
+    let (ended, mut is_over) = mpsc::unbounded_channel();
+    let clock = writer.clock.clone();
     let takes = async {
         loop {
-            let say = async {
+            let notify = async {
                 // Fails only after an error, which ends both workers.
-                let _ = waits.send(());
+                let _ = waiting.send(());
             };
-            // `biased`: the take must begin before the giver is notified.
-            let (taken, ()) = tokio::join!(biased; taker.take(&template), say);
+            // `biased`: the take must begin before the writer is notified.
+            let (taken, ()) = tokio::join!(biased; taker.take(&template), notify);
             taken.map_err(BenchError::from)?;
             let is_last = clock.is_over();
-            let _ = has.send(is_last);
+            let _ = ended.send(is_last);
             if is_last {
                 return Ok(());
             }
         }
     };
-    let gives = async {
+    let writes = async {
         while is_waiting.recv().await.is_some() {
-            let tuple = giver.new_tuple(Tag::Worker, assignment.worker);
+            let tuple = writer.new_tuple(Tag::Worker, assignment.worker);
             let began = Instant::now();
-            giver.out(tuple).await?;
+            writer.out(tuple).await?;
             let Some(is_last) = is_over.recv().await else {
                 break;
             };
-            giver.count(began);
+            writer.count(began);
             if is_last {
                 break;
             }
         }
         Ok(())
     };
-    tokio::try_join!(takes, gives).map(|((), ())| giver)
+    tokio::try_join!(takes, writes).map(|((), ())| writer)
 }

@@ -31,7 +31,7 @@ pub(crate) enum Workload {
     Inp,
     /// * Write a tuple for a worker that waits for it
     HandOff,
-    /// * Replace a tuple, each worker its own
+    /// * * Replace a tuple; each worker has its own
     Swap,
     /// Take the one tuple for which all workers compete, and write it again
     Hot,
@@ -60,7 +60,7 @@ pub(super) struct Assignment {
     /// Number of live tuples.
     live: u64,
     /// The next worker. It uses another client if there are several.
-    other: Worker,
+    partner: Worker,
     /// Its role in the workloads `queue` and `queues`.
     role: Role,
 }
@@ -123,7 +123,7 @@ impl Workload {
         let assignment = |(worker, role)| Assignment {
             worker,
             live,
-            other: workers[(worker + 1) % workers.len()].clone(),
+            partner: workers[(worker + 1) % workers.len()].clone(),
             role,
         };
         roles.into_iter().enumerate().map(assignment).collect()

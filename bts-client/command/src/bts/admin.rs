@@ -27,9 +27,11 @@ pub(crate) enum Admin {
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
-    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait meanwhile, and
-    /// then continue. Without options, the cluster gets a new configuration with the same replicas and clients: this gives a replica that has
-    /// lost its data a new copy.
+    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait until the change
+    /// is complete.
+    ///
+    /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
+    /// then gets a new copy.
     Change(ChangeArgs),
 }
 
@@ -101,7 +103,7 @@ impl ChangeArgs {
             let edited = Cluster::load(path).map_err(|error| error.to_string())?;
             // An old file would undo the changes since then, for example the exclusion of a stolen key.
             if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
-                let why = "it is not that of the current configuration: edit the output of `bts admin show`";
+                let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
                 return Err(format!("{}: {why}", path.display()));
             }
             change = ConfigurationChange {
@@ -220,7 +222,7 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
     }
 }
 
-/// Returns everything that a configuration says, as single statements.
+/// Describes a configuration as a set of lines, so that two configurations can be compared.
 fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
     let Policy {
         spaces,

@@ -35,6 +35,10 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
   ["task", 17, 0.5]                  the same as JSON; also {"bytes": "00ff"} and,
                                      in templates, {"type": "int"}, null
 
+Replicas:
+  Messages call the replicas s0, s1, ... in the order of the cluster file.
+  `bts status` shows their names: in a new cluster, s0 is usually replica-0.
+
 Exit codes:
   0  success; status: all replicas answer, and none is full or faulty
   1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
@@ -152,6 +156,10 @@ pub(crate) enum Command {
     /// Write the data of a backup into the cluster. Run it again if it was interrupted
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
+    ///
+    /// DATA says whether a replica has caught up with the others. UP is its uptime. ENTRIES counts its stored tuples, including
+    /// those of tasks, keys and logs. BLOCKED counts the operations that wait for a tuple. SESSIONS and PEERS count the connected
+    /// clients and replicas. REFUSED counts the requests that the replica has refused since its start.
     Status,
     /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
     Console(ConsoleOptions),
@@ -159,7 +167,7 @@ pub(crate) enum Command {
     Serve(crate::serve::Serve),
     /// Measure the speed of a temporary cluster on this machine, or of a running one
     Bench(Bench),
-    /// Compute until stdin ends; `bench --busy` starts it
+    /// Keep a CPU busy until stdin closes; `bench --busy` starts this command
     #[command(name = bts_bench::busy::COMMAND, hide = true)]
     Busy,
     /// Show or change the replicas, clients and rights of the cluster
@@ -169,7 +177,7 @@ pub(crate) enum Command {
     Replica,
     /// Create certificates and settings, like the program `bts-certs`; see `bts certs --help`
     Certs,
-    /// Print a script that completes commands in your shell
+    /// Print a script for tab completion in your shell
     Completions { shell: clap_complete::Shell },
     /// Write the manual pages into a directory, such as ~/.local/share/man/man1
     Man { directory: PathBuf },
@@ -319,7 +327,7 @@ enum Timeout {
 
 impl Args {
     /// Returns a function that applies the timeout of the command line to settings.
-    pub(crate) fn limit(&self) -> impl Fn(Config) -> Config + 'static {
+    pub(crate) fn apply_timeout(&self) -> impl Fn(Config) -> Config + 'static {
         let timeout = self.timeout;
         move |config| match timeout {
             Some(Timeout::After(timeout)) => config
@@ -366,8 +374,9 @@ impl Args {
         }
     }
 
-    /// Returns the log level, unless `RUST_LOG` is set. `bench` and `up` log only errors, because their replicas may be faulty on purpose.
-    pub(crate) fn logs(&self) -> &'static str {
+    /// Returns the log level, unless `RUST_LOG` is set. `bench` and `up` log only errors, because their replicas may be faulty on
+    /// purpose.
+    pub(crate) fn log_level(&self) -> &'static str {
         match (self.verbose, &self.command) {
             (true, _) => "info",
             (false, Command::Bench(_) | Command::Up(_)) => "error",
@@ -383,7 +392,7 @@ impl Args {
         Ok(bts_bench::Context {
             config: self.config.clone(),
             space,
-            limit: Box::new(self.limit()),
+            apply_timeout: Box::new(self.apply_timeout()),
             has_timeout: self.timeout.is_some(),
             json: self.json,
         })

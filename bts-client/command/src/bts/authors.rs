@@ -10,13 +10,13 @@ use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ShowAuthors {
-    /// Also print the client that signed it: its name in the cluster file, or else its public key
+    /// Also print the client that wrote the tuple or value: its name in the cluster file, or else its public key
     #[arg(long)]
     author: bool,
 }
 
 impl ShowAuthors {
-    /// Adds the author to a line, if the user wants that. A line of JSON must be an object.
+    /// Adds the author to a line if the user has passed `--author`. A line of JSON must be an object.
     pub(crate) fn add(
         self,
         client: &Client,
@@ -31,8 +31,8 @@ impl ShowAuthors {
                 client.name_of(author).unwrap_or_else(|| hex(&author.0))
             ),
             (true, true) => {
-                let members = line.strip_suffix('}').expect("a JSON object");
-                format!(r#"{members},"author":{}}}"#, json(client, author))
+                let fields = line.strip_suffix('}').expect("a JSON object");
+                format!(r#"{fields},"author":{}}}"#, json(client, author))
             }
         }
     }

@@ -24,7 +24,8 @@ pub(crate) struct Restore {
     /// Restore only these spaces; --space adds one more
     #[arg(value_name = "SPACE")]
     spaces: Vec<String>,
-    /// Add what is missing to spaces that have data. Tuples that were taken since the backup come back. Keys keep their values
+    /// Also restore into spaces that are not empty, by adding the missing data. Tuples that were taken since the backup come
+    /// back. Existing keys keep their values
     #[arg(long)]
     merge: bool,
     /// With --sealed: the private key that a member had in the old cluster [default: the key of this client]

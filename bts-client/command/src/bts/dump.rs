@@ -47,7 +47,7 @@ pub(crate) async fn run<M: Mode>(
 /// Prints tuples as lines, or as a JSON list.
 struct List<'a> {
     output: &'a Output,
-    /// The last line. It is printed when it is known whether it needs a comma.
+    /// The last line, which is not printed yet. In JSON, it needs a comma if another line follows.
     last: Option<String>,
 }
 

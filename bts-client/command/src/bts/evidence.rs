@@ -29,7 +29,7 @@ pub(crate) enum Check {
     Check {
         /// The file that `bts evidence` has written (- is stdin)
         file: PathBuf,
-        /// The cluster file, which has the public keys of the replicas [default: that of the client's settings, or cluster.toml]
+        /// The cluster file, which has the public keys of the replicas [default: the cluster file of --config, or cluster.toml]
         #[arg(long, value_name = "FILE")]
         cluster: Option<PathBuf>,
     },

@@ -32,8 +32,8 @@ pub(crate) struct Program {
     /// Time after which the lease expires if this process dies, in whole seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
-    /// The program and its arguments, after `--`. It is killed if the lease is lost. With an exclusive lock, an election or a
-    /// key, it gets the fencing token in BTS_FENCING_TOKEN
+    /// The program and its arguments, after `--`. The program is killed if the lease is lost. With an exclusive lock, an election
+    /// or a key, the program gets the fencing token in BTS_FENCING_TOKEN
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     words: Vec<String>,
 }
@@ -89,7 +89,8 @@ impl Program {
     }
 }
 
-/// Waits until the lease is lost. Reads the clock itself, because a full stderr can block the thread of the client.
+/// Waits until the lease is lost. Polls instead of waiting for a notification, because a full stderr can block the thread of the
+/// client.
 async fn until_lost(lease: &Lease) {
     while lease.is_held() {
         tokio::time::sleep(CHECK_INTERVAL).await;

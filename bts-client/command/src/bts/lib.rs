@@ -63,7 +63,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         }
         Err(help) => help.exit(),
     };
-    log_to_stderr(args.logs());
+    log_to_stderr(args.log_level());
     let output = Output { json: args.json };
     let exit = run(args, &output).unwrap_or_else(|failure| {
         output.message(&failure.message);
@@ -112,7 +112,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         return runtime.block_on(up::run(options, interrupted(), output));
     }
     let config = Config::load(&args.config).map_err(Failure::of_config)?;
-    let config = args.limit()(config);
+    let config = args.apply_timeout()(config);
     runtime.block_on(async {
         if let Command::Admin(command) = &args.command {
             return tokio::select! {
@@ -191,7 +191,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Replica
         | Command::Certs
         | Command::Busy => {
-            unreachable!("it needs no client, and was run without one")
+            unreachable!("`run` handles this command")
         }
     }
 }
@@ -240,13 +240,13 @@ async fn interrupted() {
     let _ = tokio::signal::ctrl_c().await;
 }
 
-fn log_to_stderr(usual: &str) {
+fn log_to_stderr(level: &str) {
     let set = std::env::var("RUST_LOG")
         .ok()
         .and_then(|set| set.parse().ok());
     let filter: Targets = set.unwrap_or_else(|| {
-        let usual = format!("bts_client={usual},bts_link={usual}");
-        usual.parse().expect("these are valid filters")
+        let level = format!("bts_client={level},bts_link={level}");
+        level.parse().expect("these are valid filters")
     });
     let format = tracing_subscriber::fmt::layer().with_ansi(false);
     tracing_subscriber::registry()

@@ -7,12 +7,16 @@ use tokio::net::TcpListener;
 
 use crate::exit::{Exit, Failure};
 
-/// Listens on this port, or on a free one. Also returns the URL. `who` names the server in errors.
-pub(crate) async fn listen(who: &str, port: Option<u16>) -> Result<(TcpListener, String), Failure> {
+/// Listens on this port, or on a free one. Also returns the URL. `server` names the server in errors.
+pub(crate) async fn listen(
+    server: &str,
+    port: Option<u16>,
+) -> Result<(TcpListener, String), Failure> {
     let port = port.unwrap_or(0);
     let failed = |error| {
-        let message =
-            format!("{who} cannot listen on port {port}: {error}\nchoose another one with --port");
+        let message = format!(
+            "{server} cannot listen on port {port}: {error}\nchoose another one with --port"
+        );
         Failure::new(Exit::Usage, message)
     };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))

@@ -106,7 +106,7 @@ mod unix {
                 .unwrap_or(u8::MAX))
         }
 
-        /// Kills the program if it still runs, its descendants, and those that have survived a signal.
+        /// Kills the program if it still runs, its descendants, and the processes that have survived an earlier signal.
         pub(crate) fn kill(&mut self) {
             let running = self.child.id().map(|_| self.root);
             for pid in running

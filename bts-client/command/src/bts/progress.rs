@@ -22,10 +22,10 @@ impl Progress {
         if report.is_caught_up(quorum) {
             return Self::UpToDate;
         }
-        let done = |with: &AntiEntropyProgress| percent(with, replicas);
+        let done = |pass: &AntiEntropyProgress| percent(pass, replicas);
         let mut done: Vec<_> = report.anti_entropy.iter().map(done).collect();
         done.sort_unstable_by(|one, other| other.cmp(one));
-        // Of the `q - 1` peers that are furthest along, the last one determines the progress.
+        // The replica must catch up with `q - 1` peers, so its progress is the `q - 1`-th highest percentage.
         let last = done.get(quorum.saturating_sub(2));
         last.map_or(Self::CutOff, |percent| Self::CatchingUp(*percent))
     }
@@ -50,51 +50,51 @@ impl Progress {
 }
 
 /// Estimates the percentage of a peer's entries that were compared. Returns 100 only if the replica has caught up with the peer.
-fn percent(with: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
-    if with.is_caught_up {
+fn percent(pass: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
+    if pass.is_caught_up {
         return 100;
     }
-    let peer = replicas.iter().find(|peer| peer.replica == with.peer);
+    let peer = replicas.iter().find(|peer| peer.replica == pass.peer);
     let theirs = peer.and_then(|peer| peer.report.as_ref());
-    let all = with
+    let all = pass
         .began_with
         .max(theirs.map_or(0, |theirs| theirs.entries));
-    let done = with.passed.saturating_add(with.fetched);
+    let done = pass.passed.saturating_add(pass.fetched);
     (u128::from(done) * 100 / u128::from(all.max(1))).min(99) as u64
 }
 
-/// Describes the unfinished anti-entropy pass of a replica that is furthest along.
+/// Describes the most advanced of a replica's unfinished anti-entropy passes.
 pub(crate) fn describe(replica: &ReplicaStatus, progress: Progress) -> Option<String> {
     let report = replica.report.as_ref()?;
     let Progress::CatchingUp(_) = progress else {
         return None;
     };
-    let open = report.anti_entropy.iter().filter(|with| !with.is_caught_up);
-    let with = open.max_by_key(|with| with.passed.saturating_add(with.fetched))?;
+    let open = report.anti_entropy.iter().filter(|pass| !pass.is_caught_up);
+    let pass = open.max_by_key(|pass| pass.passed.saturating_add(pass.fetched))?;
     Some(format!(
         "{}: catching up with {}: compared {} of its own {} entries, fetched {} missing ones, is fetching {}; \
          {} may have been taken meanwhile",
         replica.replica,
-        with.peer,
-        with.passed,
-        with.began_with,
-        with.fetched,
-        with.fetching,
-        with.maybe_removed
+        pass.peer,
+        pass.passed,
+        pass.began_with,
+        pass.fetched,
+        pass.fetching,
+        pass.maybe_removed
     ))
 }
 
 pub(crate) fn as_json(progress: &[AntiEntropyProgress]) -> Value {
-    let one = |with: &AntiEntropyProgress| {
+    let one = |pass: &AntiEntropyProgress| {
         json!({
-            "peer": with.peer.0,
-            "caught_up": with.is_caught_up,
-            "began_with": with.began_with,
-            "passed": with.passed,
-            "fetched": with.fetched,
-            "fetching": with.fetching,
-            "maybe_removed": with.maybe_removed,
-            "complete_at_us": with.complete_at_us,
+            "peer": pass.peer.0,
+            "caught_up": pass.is_caught_up,
+            "began_with": pass.began_with,
+            "passed": pass.passed,
+            "fetched": pass.fetched,
+            "fetching": pass.fetching,
+            "maybe_removed": pass.maybe_removed,
+            "complete_at_us": pass.complete_at_us,
         })
     };
     progress.iter().map(one).collect()

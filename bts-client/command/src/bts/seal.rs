@@ -40,7 +40,7 @@ pub(crate) enum SealCommand {
         /// A new member. It can also read the existing tuples
         #[arg(long, value_name = "CLIENT")]
         add: Vec<String>,
-        /// A member that leaves
+        /// A member to remove
         #[arg(long, value_name = "CLIENT")]
         remove: Vec<String>,
     },

@@ -172,7 +172,7 @@ fn trouble(replica: &ReplicaStatus) -> Option<String> {
 /// Describes the state of a replica in one or two words.
 pub(crate) fn state(replica: &ReplicaStatus) -> &'static str {
     match (&replica.link, &replica.report) {
-        (_, Some(report)) if report.trouble.is_some() => "in trouble",
+        (_, Some(report)) if report.trouble.is_some() => "full",
         (_, Some(_)) => "ok",
         (LinkState::Connected, None) => "silent",
         (LinkState::Connecting | LinkState::Unreachable(_), None) => "unreachable",
@@ -390,16 +390,16 @@ s1 relayed forged messages: seen by s0 (7)";
     }
 
     #[test]
-    fn status_of_a_replica_in_trouble_is_degraded_and_says_why() {
+    fn status_of_a_full_replica_is_degraded_and_says_why() {
         let mut replicas: Vec<_> = (0..4).map(|index| replica(index, report(&[]))).collect();
         let troubled = replicas[1].report.as_mut().expect("it has one");
-        troubled.trouble = Some("no room\nok".into());
+        troubled.trouble = Some("disk full\nok".into());
         assert_eq!(health_of(&replicas), Exit::NotFound);
         let text = as_text(&replicas, &[], 3, 2);
-        assert!(text.contains("in trouble"), "{text}");
-        assert!(text.ends_with("\ns1: no room ok"), "{text}");
+        assert!(text.contains("  full  "), "{text}");
+        assert!(text.ends_with("\ns1: disk full ok"), "{text}");
         let json = as_json(&replicas, Exit::NotFound, 3);
-        assert_eq!(json["replicas"][1]["report"]["trouble"], "no room\nok");
+        assert_eq!(json["replicas"][1]["report"]["trouble"], "disk full\nok");
     }
 
     fn comparing(peer: u16, is_caught_up: bool, passed: u64, fetched: u64) -> AntiEntropyProgress {

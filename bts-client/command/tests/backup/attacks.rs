@@ -1,4 +1,4 @@
-//! The client `eve` has a valid certificate, and tries to spoil backups and restores.
+//! The client `eve` has a valid certificate, and tries to corrupt backups and restores.
 
 use std::fs;
 
@@ -30,7 +30,7 @@ async fn backup_reports_poison_and_saves_everything_else() -> Outcome {
     only(&jobs, Some(&[&eve]), None).out(("hidden", 1)).await?;
     eve.space("jobs")?.out(("huge", large(2, 300_000))).await?;
     eve.space("vault")?.out(("unreadable", 1)).await?;
-    // This task has no room for the notes of a released one.
+    // This task is too large for the fields that are added when a task is released.
     let input = Field::Bytes(vec![0; 65_480]);
     jobs.out(("task", "q", "running", 1, "id", 0, "", input, "", ""))
         .await?;
@@ -137,7 +137,7 @@ async fn restore_ignores_false_markers_and_overwrites_nothing() -> Outcome {
     ];
     new.expect("ann", "restore all --merge", 1, &texts);
     assert_eq!(jobs.log("taken").next_index().await?, 1);
-    // The markers of the operator are like the false ones.
+    // The operator's markers match the same template as Eve's, so Eve's forgery was realistic.
     assert_eq!(
         markers
             .count(template!["done", checksum, "jobs", false])

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::Cluster;
 
+/// Runs each line in a shell, and checks its exit code and its output.
 pub(crate) fn expect_script(lines: &[(&str, i32, &str)]) {
     let cluster = Cluster::start();
     let program = Path::new(env!("CARGO_BIN_EXE_bts"));
@@ -58,7 +59,7 @@ pub(crate) fn until(condition: impl Fn() -> bool) {
     while !condition() {
         assert!(
             began.elapsed() < Duration::from_secs(60),
-            "it does not take so long"
+            "the condition is still false after 60 s"
         );
     }
 }

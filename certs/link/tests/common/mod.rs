@@ -102,10 +102,10 @@ pub(crate) fn raw_config(
     quinn::ClientConfig::new(Arc::new(crypto))
 }
 
-/// Waits until `is_so` returns true. Fails after 20 seconds.
-pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+/// Waits until `condition` returns true. Fails after 20 seconds.
+pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let waited = async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };

@@ -39,8 +39,8 @@ struct Arguments {
     command: Option<Command>,
     #[command(flatten)]
     target: Target,
-    /// The folder in which the embedded cluster keeps its data.
-    #[arg(long, global = true, value_name = "FOLDER", default_value = "kv-data")]
+    /// The directory in which the embedded cluster keeps its data.
+    #[arg(long, global = true, value_name = "DIR", default_value = "kv-data")]
     data: PathBuf,
     /// Delay each message to replica 0, and each of its replies [default: 0; for demo: 5000].
     #[arg(long, global = true, value_name = "MS", conflicts_with = "config")]
@@ -56,7 +56,7 @@ enum Command {
     Put { key: String, value: String },
     /// Prints a value and its timestamp.
     Get { key: String },
-    /// Shows what a slow replica changes, on a temporary cluster.
+    /// Shows the effect of a slow replica, on a temporary cluster.
     Demo,
 }
 

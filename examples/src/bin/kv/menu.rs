@@ -36,7 +36,7 @@ impl<'a> Menu<'a> {
         }
     }
 
-    /// Runs one command for each line. If nobody types the lines, prints them too.
+    /// Runs one command for each line. Unless `is_typed` is set, also echoes the lines.
     pub(crate) async fn run(&mut self, input: impl AsyncBufRead + Unpin, is_typed: bool) -> Result {
         let mut lines = input.lines();
         if is_typed {

@@ -21,7 +21,8 @@ impl Connection {
         Self { stream, idle }
     }
 
-    /// Reads a line, including its line ending. A very long line loses its middle, but stays longer than [`LINE_MAX`].
+    /// Reads a line, including its line ending. To bound memory, drops the middle of a very long line. The result is then still
+    /// longer than [`LINE_MAX`], so callers refuse it.
     pub(crate) async fn read_line(&mut self) -> Result<Vec<u8>> {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {

@@ -44,8 +44,8 @@ struct Arguments {
     /// Close a connection that is idle for this time.
     #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u32).range(1..))]
     idle: u32,
-    /// The folder in which the embedded cluster keeps its data.
-    #[arg(long, value_name = "FOLDER", default_value = "mail-data")]
+    /// The directory in which the embedded cluster keeps its data.
+    #[arg(long, value_name = "DIR", default_value = "mail-data")]
     data: PathBuf,
     #[command(flatten)]
     target: Target,

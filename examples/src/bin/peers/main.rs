@@ -17,13 +17,13 @@ use tokio::signal::ctrl_c;
 
 use peer::Peer;
 
-/// The folder of `peers cluster`, and the settings of its client.
+/// The directory of `peers cluster`, and the settings of its client.
 const DATA: &str = "peers-data";
 const SETTINGS: &str = "peers-data/alice.toml";
 
 /// Echo, peers and ordered multicast. Without a command, it runs the demo.
 ///
-/// To try the other commands, start `peers cluster` in the same folder first, or pass --config.
+/// To try the other commands, start `peers cluster` in the same directory first, or pass --config.
 #[derive(Parser)]
 struct Arguments {
     #[command(subcommand)]
@@ -92,7 +92,7 @@ async fn peers(Arguments { command, target }: Arguments) -> Result {
         Some(Command::Role(role)) => match target.config.or_else(settings_of_worker) {
             Some(settings) => play(role, settings).await,
             None if Path::new(SETTINGS).exists() => play(role, SETTINGS.into()).await,
-            None => Err("start `peers cluster` in this folder first, or pass --config".into()),
+            None => Err("start `peers cluster` in this directory first, or pass --config".into()),
         },
     }
 }
@@ -138,7 +138,7 @@ async fn host(target: &Target) -> Result {
     }
     let cluster = open_cluster(Path::new(DATA))?;
     if cluster.replicas() == 0 {
-        return Err("`peers cluster` is already running in this folder".into());
+        return Err("`peers cluster` is already running in this directory".into());
     }
     println!("four replicas are running, and replica 3 lies; Ctrl-C stops them");
     Ok(ctrl_c().await?)

@@ -45,7 +45,7 @@ pub(crate) struct Console {
     pub(crate) address: String,
 }
 
-/// The connection to `bts up`, whose cluster the page may disturb.
+/// The channels through which the page controls the processes of `bts up`.
 pub(crate) struct Controls {
     /// Receives each button that is pressed, with a channel for the reason of a refusal.
     pub(crate) pressed: mpsc::Sender<(Button, oneshot::Sender<Result<(), String>>)>,

@@ -1,7 +1,7 @@
 //! The overview of a cluster: its replicas, its spaces, blocked operations and evidence, from the reports of the replicas.
 //!
 //! A faulty replica may report anything. So the overview contains a space or an operation only if `f+1` replicas report it, and
-//! evidence only after verifying it. Only the figures of a replica about itself are its own claims.
+//! evidence only after verifying it. The figures that a replica reports about itself cannot be verified.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

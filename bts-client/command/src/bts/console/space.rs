@@ -19,7 +19,7 @@ use crate::value;
 
 /// Minimum pause between two listings.
 const PAUSE: Duration = Duration::from_millis(300);
-/// The pause is also this many times as long as the last listing took, so that the console does not slow down a busy cluster.
+/// The pause is the duration of the last listing times this factor, so that the console does not slow down a busy cluster.
 const PAUSE_FACTOR: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time between two searches for tuples of all lengths.

@@ -10,7 +10,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use bts_client::text::json::{field_value, replacement_of, template_of, tuple_of, tuple_values};
-use bts_client::{Authored, Event, Field, Query, Space, Tuple, WatchOptions};
+use bts_client::{Authored, Event, Field, Query, Tuple, WatchOptions};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::{Value, json};

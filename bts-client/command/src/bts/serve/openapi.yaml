@@ -344,7 +344,7 @@ components:
     Events:
       description: >-
         One JSON object on each line, beginning with `started`. `missed` means that events may be missing. `error` has the
-        members of an error, and ends the stream unless its kind is `unreadable`.
+        fields of an error, and ends the stream unless its kind is `unreadable`.
       content:
         application/x-ndjson:
           schema:

@@ -26,7 +26,7 @@ use crate::loopback::random_text;
 const LEASE: Duration = Duration::from_secs(60);
 /// Time between two checks of the leases.
 const TICK: Duration = Duration::from_millis(200);
-/// The server forgets the handle of a queue after this time without a new request for a claim.
+/// The server drops a cached queue handle after this time without a request for a claim.
 const QUEUE_IDLE_MAX: Duration = Duration::from_secs(600);
 
 type Queue = Tasks<Field, Field>;
@@ -137,7 +137,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     let shown = json!({ "id": claim.id(), "task": field_value(claim.task()) });
-    server.claims.lend(Held::Task(claim), lease, shown)
+    server.claims.start_lease(Held::Task(claim), lease, shown)
 }
 
 async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
@@ -151,7 +151,7 @@ async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
         Ok(result) => shown["result"] = field_value(&result),
         Err(failed) => shown["error"] = failed.to_string().into(),
     }
-    server.claims.lend(Held::Result(claim), lease, shown)
+    server.claims.start_lease(Held::Result(claim), lease, shown)
 }
 
 async fn renew(State(server): Shared, Path(claim): Path<String>) -> Answer {
@@ -192,7 +192,7 @@ impl Held {
         }
     }
 
-    async fn give_back(self) {
+    async fn return_to_queue(self) {
         // If this fails, the claim is already lost, or ends after the heartbeat timeout.
         let _ = match self {
             Self::Task(claim) => claim.fail("the worker did not renew its lease").await,
@@ -203,7 +203,7 @@ impl Held {
 
 impl Claims {
     /// Starts a lease, and adds its name to the answer.
-    fn lend(&self, held: Held, lease: Option<Seconds>, mut shown: Value) -> Answer {
+    fn start_lease(&self, held: Held, lease: Option<Seconds>, mut shown: Value) -> Answer {
         let (name, duration) = (random_text(), lease.map_or(LEASE, |it| it.0));
         shown["claim"] = name.as_str().into();
         lock(&self.leases).insert(
@@ -217,7 +217,7 @@ impl Claims {
         answer(shown)
     }
 
-    /// Ends a lease and returns its claim, unless `pick` refuses the kind of the claim.
+    /// Ends a lease and returns its claim. If `pick` refuses the claim because it is of the other kind, the lease continues.
     fn remove<T>(
         &self,
         name: String,
@@ -249,7 +249,7 @@ impl Claims {
             for (_, lease) in
                 lock(&self.leases).extract_if(|_, it| it.renewed.elapsed() > it.duration)
             {
-                tokio::spawn(lease.held.give_back());
+                tokio::spawn(lease.held.return_to_queue());
             }
             lock(&self.queues).retain(|_, (_, used)| used.elapsed() < QUEUE_IDLE_MAX);
         }

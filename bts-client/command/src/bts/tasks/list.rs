@@ -1,4 +1,4 @@
-//! `bts tasks ls`: what a queue holds.
+//! `bts tasks ls`: counts and lists the tasks of a queue.
 
 use std::time::SystemTime;
 

@@ -52,7 +52,7 @@ pub(crate) enum Command {
     /// read it, so `| head` loses nothing. Use --count on other systems, and if another program is between `bts` and `head`.
     Results {
         queue: String,
-        /// End after this number of results
+        /// Exit after this number of results
         #[arg(long, value_name = "NUMBER")]
         count: Option<u64>,
     },
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Refuse new tasks; workers and readers end when nothing is left
+    /// Refuse new tasks; `work` and `results` then exit when the queue is empty
     Close { queue: String },
     /// Delete all tasks and results, and reopen the queue. Stop all workers first
     Clear { queue: String },
@@ -81,7 +81,7 @@ pub(crate) enum Command {
 pub(crate) struct PushOptions {
     /// Priority of the tasks. Only `work --order priority` respects it
     #[arg(long, value_enum, default_value_t)]
-    priority: Urgency,
+    priority: PriorityArg,
     /// Let the new tasks wait until the task with this id has finished. Repeat the option to wait for several tasks. Tasks that
     /// are no longer in the queue count as finished. If a dependency fails or is cancelled, the new tasks fail too
     #[arg(long, value_name = "ID")]
@@ -102,14 +102,14 @@ pub(crate) struct WorkOptions {
     attempts: u32,
     /// Which task to start next
     #[arg(long, value_enum, default_value_t)]
-    order: Next,
+    order: OrderArg,
     /// The program and its arguments
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     program: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum Urgency {
+enum PriorityArg {
     Low,
     #[default]
     Normal,
@@ -117,7 +117,7 @@ enum Urgency {
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum Next {
+enum OrderArg {
     /// Any task
     #[default]
     Any,
@@ -186,22 +186,22 @@ fn print_count(output: &Output, name: &str, number: usize, text: &str) -> Result
     Ok(Exit::Done)
 }
 
-impl From<Urgency> for Priority {
-    fn from(urgency: Urgency) -> Self {
-        match urgency {
-            Urgency::Low => Self::Low,
-            Urgency::Normal => Self::Normal,
-            Urgency::High => Self::High,
+impl From<PriorityArg> for Priority {
+    fn from(priority: PriorityArg) -> Self {
+        match priority {
+            PriorityArg::Low => Self::Low,
+            PriorityArg::Normal => Self::Normal,
+            PriorityArg::High => Self::High,
         }
     }
 }
 
-impl From<Next> for Order {
-    fn from(next: Next) -> Self {
-        match next {
-            Next::Any => Self::Any,
-            Next::Priority => Self::Priority,
-            Next::Oldest => Self::Oldest,
+impl From<OrderArg> for Order {
+    fn from(order: OrderArg) -> Self {
+        match order {
+            OrderArg::Any => Self::Any,
+            OrderArg::Priority => Self::Priority,
+            OrderArg::Oldest => Self::Oldest,
         }
     }
 }

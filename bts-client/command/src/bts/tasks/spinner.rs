@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Creates a spinner that disappears when it is dropped. Without a terminal on stderr, nothing is
-/// shown.
+/// Creates a spinner that disappears when it is dropped. Without a terminal on stderr, nothing is shown.
 pub(super) fn spinner() -> ProgressBar {
     let style = ProgressStyle::with_template("{spinner} {msg}");
     let bar = ProgressBar::new_spinner()

@@ -64,7 +64,7 @@ pub(super) async fn run(
             worked.failed,
             match worked.lost {
                 0 => String::new(),
-                lost => format!(", {lost} cancelled or given to others"),
+                lost => format!(", {lost} cancelled or given to other workers"),
             }
         ),
     })?;

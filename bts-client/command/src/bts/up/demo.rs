@@ -24,7 +24,7 @@ const SPACE: &str = "default";
 const QUEUE: &str = "demo";
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 const TASKS_PER_WORKER: usize = 2;
-/// How long a task takes. People could not follow faster tasks.
+/// The duration of a task, long enough for people to follow it in the console.
 const TASK_MILLIS: std::ops::Range<u64> = 1000..2500;
 /// The number of tasks in the space, and how many of them stay there after they are done.
 const TASKS: usize = 21;

@@ -19,7 +19,8 @@ pub(super) const USER: &str = "alice";
 pub(super) const PRODUCER: &str = "producer";
 pub(super) const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 
-/// The file that `bts up` locks. Only its own directories have it, so its buttons cannot disturb a real cluster.
+/// The file that `bts up` locks. Only directories that `bts up` has created contain this file, so the console's buttons cannot
+/// disturb a real cluster.
 const LOCK: &str = "up.lock";
 /// The disk space of each replica. A replica reserves an eighth of it at once.
 const STORE_BYTES: u64 = 1 << 30;

@@ -25,7 +25,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Up {
-    /// Directory for certificates, settings, data and logs. A later run continues with it
+    /// Directory for certificates, settings, data and logs. A later run reuses its contents
     #[arg(long, default_value = "bts-data")]
     dir: PathBuf,
     /// Also start workers and give them tasks, so that there is activity to see

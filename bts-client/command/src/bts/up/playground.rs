@@ -40,7 +40,7 @@ pub(super) struct Playground<'a> {
 struct Replica {
     process: Option<Child>,
     lies: bool,
-    /// The reason why the process has ended without a button.
+    /// Why the process has exited, unless the user stopped it.
     failure: Option<String>,
 }
 
@@ -72,7 +72,7 @@ impl<'a> Playground<'a> {
         ))
     }
 
-    /// Waits until a quorum of replicas has accepted the client. Fails if a replica ends before.
+    /// Waits until a quorum of replicas has accepted the client. Fails if a replica exits first.
     pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
         let began = Instant::now();
         loop {

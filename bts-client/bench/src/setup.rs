@@ -9,7 +9,7 @@ use crate::machine::Machine;
 use crate::options::{Bench, Durability};
 
 #[derive(Debug)]
-pub(crate) struct Setting {
+pub(crate) struct Setup {
     machine: Machine,
     replicas: usize,
     faults: usize,
@@ -25,7 +25,7 @@ pub(crate) struct Setting {
     programs: Vec<String>,
 }
 
-impl Setting {
+impl Setup {
     pub(crate) fn of(options: &Bench, size: ClusterSize) -> Self {
         Self {
             machine: Machine::this(),
@@ -54,21 +54,21 @@ impl Setting {
             }
             None => "running cluster",
         };
-        let mut trouble = String::new();
+        let mut disturbances = String::new();
         for (what, replicas) in [("dead", &self.dead), ("slow", &self.slow)] {
             let replicas: Vec<String> = replicas.iter().map(u16::to_string).collect();
             if !replicas.is_empty() {
-                trouble += &format!("\n{what}: {}", replicas.join(", "));
+                disturbances += &format!("\n{what} replicas: {}", replicas.join(", "));
             }
         }
         if self.busy > 0 {
-            trouble += &format!("\nother busy processes: {}", self.busy);
+            disturbances += &format!("\nother busy processes: {}", self.busy);
         }
         for program in &self.programs {
-            trouble += &format!("\nstarted: {program}");
+            disturbances += &format!("\nreplica program: {program}");
         }
         format!(
-            "{}\n{cluster}; n = {}, f = {}; tuples of {} bytes, {} live; {} s each{trouble}",
+            "{}\n{cluster}; n = {}, f = {}; tuples of {} bytes, {} live; {} s each{disturbances}",
             self.machine.as_text(),
             self.replicas,
             self.faults,
