@@ -25,7 +25,7 @@ pub(crate) const BALLOT_TIMEOUT: Span = Span::from_millis(1000);
 pub(crate) const VOTE_IS_LATE: Span = Span::from_millis(1010);
 pub(crate) const RESERVATION: Span = Span::from_millis(200);
 
-/// A cluster in which some members are real replicas, and the test plays the others.
+/// A cluster in which some replicas are real, and the test plays the others.
 pub(crate) struct World {
     pub(crate) keys: Keys,
     pub(crate) now: Time,

@@ -1,4 +1,4 @@
-//! Keys and signed messages for tests. [`Keys`] signs for all members of a cluster, and [`forge`] for a single one.
+//! Keys and signed messages for tests. [`Keys`] signs for all processes of a cluster, and [`forge`] for a single one.
 
 pub mod forge;
 
@@ -54,13 +54,13 @@ impl Keys {
         policy: Policy,
         root: Option<Digest>,
     ) -> Self {
-        let members = seeds.clone().map(|seed| public(&key(seed))).collect();
+        let replica_keys = seeds.clone().map(|seed| public(&key(seed))).collect();
         let genesis = root.map(|decisions_root| Genesis {
             decisions_root,
             state: FileId::of(&[]),
         });
         let configuration =
-            Configuration::with_genesis(cluster, number, members, faults, policy, genesis);
+            Configuration::with_genesis(cluster, number, replica_keys, faults, policy, genesis);
         let configuration = Arc::new(configuration.expect("a legal cluster"));
         Self {
             first_seed: seeds.start,

@@ -32,13 +32,13 @@ pub(super) async fn flood(attacker: &Attacker) {
         let mut handshakes = Vec::new();
         // If `f+1` replicas accept no connections, no client reaches a quorum.
         let size = attacker.cluster().configuration().size();
-        for (_, member) in attacker.cluster().replicas().take(size.weak_quorum()) {
-            let replica = member.address.parse().expect("addresses here are numbers");
+        for (_, info) in attacker.cluster().replicas().take(size.weak_quorum()) {
+            let replica = info.address.parse().expect("addresses here are numbers");
             for host in HOSTS {
                 let relay = Relay::bind(host, replica).await;
                 let address = relay.inner.local_addr().expect("a bound socket");
                 relays.spawn(relay.run());
-                let connect = |_| endpoint.connect_with(config.clone(), address, &member.name);
+                let connect = |_| endpoint.connect_with(config.clone(), address, &info.name);
                 handshakes.extend((0..HANDSHAKES).map(connect));
             }
         }

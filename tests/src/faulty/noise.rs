@@ -68,12 +68,12 @@ pub(super) async fn serve(settings: Settings, noise: Noise) -> Result<(), RunErr
     });
     let endpoint = source.endpoint().map_err(RunError::Process)?;
     let mut tasks = tokio::task::JoinSet::new();
-    for (replica, member) in source.settings.cluster.replicas() {
+    for (replica, info) in source.settings.cluster.replicas() {
         if Some(replica) != source.settings.id()
-            && let Ok(address) = member.address.parse()
+            && let Ok(address) = info.address.parse()
         {
             let (source, endpoint) = (source.clone(), endpoint.clone());
-            let name = member.name.clone();
+            let name = info.name.clone();
             tasks.spawn(async move { source.molest(&endpoint, address, &name).await });
         }
     }

@@ -45,7 +45,7 @@ pub fn cluster(bytes: &[u8]) {
     stage.end();
 }
 
-/// The cluster and its malicious members.
+/// The cluster and its malicious replicas and clients.
 struct Stage {
     cluster: Cluster,
     faulty: Faulty,
@@ -160,7 +160,7 @@ impl Stage {
         }
     }
 
-    /// Tells the malicious members what the malicious replica has received.
+    /// Tells the attackers what the malicious replica has received.
     fn listen(&mut self) {
         for heard in self.cluster.heard(FAULTY) {
             match heard {

@@ -7,7 +7,7 @@
 //! * [`files`]: tuples as text, configurations, certificates and keys
 //! * [`machines`]: a replica or a client among malicious processes
 //! * [`reconfigurer`], [`snapshot`]: the messages and the snapshots of a change of the configuration
-//! * [`cluster`]: a whole cluster with malicious members
+//! * [`cluster`]: a whole cluster with malicious replicas and clients
 //! * [`faulty`]: the malicious processes of these targets, and their messages
 //! * [`seeds`]: the initial corpus
 

@@ -90,12 +90,12 @@ impl Fixture {
             ..Policy::default()
         };
         let keys = Keys::of(0..4, 1, CLUSTER, 1, policy.clone(), None);
-        let member = ReplicaInfo {
+        let info = ReplicaInfo {
             name: "s0".into(),
             address: "s0:1".into(),
             key: keys.key(0),
         };
-        let change = ConfigurationChange::new(&keys.configuration, vec![member], 0, policy);
+        let change = ConfigurationChange::new(&keys.configuration, vec![info], 0, policy);
         let approved = change.approve(&keys.client(OPERATOR));
         Self { keys, approved }
     }

@@ -286,7 +286,7 @@ fn deployment() -> Seeds {
         read.expect("a file of the deployment")
     };
     let settings = |kind: u8, name: &str| [&[kind], read(name).as_slice()].concat();
-    let member = |name: &str| {
+    let certificate = |name: &str| {
         let parts = [
             format!("{name}.crt"),
             format!("{name}.key"),
@@ -309,8 +309,8 @@ fn deployment() -> Seeds {
         ("certificate", "authority", der("ca.crt")),
         ("certificate", "replica", der("replica-0.crt")),
         ("certificate", "client", der("alice.crt")),
-        ("identity", "replica", member("replica-0")),
-        ("identity", "client", member("alice")),
+        ("identity", "replica", certificate("replica-0")),
+        ("identity", "client", certificate("alice")),
     ]
     .map(|(target, name, bytes)| (target, name.to_owned(), bytes))
     .to_vec()

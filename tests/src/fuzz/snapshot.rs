@@ -188,7 +188,7 @@ impl Fixture {
         let next = Configuration::with_genesis(cluster, 2, keys, 1, policy, Some(genesis));
         let options = self
             .setup
-            .replica_options(&Arc::new(next.expect("the same members")), 0);
+            .replica_options(&Arc::new(next.expect("the same replicas")), 0);
         let log = (1..).map(Lsn).zip(initial.records);
         let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());
         let replica = replica.expect("it is a log");

@@ -126,9 +126,9 @@ impl Cluster {
 
     /// Starts a further replica, which is on standby until operators add it.
     pub fn add_replica(&mut self, index: u16) -> ReplicaInfo {
-        let member = self.deployment.add_replica(index);
+        let info = self.deployment.add_replica(index);
         self.restart(index);
-        member
+        info
     }
 
     /// Kills these replicas at the same moment, like a power failure.

@@ -74,7 +74,7 @@ impl ScriptedClient {
 
     /// Connects to a replica. The error says why the replica refused, or why there is no connection.
     pub async fn connect(&mut self, replica: ReplicaId) -> Result<(), String> {
-        let member = self
+        let info = self
             .cluster
             .replica(replica)
             .ok_or("no such replica")?
@@ -86,9 +86,9 @@ impl ScriptedClient {
         let said = |error: bts_link::LinkError| error.to_string();
         let any = SocketAddr::from(([0, 0, 0, 0], 0));
         let dialer = Dialer::bind(any, &self.local, limits).map_err(said)?;
-        let address = member.address.parse().map_err(|_| "no address")?;
+        let address = info.address.parse().map_err(|_| "no address")?;
         let link = dialer
-            .connect(address, &member.name)
+            .connect(address, &info.name)
             .await
             .map_err(said)?
             .link;

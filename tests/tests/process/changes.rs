@@ -218,11 +218,11 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
         let approved = change
             .clone()
             .approve(&Signer::new(identity.signing_key().clone(), context));
-        let member = first
+        let info = first
             .replica(ReplicaId(replica))
             .expect("a replica")
             .clone();
-        let mut poller = Poller::new(&identity, first.id(), member).expect("a socket");
+        let mut poller = Poller::new(&identity, first.id(), info).expect("a socket");
         poller
             .request(&Request::Approve(Box::new(approved)))
             .await
