@@ -92,7 +92,7 @@ impl Config {
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
         let settings: ConfigFile = file.parse()?;
         let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
-        let identity = LocalIdentity::load_member(
+        let identity = LocalIdentity::load_for_cluster(
             &file.resolve(&settings.certificate),
             &file.resolve(&settings.key),
             settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
@@ -230,7 +230,7 @@ x = 1",
                 .to_string();
             assert!(found.contains(message), "{found:?} should say {message:?}");
         }
-        let missing = directory::load_member(folder.path(), "bob");
+        let missing = directory::load_identity(folder.path(), "bob");
         assert!(missing.is_err(), "the deployment has no client bob");
     }
 }

@@ -126,7 +126,7 @@ impl Default for ConnectionLimits {
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum CertificateError {
+pub enum IdentityError {
     /// The certificate is for another role.
     #[error("the certificate is that of {0}; a replica needs one from `bts-certs replica`")]
     NotAReplica(String),
@@ -156,9 +156,9 @@ impl Settings {
         identity: LocalIdentity,
         listen: SocketAddr,
         durability: Durability,
-    ) -> Result<Self, CertificateError> {
+    ) -> Result<Self, IdentityError> {
         match replica_id(&cluster, identity.identity()) {
-            Err(CertificateError::NotInCluster(_)) if durability != Durability::Memory => {}
+            Err(IdentityError::NotInCluster(_)) if durability != Durability::Memory => {}
             checked => drop(checked?),
         }
         Ok(Self {
@@ -195,7 +195,7 @@ impl Settings {
         let durability = content.durability(file, data_dir)?;
         let listen = address(file, &content.listen)?;
         let cluster = Cluster::load(&file.resolve(&content.cluster))?;
-        let identity = LocalIdentity::load_member(
+        let identity = LocalIdentity::load_for_cluster(
             &file.resolve(content.certificate.get_ref()),
             &file.resolve(&content.key),
             content.ca.as_ref().map(|ca| file.resolve(ca)).as_deref(),
@@ -226,7 +226,7 @@ impl Settings {
         }
         match actual == ReplicaId(index) {
             true => Ok(()),
-            false => Err(CertificateError::WrongIndex { index, actual }.to_string()),
+            false => Err(IdentityError::WrongIndex { index, actual }.to_string()),
         }
     }
 
@@ -277,16 +277,16 @@ pub(crate) fn host_memory() -> Option<u64> {
     Some((kib * 1024).min(container.unwrap_or(u64::MAX)))
 }
 
-fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, CertificateError> {
+fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, IdentityError> {
     if identity.role != Role::Replica {
-        return Err(CertificateError::NotAReplica(identity.to_string()));
+        return Err(IdentityError::NotAReplica(identity.to_string()));
     }
     let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
     let Some((id, info)) = cluster.replicas().find(of_key) else {
-        return Err(CertificateError::NotInCluster(identity.key_hex()));
+        return Err(IdentityError::NotInCluster(identity.key_hex()));
     };
     if info.name != identity.name {
-        return Err(CertificateError::WrongName {
+        return Err(IdentityError::WrongName {
             certificate: identity.name.clone(),
             cluster: info.name.clone(),
         });

@@ -63,7 +63,7 @@ async fn handshake_refused_client_is_told_why() {
     let authority = directory::open_authority(fixture.path()).expect("the authority");
     let stray = Subject::replica(9, &["localhost"]).expect("a subject");
     let (days, keep) = (Validity::days(1), Existing::Keep);
-    directory::add_member(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
+    directory::add_identity(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
     let why = "your certificate is that of a replica";
     refused(&fixture, "replica-9", &hello, why).await;
 }
@@ -133,7 +133,7 @@ async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
     let fixture = Fixture::new(4);
     let authority = directory::open_authority(fixture.path()).expect("the authority");
     let subject = Subject::replica(1, &["localhost"]).expect("a subject");
-    let impostor = authority.member(&subject, Validity::days(1));
+    let impostor = authority.issue_identity(&subject, Validity::days(1));
     let impostor = impostor.expect("another key under the same name");
     let mut listener = Listener::bind(fixture.address(1), &impostor, LinkLimits::default())
         .expect("the address is free");

@@ -321,7 +321,7 @@ fn settings_among(replicas: u32) -> Settings {
     let local = |number| {
         let subject = Subject::replica(number, &["localhost"]).expect("a subject");
         authority
-            .member(&subject, Validity::days(1))
+            .issue_identity(&subject, Validity::days(1))
             .expect("a certificate")
     };
     let locals: Vec<_> = (0..replicas).map(local).collect();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
-use bts_certs::directory::load_member;
+use bts_certs::directory::load_identity;
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber};
@@ -116,7 +116,7 @@ impl Fixture {
     }
 
     pub(crate) fn local_identity(&self, name: &str) -> LocalIdentity {
-        load_member(self.path(), name).expect("a key and a certificate")
+        load_identity(self.path(), name).expect("a key and a certificate")
     }
 
     pub(crate) fn settings(&self, index: u16) -> Settings {

@@ -1,8 +1,8 @@
 //! Accepts links.
 //!
 //! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that attackers cannot delay other
-//! peers. [`Listener::accept`] returns only peers that have proved a certificate of the authority and opened their link. All
-//! others are counted and logged. The caller decides whether a peer may have a link, and how many, and closes the others with a
+//! peers. [`Listener::accept`] returns only peers that have authenticated with a trusted certificate and sent their greeting. The
+//! listener counts and logs all other attempts. The caller decides how many links a peer may have, and closes excess links with a
 //! reason.
 
 use std::net::{SocketAddr, UdpSocket};
@@ -30,7 +30,7 @@ const ACCEPTED_MAX: usize = 64;
 /// Minimum time between two refusals that are logged at info, so that attackers do not fill the disk.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Accepts links from members. Links that exist stay open when the listener is dropped.
+/// Accepts links from replicas and clients. Links that exist stay open when the listener is dropped.
 #[derive(Debug)]
 pub struct Listener {
     endpoint: Endpoint,

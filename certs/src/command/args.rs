@@ -91,12 +91,12 @@ pub(crate) enum Command {
         )]
         hosts: Vec<String>,
         #[command(flatten)]
-        place: PlaceArgs,
+        topology: TopologyArgs,
         #[command(flatten)]
         options: Options,
     },
-    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The key
-    /// stays here.
+    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The
+    /// private key never leaves this directory.
     Request {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
@@ -116,7 +116,7 @@ pub(crate) enum Command {
         /// The request in PEM.
         request: PathBuf,
         #[command(flatten)]
-        member: MemberArgs,
+        subject: SubjectArgs,
         #[command(flatten)]
         options: Options,
     },
@@ -152,7 +152,7 @@ pub(crate) struct ReplicaArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct PlaceArgs {
+pub(crate) struct TopologyArgs {
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
@@ -170,7 +170,7 @@ pub(crate) struct PlaceArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct MemberArgs {
+pub(crate) struct SubjectArgs {
     /// Index of the replica that gets the certificate.
     #[arg(long, required_unless_present = "name", conflicts_with = "name")]
     index: Option<u32>,
@@ -197,26 +197,26 @@ pub(crate) struct Options {
     pub(crate) force: bool,
 }
 
-impl PlaceArgs {
-    pub(crate) fn plan(self, members: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
+impl TopologyArgs {
+    pub(crate) fn plan(self, certificates: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
         let ports = self.base_port..=u16::MAX;
         let local = ports.map(|port| format!("127.0.0.1:{port}"));
         let addresses = match self.addresses.as_slice() {
-            [] => local.take(members.replicas as usize).collect(),
+            [] => local.take(certificates.replicas as usize).collect(),
             _ => self.addresses,
         };
-        let faults_max = ClusterSize::faults_max(members.replicas as usize);
+        let faults_max = ClusterSize::faults_max(certificates.replicas as usize);
         DeploymentPlan {
             faults: self.faults.unwrap_or(faults_max),
             addresses,
-            members,
+            certificates,
             operators,
             in_memory: false,
         }
     }
 }
 
-impl MemberArgs {
+impl SubjectArgs {
     pub(crate) fn subject(&self) -> Result<Subject, SubjectError> {
         match (self.index, &self.name) {
             (Some(index), _) => Subject::replica(index, &self.hosts),

@@ -27,9 +27,11 @@ pub(crate) enum Admin {
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
-    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait meanwhile, and
-    /// then continue. Without options, the cluster gets a new configuration with the same replicas and clients: this gives a replica that has
-    /// lost its data a new copy.
+    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait until the change
+    /// is complete.
+    ///
+    /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
+    /// then gets a new copy.
     Change(ChangeArgs),
 }
 
@@ -101,7 +103,7 @@ impl ChangeArgs {
             let edited = Cluster::load(path).map_err(|error| error.to_string())?;
             // An old file would undo the changes since then, for example the exclusion of a stolen key.
             if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
-                let why = "it is not that of the current configuration: edit the output of `bts admin show`";
+                let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
                 return Err(format!("{}: {why}", path.display()));
             }
             change = ConfigurationChange {
@@ -132,7 +134,7 @@ impl ChangeArgs {
     }
 }
 
-/// Removes a member. Returns its index if it is a replica.
+/// Removes a replica or client. Returns its index if it is a replica.
 fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
     let policy = &change.policy;
     let listed = match &policy.clients {
@@ -169,7 +171,7 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
     Ok(replica)
 }
 
-/// Adds a member. A replica gets the index of a removed one, so that the others keep theirs.
+/// Adds a replica or client. A replica gets the index of a removed one, so that the others keep theirs.
 fn add(
     change: &mut ConfigurationChange,
     code: &JoinCode,
@@ -215,12 +217,12 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
     let added = new.difference(&old).map(|it| format!("+ {it}"));
     let lines: Vec<_> = removed.chain(added).collect();
     match lines.is_empty() {
-        true => vec!["the members and their rights stay the same".into()],
+        true => vec!["the replicas, the clients and their rights stay the same".into()],
         false => lines,
     }
 }
 
-/// Returns everything that a configuration says, as single statements.
+/// Describes a configuration as a set of lines, so that two configurations can be compared.
 fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
     let Policy {
         spaces,
