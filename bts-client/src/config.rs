@@ -17,9 +17,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time limit of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
-    /// The operation ends after this time. If it waits for a match, it ends only if no quorum could be reached for this time.
+    /// The operation fails after this time. An operation that waits for a match fails only if no quorum was reachable for this
+    /// time.
     ExceptWaiting(Duration),
-    /// The operation ends after this time, even if it waits for a match.
+    /// The operation fails after this time, even if it waits for a match.
     Total(Duration),
     Never,
 }
@@ -33,16 +34,16 @@ impl Timeout {
     }
 }
 
-/// The settings of a client. They can be in a file like this:
+/// The settings of a client. [`Config::load`] reads them from a file like this:
 ///
 /// ```toml
 /// cluster = "cluster.toml"    # paths are relative to this file
 /// certificate = "alice.crt"
 /// key = "alice.key"
-/// ca = "ca.crt"               # without it, the client trusts the keys in the cluster file
+/// ca = "ca.crt"               # optional; without it, the client trusts the keys in the cluster file
 ///
-/// [timeouts]                  # optional, like each of its lines
-/// operation_ms = 30000        # limit for an operation, without the wait for a match
+/// [timeouts]                  # optional, and so is each setting below
+/// operation_ms = 30000        # limit for an operation, not counting the wait for a match
 /// connect_ms = 10000          # limit for connecting to a quorum of the replicas
 /// ```
 #[derive(Clone, Debug)]
@@ -91,7 +92,7 @@ impl Config {
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
         let settings: ConfigFile = file.parse()?;
         let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
-        let identity = LocalIdentity::load_member(
+        let identity = LocalIdentity::load_for_cluster(
             &file.resolve(&settings.certificate),
             &file.resolve(&settings.key),
             settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
@@ -177,7 +178,7 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         deployment(folder.path());
         let path = settings_path(folder.path(), "alice");
-        let config = Config::load(&path).expect("written to be read");
+        let config = Config::load(&path).expect("valid settings");
         assert_eq!(config.identity().name, "alice");
         assert_eq!(config.cluster().replicas().count(), 4);
         let usual = Timeout::ExceptWaiting(OPERATION_TIMEOUT);
@@ -196,7 +197,7 @@ mod tests {
         deployment(folder.path());
         let path = settings_path(folder.path(), "alice");
         let good = std::fs::read_to_string(path).expect("it is there");
-        for (from, to, told) in [
+        for (from, to, message) in [
             ("cluster.toml", "no.toml", "cannot read"),
             ("ca = ", "cs = ", "unknown field `cs`"),
             (
@@ -224,13 +225,12 @@ x = 1",
         ] {
             let changed = good.replace(from, to);
             assert_ne!(changed, good, "{from} is not in the file");
-            let found = load(folder.path(), &changed).expect_err(told).to_string();
-            assert!(found.contains(told), "{found:?} should say {told:?}");
+            let found = load(folder.path(), &changed)
+                .expect_err(message)
+                .to_string();
+            assert!(found.contains(message), "{found:?} should say {message:?}");
         }
-        let missing = directory::load_member(folder.path(), "bob");
-        assert!(
-            missing.is_err(),
-            "only members that were made can be loaded"
-        );
+        let missing = directory::load_identity(folder.path(), "bob");
+        assert!(missing.is_err(), "the deployment has no client bob");
     }
 }

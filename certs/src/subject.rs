@@ -10,7 +10,7 @@ use bts_link::{Role, is_usable_name, replica_name};
 /// Maximum number of hosts in a certificate.
 const HOSTS_MAX: usize = 64;
 
-/// The member for which a certificate is made.
+/// The replica or client for which a certificate is issued.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub(crate) role: Role,
@@ -38,7 +38,7 @@ pub enum SubjectError {
     Reserved(String),
     #[error("`{0}` is neither an IP address nor a DNS name; give hosts without port")]
     Host(String),
-    #[error("{0} hosts in one certificate are too many, at most {HOSTS_MAX} are possible")]
+    #[error("a certificate can list at most {HOSTS_MAX} hosts, not {0}")]
     TooManyHosts(usize),
 }
 
@@ -91,7 +91,7 @@ impl Subject {
         self.role
     }
 
-    /// The files of the member have this name too.
+    /// Returns the name, which is also the name of the subject's files.
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bts_client::seal::Protection;
 use bts_client::{Access, Authored, Config, Event, PublicKey, Query, Sealed, Tuple, WatchOptions};
-use data_encoding::HEXLOWER_PERMISSIVE as HEX;
+use bts_link::hex;
 use futures_util::TryStreamExt;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -108,13 +108,13 @@ impl Client {
         (
             value.0.into_iter().map(Value).collect(),
             self.name_of(author),
-            HEX.encode(&author.0),
+            hex(&author.0),
         )
     }
 
     fn name_of(&self, key: PublicKey) -> String {
         let named = self.client.name_of(key);
-        named.unwrap_or_else(|| HEX.encode(&key.0))
+        named.unwrap_or_else(|| hex(&key.0))
     }
 
     /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.
@@ -148,7 +148,7 @@ impl Space {
     fn take(&self, conditions: Vec<Condition>, wait: bool) -> Call {
         let query = template(conditions).with_author();
         call!(self, |client, space| {
-            // If Ctrl-C has arrived meanwhile, this fails, and the client puts the tuple back.
+            // If Ctrl-C has arrived meanwhile, the delivery fails, and the client puts the tuple back.
             let deliver = |taken| {
                 let found = client.found(taken);
                 Python::attach(|py| py.check_signals()).map(|()| found)
@@ -158,7 +158,7 @@ impl Space {
                 .await?
                 .transpose()?
         })
-        .taking()
+        .holding_gil()
     }
 
     fn swap(&self, conditions: Vec<Condition>, function: Py<PyAny>, wait: bool) -> Call {
@@ -183,7 +183,7 @@ impl Space {
             let taken = space.take_up_to(limit, query).await?.into_iter();
             taken.map(|it| client.found(it)).collect::<Vec<_>>()
         })
-        .taking()
+        .holding_gil()
     }
 
     fn count(&self, conditions: Vec<Condition>) -> Call {
@@ -208,7 +208,8 @@ impl Space {
         })
     }
 
-    /// Each item says whether the tuple was taken, and has no tuple if the watch has missed events.
+    /// Each item of the stream is a pair: whether the tuple was taken, and the tuple. The tuple is `None` if the watch has missed
+    /// events.
     fn watch(&self, conditions: Vec<Condition>, existing: bool, taken: bool) -> Call {
         let (query, options) = (
             template(conditions).with_author(),

@@ -68,7 +68,7 @@ impl RwLock {
         }
     }
 
-    /// Waits until nobody else holds the lock.
+    /// Waits until no reader or writer holds the lock, and acquires it exclusively.
     pub async fn write(&self) -> Result<Lease, Error> {
         let mut changes = self.0.changes();
         loop {
@@ -97,15 +97,21 @@ impl Semaphore {
     }
 }
 
-/// Waits until one of these keys is free, and holds it. The next client in line holds another key, the *turnstile*, while it waits.
-/// Otherwise a client that releases and locks in a loop would always get the lock first. Safety does not depend on the turnstile.
+/// Waits until one of these keys is free, and holds it. The next client in line holds another key, the *turnstile*, while it
+/// waits. Otherwise a client that releases and locks in a loop would always get the lock first. Safety does not depend on the
+/// turnstile.
 async fn hold_in_turn(
     keys: &KeyGroup,
     indexes: Range<u64>,
     changes: &mut Changes,
 ) -> Result<Lease, Error> {
     let (holder, mut backoff) = (holder(keys), keys.backoff().await);
-    let nobody_waits = keys.get(keys.id(TURNSTILE)).await?.value().is_none();
+    let nobody_waits = keys
+        .entries
+        .get(keys.id(TURNSTILE))
+        .await?
+        .value()
+        .is_none();
     if nobody_waits && let Some(lease) = keys.try_hold(indexes.clone(), &holder).await? {
         return Ok(lease);
     }
@@ -117,7 +123,7 @@ async fn hold_in_turn(
         changes
             .wait(|index, has_value| index == TURNSTILE && !has_value)
             .await?;
-        // All waiting clients wake up together. Without the pause, the same ones would always be first.
+        // All waiting clients wake up together. Without the pause, the same clients would always be first.
         backoff.jitter().await;
     };
     keys.hold(indexes, &holder, changes).await
@@ -127,7 +133,7 @@ async fn hold_in_turn(
 async fn wait_for_readers(keys: &KeyGroup, changes: &mut Changes) -> Result<(), Error> {
     let (mut first, mut count) = (SHARED, 1);
     loop {
-        let reads = (first..first + count).map(|index| keys.get(keys.id(index)));
+        let reads = (first..first + count).map(|index| keys.entries.get(keys.id(index)));
         let readers = try_join_all(reads).await?;
         if let Some(reader) = readers.iter().find(|it| it.value().is_some()) {
             first = reader.id.seq().0;

@@ -7,13 +7,12 @@ use bts_core::ids::PublicKey;
 use super::encoding::Encoding;
 use super::{Sealed, Space};
 use crate::error::Error;
-use crate::seal::keyring::Keyring;
-use crate::seal::{MARK, Protection, SealingKey};
+use crate::seal::{Protection, SEALED_MARKER, SealingKey};
 use crate::tuple::Field;
 
 impl Space {
-    /// Creates a sealing key for this space, and shares it with these members. This client is its *founder*, and a
-    /// member too.
+    /// Creates a sealing key for this space, and shares it with these members. This client becomes the *founder* of the key, and
+    /// a member too.
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
     pub async fn create_sealing_key(
@@ -31,24 +30,20 @@ impl Space {
         SealingKey::load(&self.entries, founder).await
     }
 
-    /// Returns whether a client has created a sealing key for this space. Use this to notice a missing call of [`sealed`](Self::sealed).
-    /// It is only a hint: any client that may write can set or delete the mark,
-    /// which is the [`key`](Self::key) `bts-sealed`.
+    /// Returns whether a client has created a sealing key for this space. Use this to notice a missing call of
+    /// [`sealed`](Self::sealed). The result is only a hint: it comes from the [`key`](Self::key) `bts-sealed`, which any client
+    /// that may write can set or delete.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
-        Ok(self.key(MARK).get::<Field>().await?.value.is_some())
+        Ok(self
+            .key(SEALED_MARKER)
+            .get::<Field>()
+            .await?
+            .value
+            .is_some())
     }
 
     /// Returns a handle that seals the tuples that it writes, and opens those that it reads.
     pub fn sealed(&self, key: &SealingKey) -> Space<Sealed> {
         self.with_encoding(Encoding::Sealed(Arc::clone(&key.keyring)))
-    }
-}
-
-impl Space<Sealed> {
-    pub(crate) fn keyring(&self) -> Option<&Keyring> {
-        match &self.encoding {
-            Encoding::Sealed(keyring) => Some(keyring),
-            Encoding::Raw | Encoding::Plain => None,
-        }
     }
 }

@@ -19,12 +19,12 @@ use super::claim::Claimer;
 use super::error::TaskError;
 use super::heartbeat::{Reaper, TaskChannels};
 use super::queue::Queue;
-use super::signals::Listening;
+use super::signals::SignalListener;
 use super::task_tuple::State;
 use crate::tuple::Field;
 use crate::value::to_field;
 
-/// How long a worker that stops may take to return its tasks. The remaining ones return after the heartbeat timeout.
+/// How long a worker that stops may take to return its tasks. The remaining tasks return after the heartbeat timeout.
 const REQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a worker waits before it reports a failure. The time doubles with each further failure in a row.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
@@ -54,13 +54,13 @@ impl<R, E: Display> TaskOutput<R> for Result<R, E> {
 /// The numbers of tasks that a worker has ended, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Worked {
-    /// Tasks whose results it delivered.
+    /// Tasks whose results the worker delivered.
     pub finished: u64,
     /// Attempts that failed.
     pub failed: u64,
-    /// Tasks that were cancelled, or given to others because this worker was silent for too long.
+    /// Tasks that were cancelled, or given to another worker after a heartbeat timeout.
     pub lost: u64,
-    /// Whether it ended because of Ctrl-C or SIGTERM, and not because the queue was closed and empty.
+    /// Whether the worker ended because of Ctrl-C or SIGTERM, and not because the queue was closed and empty.
     pub is_interrupted: bool,
 }
 
@@ -90,18 +90,26 @@ impl Counts {
 
 /// Lets a running task report its progress, and learn that it is no longer wanted.
 #[derive(Clone, Debug)]
-pub struct Progress(TaskChannels);
+pub struct Progress {
+    id: String,
+    channels: TaskChannels,
+}
 
 impl Progress {
-    /// Reports the progress of the task. `bts tasks ls` shows the text.
-    pub fn report(&self, text: impl Into<String>) {
-        self.0.progress.send_replace(text.into());
+    /// Returns the id of the task. It is the same in every attempt, so it can make side effects idempotent.
+    pub fn task_id(&self) -> &str {
+        &self.id
     }
 
-    /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because
-    /// its result is not wanted.
+    /// Reports the progress of the task. `bts tasks ls` shows the text.
+    pub fn report(&self, text: impl Into<String>) {
+        self.channels.progress.send_replace(text.into());
+    }
+
+    /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because its result is
+    /// not wanted.
     pub fn is_lost(&self) -> bool {
-        *self.0.is_lost.borrow()
+        *self.channels.is_lost.borrow()
     }
 }
 
@@ -110,14 +118,14 @@ where
     T: DeserializeOwned + Send + 'static,
     R: Serialize + 'static,
 {
-    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is left. On Ctrl-C or
-    /// SIGTERM, it returns its unfinished tasks to the queue and ends.
+    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is left. On Ctrl-C or SIGTERM, it returns
+    /// its unfinished tasks to the queue and ends.
     ///
-    /// The first call installs a process-wide signal handler. It exits the process on these signals if no worker is
+    /// The first call installs a process-wide signal handler. The handler exits the process on these signals if no worker is
     /// running, even if the program handles them itself.
     ///
-    /// The function gets a task and returns a future of its result, or of a `Result`. Each task runs on a thread of
-    /// its own, so the function may compute for as long as necessary.
+    /// The function gets a task and returns a future of its result, or of a `Result`. Each task runs on a thread of its own, so
+    /// the function may compute for as long as necessary.
     ///
     /// Call this within a tokio runtime.
     pub async fn work<F, Fut>(&self, at_once: usize, run: F) -> Result<Worked, TaskError>
@@ -136,8 +144,8 @@ where
     {
         let (run, counts) = (Arc::new(run), Arc::new(Counts::default()));
         let mut is_interrupted = false;
-        // A push can race with `close`. If a slot claims that task just before the slot stops, the pusher cannot withdraw the
-        // task. So the worker checks the queue again.
+        // A push can race with `close`. If a slot claims that task just before the slot stops, the pushing client cannot withdraw
+        // the task. So the worker checks the queue again.
         while !is_interrupted && !self.is_done().await? {
             is_interrupted = self.work_until_done(at_once, &run, &counts).await?;
         }
@@ -179,7 +187,7 @@ where
         }
         let (reaper, pause) = (Reaper::new(&self.queue), self.heartbeat_timeout / 2);
         slots.spawn(async move { match reaper.run(pause).await {} });
-        let listening = Listening::begin();
+        let signals = SignalListener::begin();
         let ended = tokio::select! {
             ended = slots.join_next() => match ended {
                 Some(Ok(Err(error))) => Err(error),
@@ -188,7 +196,7 @@ where
                 None => Ok(false),
             },
             done = until_done(&self.queue, false) => done.map(|()| false),
-            () = listening.interrupted() => Ok(true),
+            () = signals.interrupted() => Ok(true),
         };
         if matches!(ended, Ok(false)) {
             // Waits until the slots have counted the last tasks.
@@ -207,7 +215,7 @@ where
 
 /// Waits until the queue is closed and [empty](Queue::is_empty).
 pub(super) async fn until_done(queue: &Queue, including_results: bool) -> Result<(), TaskError> {
-    queue.closed().await?;
+    queue.wait_until_closed().await?;
     let mut pause = *EMPTY_PAUSES.start();
     while !queue.is_empty(including_results).await? {
         tokio::time::sleep(pause).await;
@@ -216,7 +224,7 @@ pub(super) async fn until_done(queue: &Queue, including_results: bool) -> Result
     Ok(())
 }
 
-/// Executes one task after the other.
+/// Runs one of the worker's concurrent *slots*, which executes one task after the other.
 async fn slot<T, R, F, Fut>(
     tasks: Tasks<T, R>,
     claimer: Arc<Claimer>,
@@ -230,11 +238,15 @@ where
     Fut: Future<Output: TaskOutput<R>> + 'static,
 {
     loop {
-        let claim = tasks.claim_by(&claimer).await?;
+        let claim = tasks.claim_with(&claimer).await?;
         let _busy = counts.busy.read().await;
         let (id, channels) = (claim.id().to_owned(), claim.channels());
         let (task, completion) = claim.into_parts();
-        let result = on_thread(Arc::clone(&run), task, channels.clone())?;
+        let progress = Progress {
+            id: id.clone(),
+            channels: channels.clone(),
+        };
+        let result = on_thread(Arc::clone(&run), task, progress)?;
         // The thread answers even if the function panics.
         let result = result
             .await
@@ -263,7 +275,7 @@ where
 fn on_thread<T, R, F, Fut>(
     run: Arc<F>,
     task: T,
-    channels: TaskChannels,
+    progress: Progress,
 ) -> Result<oneshot::Receiver<Result<Field, String>>, TaskError>
 where
     T: Send + 'static,
@@ -274,10 +286,10 @@ where
     let (sender, receiver) = oneshot::channel();
     let runtime = Handle::current();
     let execute = move || {
-        let mut is_lost = channels.is_lost.subscribe();
+        let mut is_lost = progress.channels.is_lost.subscribe();
         let running = async {
             tokio::select! {
-                output = run(task, Progress(channels.clone())) => to_field(&output.into_result()?),
+                output = run(task, progress) => to_field(&output.into_result()?),
                 _ = is_lost.wait_for(|is_lost| *is_lost) => Err("the claim was lost".into()),
             }
         };

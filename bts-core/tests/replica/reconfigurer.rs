@@ -82,7 +82,7 @@ impl Fixture {
     fn handle(&mut self, input: Input) -> Vec<Action> {
         let mut out = Outputs::default();
         self.machine.handle(self.now, input, &mut out);
-        let Ok(actions) = out.commit(|_| Ok::<_, Infallible>(()));
+        let Ok(actions) = out.persist(|_| Ok::<_, Infallible>(()));
         actions
     }
 }
@@ -106,7 +106,7 @@ fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
     assert_eq!(fixture.announce(1, 0), None);
 }
 
-/// A8: the snapshot of a replica that has lost records would be a lie. Lack of disk space only causes a warning.
+/// A8: the snapshot of a replica that has lost records would be a lie. Lack of capacity only causes a warning.
 #[test]
 fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     for has_lost_records in [true, false] {

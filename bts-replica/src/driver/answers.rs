@@ -60,11 +60,11 @@ where
         }
         if self.unchecked_bytes >= CHECK_BYTES {
             self.unchecked_bytes = 0;
-            self.bound_queues();
+            self.enforce_queue_limits();
         }
     }
 
-    fn bound_queues(&mut self) {
+    fn enforce_queue_limits(&mut self) {
         let waiting = |connection: &Connection| connection.writer.queued_bytes();
         let queues = self
             .clients
@@ -88,7 +88,7 @@ where
     }
 }
 
-/// The sessions of one client key for which answers wait.
+/// The sessions of one client key that have unsent answers.
 #[derive(Default)]
 struct Queues {
     bytes: usize,
@@ -113,7 +113,8 @@ fn choose_slow(
         .for_each(|queues| queues.sessions.sort_unstable());
     let mut slow = Vec::new();
     while let Some(busiest) = by_key.values_mut().max_by_key(|queues| queues.bytes)
-        && (busiest.bytes > limits.queues_bytes_per_client || total > limits.queues_bytes)
+        && (busiest.bytes > limits.send_queue_bytes_per_client
+            || total > limits.send_queue_bytes_total)
         && let Some((bytes, client)) = busiest.sessions.pop()
     {
         busiest.bytes -= bytes;
@@ -132,9 +133,9 @@ mod tests {
     const LIMITS: ConnectionLimits = ConnectionLimits {
         sessions: 100,
         sessions_per_client: 100,
-        queue_bytes: 100,
-        queues_bytes_per_client: 100,
-        queues_bytes: 250,
+        send_queue_bytes_per_connection: 100,
+        send_queue_bytes_per_client: 100,
+        send_queue_bytes_total: 250,
     };
 
     /// The limit for a client key covers the queues of all its sessions.

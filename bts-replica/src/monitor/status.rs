@@ -140,18 +140,18 @@ impl State {
                 "ready",
                 "this replica serves, reaches a quorum, and has caught up",
             ),
-            Self::Starting => ("starting", "this replica reads its write-ahead log"),
+            Self::Starting => ("starting", "this replica is replaying its write-ahead log"),
             Self::Standby => (
                 "standby",
                 "the cluster does not contain this replica: `bts admin change --add` adds it",
             ),
             Self::Changing => (
                 "changing",
-                "this replica waits for its peers, to complete a change of the cluster",
+                "this replica is waiting for its peers to complete a change of the cluster",
             ),
             Self::Stopping => (
                 "stopping",
-                "this replica closes its store, to exit or to change the cluster",
+                "this replica is closing its store, to exit or to change the cluster",
             ),
             Self::Stuck => (
                 "stuck",
@@ -164,17 +164,17 @@ impl State {
             ),
             Self::DiskFull => (
                 "disk_full",
-                "this replica only answers reads: free disk space",
+                "this replica only answers reads: free up disk space",
             ),
             Self::DiskReserve => (
                 "disk_reserve",
-                "this replica refuses new tuples: take some, or free disk space",
+                "this replica refuses new tuples: take some, or free up disk space",
             ),
             Self::NoQuorum => (
                 "no_quorum",
                 "too few peers answer: check that they run, and that UDP reaches them",
             ),
-            Self::CatchingUp => ("catching_up", "this replica fetches what it has missed"),
+            Self::CatchingUp => ("catching_up", "this replica is fetching what it has missed"),
         }
     }
 }

@@ -14,7 +14,7 @@ use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
 /// Maximum length of a name in bytes, as for common names in X.509.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The role of a member.
+/// The role that a certificate states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// A server that holds the tuples and votes.
@@ -52,32 +52,32 @@ impl fmt::Display for Role {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
     pub role: Role,
-    /// The name of the holder; `replica-<index>` for a replica. It has at most 64 characters, only `a-z A-Z 0-9 . _ -`, so it is
-    /// safe to print.
+    /// The name of the holder. An authority names replicas `replica-<index>`. A name has at most 64 characters, only `a-z A-Z 0-9
+    /// . _ -`, so it is safe to print.
     pub name: String,
-    /// Its Ed25519 public key, which is its identity in the protocol.
+    /// The Ed25519 public key, which identifies the holder in the protocol.
     pub key: [u8; 32],
     /// When the certificate expires. Links that exist at this time stay open.
     pub not_after: SystemTime,
 }
 
-/// Why a certificate cannot be that of a member.
+/// Why a certificate cannot be that of a replica or client.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CertificateError {
     #[error("it is not a well-formed X.509 certificate")]
     Malformed,
-    #[error("it is the certificate of an authority, not of a member")]
+    #[error("it is the certificate of an authority, not of a replica or client")]
     Authority,
     #[error("its key is not an Ed25519 key")]
     NotEd25519,
     /// The key has a small order, so its signatures prove nothing.
     #[error("its key is weak")]
     WeakKey,
-    /// The subject has not exactly one common name, or it is not usable.
+    /// The subject's common name is missing, repeated or invalid.
     #[error("its subject has no usable common name")]
     Name,
-    /// The subject has not exactly one role, or it is unknown.
+    /// The subject's role is missing, repeated or unknown.
     #[error("its subject has no role: the organizational unit must be bts-replica or bts-client")]
     Role,
     #[error("its extended key usage does not fit the role {0}")]

@@ -17,11 +17,11 @@ use rustls::{
 use crate::cluster::Cluster;
 use crate::identity::{Identity, Role};
 
-/// The public keys of all members, with their roles.
+/// The public keys of all replicas and clients, with their roles.
 #[derive(Debug)]
 pub(crate) struct PinnedKeys {
     current: Roles,
-    /// The members of the previous configuration.
+    /// The keys of the previous configuration.
     previous: Roles,
 }
 
@@ -37,15 +37,15 @@ impl PinnedKeys {
         })
     }
 
-    /// Returns the keys of the current configuration and of the next one.
-    pub(crate) fn and(&self, next: &Cluster) -> Self {
+    /// Returns the keys to trust after a change to `next`. The current keys become the previous ones.
+    pub(crate) fn followed_by(&self, next: &Cluster) -> Self {
         Self {
             current: roles(next),
             previous: self.current.clone(),
         }
     }
 
-    /// Checks the role too, because each member writes its own certificate.
+    /// Checks the role too, because the certificates are self-signed.
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let identity = holder(certificate)?;
         let has_role = |roles: &Roles| roles.get(&identity.key) == Some(&identity.role);
@@ -130,7 +130,7 @@ impl ClientCertVerifier for PinnedKeys {
 }
 
 impl ServerCertVerifier for PinnedKeys {
-    /// Accepts every member. [`ReplicaDialer`](crate::ReplicaDialer) then checks that the expected replica has answered.
+    /// Accepts every pinned key. [`ReplicaDialer`](crate::ReplicaDialer) then checks that the expected replica has answered.
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -180,7 +180,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the certificate of one member with the private key of another one, or of the same.
+    /// Loads a certificate and a private key by their names. They need not belong together.
     fn shown(dir: &Path, (certificate, key): (&str, &str)) -> Arc<SingleCertAndKey> {
         let certificate = CertificateDer::from_pem_file(dir.join(format!("{certificate}.crt")));
         let key = PrivateKeyDer::from_pem_file(dir.join(format!("{key}.key")));
@@ -189,7 +189,7 @@ mod tests {
         Arc::new(CertifiedKey::new(chain, key.expect("an Ed25519 key")).into())
     }
 
-    /// Runs a handshake in a cluster of the replica `paris` and the client `alice`. `mallory` is not a member.
+    /// Runs a handshake in a cluster of the replica `paris` and the client `alice`. `mallory` is not in the cluster file.
     fn handshake(
         client: (&str, &str),
         server: (&str, &str),
@@ -217,7 +217,8 @@ mod tests {
         let mut to: Connection = ServerConnection::new(server.into())?.into();
         while from.is_handshaking() || to.is_handshaking() {
             let mut bytes = Vec::new();
-            from.write_tls(&mut bytes).expect("a vector has room");
+            from.write_tls(&mut bytes)
+                .expect("writing to a vector cannot fail");
             to.read_tls(&mut bytes.as_slice()).expect("a short flight");
             to.process_new_packets()?;
             std::mem::swap(&mut from, &mut to);
@@ -230,7 +231,7 @@ mod tests {
     const MALLORY: (&str, &str) = ("mallory", "mallory");
 
     #[test]
-    fn pinned_keys_admit_only_members_in_their_roles() {
+    fn pinned_keys_admit_only_listed_keys_in_their_roles() {
         let refused = Err(CertificateError::ApplicationVerificationFailure.into());
         assert_eq!(handshake(ALICE, PARIS, |_| {}), Ok(()));
         assert_eq!(handshake(MALLORY, PARIS, |_| {}), refused);

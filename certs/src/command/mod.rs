@@ -1,7 +1,7 @@
 //! `bts-certs`: makes and shows the certificates of a deployment.
 //!
-//! For each new member, it prints a line to stdout: name, role and public key in hexadecimal. Everything else goes to stderr. The
-//! exit code is 2 for wrong arguments or input, and 1 for other errors.
+//! For each new certificate, the command prints a line to stdout: name, role and public key in hexadecimal. Everything else goes
+//! to stderr. The exit code is 2 for wrong arguments or input, and 1 for other errors.
 
 mod args;
 mod join;
@@ -35,11 +35,6 @@ enum Failure {
     Subject(#[from] SubjectError),
     #[error(transparent)]
     Join(#[from] JoinError),
-    #[error("cannot read {}: {source}", file.display())]
-    Read {
-        file: PathBuf,
-        source: std::io::Error,
-    },
     #[error("{} holds no certificate in PEM", .0.display())]
     NoCertificate(PathBuf),
     #[error("{}: {source}", file.display())]
@@ -101,19 +96,19 @@ fn run(command: Command) -> Result<(), Failure> {
             clients,
             mut operators,
             hosts,
-            place,
+            topology,
             options,
         } => {
             operators.retain(|name| !name.is_empty());
             let validity = options.validity();
-            let members = ClusterPlan {
+            let certificates = ClusterPlan {
                 replicas,
                 hosts,
                 clients: with_operators(clients, &operators),
                 authority_validity: validity,
                 validity,
             };
-            let plan = place.plan(members, operators);
+            let plan = topology.plan(certificates, operators);
             cluster(&folder, plan, existing(options.force))
         }
         Command::Request {
@@ -124,9 +119,9 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::SignRequest {
             folder,
             request,
-            member,
+            subject,
             options,
-        } => sign_request(&folder, &request, &member.subject()?, &options),
+        } => sign_request(&folder, &request, &subject.subject()?, &options),
         Command::Renew { folder, days } => renew(&folder, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
@@ -149,7 +144,8 @@ fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure
     Ok(())
 }
 
-/// Issues a certificate. If the role is known, also writes the settings, and says how to add the member to a running cluster.
+/// Issues a certificate. If the role is known, also writes the settings, and says how to add the replica or client to a running
+/// cluster.
 fn add(
     folder: &Path,
     subject: &Subject,
@@ -158,7 +154,7 @@ fn add(
 ) -> Result<(), Failure> {
     let authority = directory::open_authority(folder)?;
     let (validity, existing) = (options.validity(), existing(options.force));
-    let identity = directory::add_member(folder, &authority, subject, validity, existing)?;
+    let identity = directory::add_identity(folder, &authority, subject, validity, existing)?;
     print(&identity);
     if let Some(role) = role {
         let (name, key) = (identity.name, PublicKey(identity.key));
@@ -181,7 +177,7 @@ fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<()
         "made a cluster of {} replicas in {folder}, of which {} may be faulty; start each with\n\
          \x20   bts replica --config {folder}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
-        plan.members.replicas, plan.faults,
+        plan.certificates.replicas, plan.faults,
     );
     Ok(())
 }
@@ -191,7 +187,7 @@ fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
         .iter()
         .for_each(print);
     eprintln!(
-        "copy ca.crt and each certificate to its host, and restart the members one after the other"
+        "copy ca.crt and each certificate to its host, and restart the replicas and clients one after the other"
     );
     Ok(())
 }
@@ -199,7 +195,7 @@ fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
 fn request(folder: &Path, name: &str, existing: Existing) -> Result<(), Failure> {
     let path = directory::add_request(folder, name, existing)?;
     eprintln!(
-        "made {}; now sign it with `bts-certs sign-request`, where the authority is",
+        "made {}; now run `bts-certs sign-request` on the host that has ca.key",
         path.display()
     );
     Ok(())
@@ -244,7 +240,7 @@ fn show(file: &Path) -> Result<(), Failure> {
 }
 
 fn read_certificate(file: &Path) -> Result<CertificateDer<'static>, Failure> {
-    let text = fs::read(file).map_err(|source| Failure::Read {
+    let text = fs::read(file).map_err(|source| DirectoryError::Read {
         file: file.into(),
         source,
     })?;
@@ -287,7 +283,7 @@ impl Failure {
                 JoinError::Directory(_) | JoinError::Altered(_) | JoinError::Faults { .. },
             ) => 1,
             Self::Join(_) => 2,
-            Self::Read { .. } | Self::Folder(_) => 1,
+            Self::Folder(_) => 1,
         }
     }
 }

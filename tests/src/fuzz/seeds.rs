@@ -286,7 +286,7 @@ fn deployment() -> Seeds {
         read.expect("a file of the deployment")
     };
     let settings = |kind: u8, name: &str| [&[kind], read(name).as_slice()].concat();
-    let member = |name: &str| {
+    let certificate = |name: &str| {
         let parts = [
             format!("{name}.crt"),
             format!("{name}.key"),
@@ -309,8 +309,8 @@ fn deployment() -> Seeds {
         ("certificate", "authority", der("ca.crt")),
         ("certificate", "replica", der("replica-0.crt")),
         ("certificate", "client", der("alice.crt")),
-        ("identity", "replica", member("replica-0")),
-        ("identity", "client", member("alice")),
+        ("identity", "replica", certificate("replica-0")),
+        ("identity", "client", certificate("alice")),
     ]
     .map(|(target, name, bytes)| (target, name.to_owned(), bytes))
     .to_vec()
@@ -332,8 +332,8 @@ store_bytes = 8589934592
 stored_bytes_per_client = 2147483648
 sessions = 4096
 sessions_per_client = 256
-queue_bytes = 8388608
-queues_bytes = 268435456
+send_queue_bytes_per_connection = 8388608
+send_queue_bytes_total = 268435456
 [timing]
 ballot_timeout_ms = 200
 reservation_ms = 50

@@ -20,7 +20,8 @@ impl Ttl {
     }
 }
 
-/// Parses a value like a field of a tuple. Anything else is text, and so is a number that would lose its spelling, such as 1.10.
+/// Parses a value like a field of a tuple. Anything else is text, and so is a number that would be printed differently, such as
+/// 1.10.
 pub(crate) fn parse(text: &str) -> Result<Field, String> {
     let parsed = parse_tuple(&format!("({text})")).map_or_else(|_| Vec::new(), |tuple| tuple.0);
     Ok(match parsed.as_slice() {
@@ -36,6 +37,14 @@ pub(crate) fn show(field: &Field) -> String {
 
 pub(crate) fn json(field: &Field) -> String {
     without_brackets(&show_tuple_as_json(&Tuple(vec![field.clone()])))
+}
+
+/// Formats a JSON object with its fields in this order. The values must already be JSON.
+pub(crate) fn json_object(fields: &[(&str, String)]) -> String {
+    let fields = fields
+        .iter()
+        .map(|(name, value)| format!(r#""{name}":{value}"#));
+    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
 }
 
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {

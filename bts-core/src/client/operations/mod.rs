@@ -8,7 +8,6 @@ mod get;
 mod inspect;
 mod list;
 mod out;
-mod pending_take;
 mod read;
 mod take;
 mod take_prefetch;
@@ -41,7 +40,7 @@ pub(super) trait Operation: Debug + Send {
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
 
-    /// Does everything that is due after an input or a timeout.
+    /// Continues the operation after each input and each timeout. Sets the next timeout in the [`Wake`].
     fn advance(&mut self, _: &mut Step<'_>, _: &mut Wake) -> Option<Outcome> {
         None
     }
@@ -69,15 +68,6 @@ pub(super) enum Cancelled {
     Ended(Outcome),
     /// The operation continues in the background.
     Detached(Outcome),
-}
-
-impl Cancelled {
-    fn of_take(was_sent: bool) -> Self {
-        match was_sent {
-            true => Self::Detached(Outcome::Unknown),
-            false => Self::Ended(Outcome::Cancelled),
-        }
-    }
 }
 
 /// Begins an operation. Fails before anything is sent if a tuple or template is malformed.

@@ -1,11 +1,13 @@
-//! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it
-//! can return an entry, or knows that nothing matches (R-4.2 to R-4.2d). Replicas report later matches to `rd` and `in`.
+//! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it can
+//! return an entry (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
+
+use std::sync::Arc;
 
 use super::absent::Absence;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
-use crate::client::replies::{Answer, Refusals, Replies};
+use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::rtt::straggler_wait;
 use crate::client::step::Step;
 use crate::client::thrifty::ThriftyQuorum;
@@ -17,18 +19,22 @@ use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Repl
 use crate::template::Template;
 use crate::time::{Span, Time};
 
+/// The search for a matching entry, which reads and takes share.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) candidates: Candidates,
+    /// The request of round 1.
     request: RequestId,
+    /// Whether the client has sent round 1. A take that begins with a prefetched entry may never need to.
     is_asked: bool,
     thrifty: ThriftyQuorum,
     mode: ReadMode,
     /// Maximum number of entries that each replica reports.
     count: usize,
-    replies: Replies,
+    answers: Answers,
     absence: Absence,
     refusals: Refusals,
+    /// The reason, once `f+1` replicas refuse.
     refused: Option<Refused>,
     began: Time,
     /// `None` until a quorum has answered.
@@ -42,12 +48,12 @@ struct Stragglers {
     wait_until: Time,
     is_wait_over: bool,
     /// When to repeat round 1 if there is a candidate.
-    again: Backoff,
+    retry: Backoff,
     /// When to repeat round 1 if there is no candidate.
-    again_if_none: Backoff,
+    retry_if_none: Backoff,
 }
 
-/// The result of a read, apart from its candidates.
+/// The state of a read that has found no usable candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Pending,
@@ -92,12 +98,12 @@ impl Reading {
     ) -> Self {
         Self {
             candidates,
-            request: step.shared.requests.draw(),
+            request: step.new_request_id(),
             is_asked: false,
             thrifty: ThriftyQuorum::default(),
             mode,
             count: usize::from(step.shared.options.candidates),
-            replies: Replies::default(),
+            answers: Answers::new(),
             absence: Absence::new(),
             refusals: Refusals::default(),
             refused: None,
@@ -106,7 +112,7 @@ impl Reading {
         }
     }
 
-    /// Begins the same read again, without any candidates.
+    /// Begins the same read in the next configuration.
     pub(super) fn restart(&mut self, step: &mut Step<'_>) {
         let (space, template) = (&self.candidates.space, &self.candidates.template);
         *self = Self::begin(step, space.clone(), template.clone(), self.mode);
@@ -129,7 +135,9 @@ impl Reading {
             candidates: self.count.min(CANDIDATES_MAX) as u8,
             full: full.unwrap_or_default(),
         });
-        step.ask_as(self.request, asked, body);
+        let body = Arc::new(body);
+        let bodies = asked.into_iter().map(|to| (to, Arc::clone(&body)));
+        step.ask_each(self.request, bodies);
     }
 
     /// Asks the other replicas if the thrifty quorum is too slow, or reports an entry that the client cannot return yet (R-4.2e).
@@ -137,13 +145,13 @@ impl Reading {
         let Some(due_at) = self.thrifty.due_at() else {
             return;
         };
-        let is_open = self.replies.all().values().any(|answer| answer.is_open);
-        let falls_short = self.stragglers.is_some() && is_open;
+        let may_change = self.answers.values().any(|answer| answer.may_change);
+        let falls_short = self.stragglers.is_some() && may_change;
         if !falls_short && step.now < due_at {
             return wake.at(due_at);
         }
         if self.stragglers.is_none() {
-            for late in self.thrifty.missing(step, &self.replies) {
+            for late in self.thrifty.missing(step, &self.answers) {
                 step.shared.rtt.on_late(late, step.now);
             }
         }
@@ -155,8 +163,8 @@ impl Reading {
         }
     }
 
-    /// Returns the candidates that were not used, and when the client asked for them.
-    pub(super) fn rest(&mut self) -> (Time, Candidates) {
+    /// Removes the remaining candidates. Returns them, and when the client asked for them.
+    pub(super) fn take_unused(&mut self) -> (Time, Candidates) {
         let Candidates {
             space, template, ..
         } = &self.candidates;
@@ -170,11 +178,11 @@ impl Reading {
         (self.began, self.candidates)
     }
 
-    pub(super) fn is_answered(&self, step: &Step<'_>) -> bool {
-        step.others(self.replies.all()).is_empty()
+    pub(super) fn is_answered_by_all(&self, step: &Step<'_>) -> bool {
+        self.answers.len() == step.size().replicas()
     }
 
-    /// Returns whether this read has sent the request: in round 1, in round 2, or about a candidate.
+    /// Returns whether the request belongs to this read: as round 1, as round 2, or as a fetch or write-back of a candidate.
     pub(super) fn owns(&self, request: RequestId) -> bool {
         request == self.request || self.absence.owns(request) || self.candidates.owns(request)
     }
@@ -190,8 +198,8 @@ impl Reading {
                 self.on_new_match(step, from, *candidate)
             }
             ReplyBody::Refused(refused) if is_round_1 => {
-                let fact = self.refusals.count(from, refused, step.size());
-                self.refused = self.refused.take().or(fact);
+                let reason = self.refusals.count(from, refused, step.size());
+                self.refused = self.refused.take().or(reason);
             }
             ReplyBody::EmptySince {
                 nonce,
@@ -199,8 +207,8 @@ impl Reading {
                 since,
             } => {
                 if self.absence.on_empty_since(from, nonce, check, since) {
-                    self.replies.forget(from);
-                    step.ask_again(self.request, from);
+                    self.answers.remove(&from);
+                    step.ask_again(self.request, [from]);
                 }
             }
             body => self
@@ -209,7 +217,7 @@ impl Reading {
         }
     }
 
-    /// Does everything that is due while no candidate can be returned.
+    /// Continues the search. The caller has found no candidate that it can use.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Verdict {
         if !self.is_asked {
             self.candidates.clear(step);
@@ -218,20 +226,20 @@ impl Reading {
         if let Some(refused) = &self.refused {
             return Verdict::Refused(refused.clone());
         }
-        if !self.mode.waits() && self.absence.advance(step, &self.replies, wake) {
+        if !self.mode.waits() && self.absence.advance(step, &self.answers, wake) {
             return Verdict::Absent;
         }
         self.extend_quorum(step, wake);
         if self.is_wait_over(step, wake) {
             self.candidates.resolve(step, false, wake);
-            self.ask_anew(step, wake);
+            self.repeat_round_1(step, wake);
         }
         Verdict::Pending
     }
 
-    /// Starts the read again, without the earlier reports.
-    pub(super) fn renew(&mut self, step: &mut Step<'_>) {
-        self.replies.clear();
+    /// Repeats the read under the same request id, without the earlier reports.
+    pub(super) fn start_over(&mut self, step: &mut Step<'_>) {
+        self.answers.clear();
         self.candidates.clear(step);
         self.absence.close(step);
         self.absence = Absence::new();
@@ -239,16 +247,16 @@ impl Reading {
         self.began = step.now;
         match self.is_asked {
             // Only the read of a take starts again, and it always asks all replicas.
-            true => step.ask_all_again(self.request),
+            true => step.ask_again(self.request, step.everyone()),
             false => self.ask(step),
         }
     }
 
     /// Asks replicas again sooner, because an attempt to take an entry has failed.
-    pub(super) fn hasten(&mut self, now: Time) {
+    pub(super) fn retry_soon(&mut self, now: Time) {
         if let Some(stragglers) = &mut self.stragglers {
-            stragglers.again = Backoff::starting(now + stragglers.wait, stragglers.wait);
-            stragglers.again_if_none = Backoff::new(stragglers.wait);
+            stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
+            stragglers.retry_if_none = Backoff::new(stragglers.wait);
         }
     }
 
@@ -273,25 +281,29 @@ impl Reading {
         if candidates.len() > CANDIDATES_MAX {
             return step.accuse(from, "sent more entries than a reply may contain");
         }
-        let has_named = !candidates.is_empty();
-        let empty = check.filter(|_| !has_named);
-        if self.candidates.on_report(step, from, candidates).is_none() {
+        let has_candidates = !candidates.is_empty();
+        let empty = check.filter(|_| !has_candidates);
+        if self
+            .candidates
+            .replace_reports(step, from, candidates)
+            .is_none()
+        {
             return;
         }
         let answer = Answer {
-            is_open: has_named || (empty.is_none() && !self.mode.waits()),
+            may_change: has_candidates || (empty.is_none() && !self.mode.waits()),
             empty,
         };
         if self.stragglers.as_ref().is_none_or(|s| !s.is_wait_over) {
             step.shared.rtt.on_time(from);
         }
-        self.replies.record(from, answer);
+        self.answers.insert(from, answer);
         self.on_quorum(step);
     }
 
     /// Records an entry that a replica has reported as a new match.
     fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
-        if self.candidates.has_too_many_of(from) {
+        if self.candidates.has_too_many_from(from) {
             return;
         }
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
@@ -300,14 +312,14 @@ impl Reading {
         let resolve_at = step.now + wait.max(step.timeout());
         let added = self
             .candidates
-            .on_more(step, from, vec![candidate], resolve_at);
-        if added.is_some() {
-            self.replies.on_new_match(from);
+            .add_reports(step, from, vec![candidate], resolve_at);
+        if let Some(answer) = added.and(self.answers.get_mut(&from)) {
+            answer.may_change = true;
         }
     }
 
     fn on_quorum(&mut self, step: &Step<'_>) {
-        if self.stragglers.is_some() || !self.replies.are_enough(step.size()) {
+        if self.stragglers.is_some() || self.answers.len() < step.size().quorum() {
             return;
         }
         let took = step.now.since(self.began);
@@ -317,8 +329,8 @@ impl Reading {
             wait,
             wait_until,
             is_wait_over: false,
-            again: Backoff::starting(wait_until + wait, wait),
-            again_if_none: Backoff::new(wait),
+            retry: Backoff::starting(wait_until + wait, wait),
+            retry_if_none: Backoff::new(wait),
         });
         self.thrifty.on_answered(step);
         self.absence.set_timeouts(wait, took);
@@ -336,7 +348,7 @@ impl Reading {
         if stragglers.is_wait_over {
             return true;
         }
-        let missing = self.thrifty.missing(step, &self.replies);
+        let missing = self.thrifty.missing(step, &self.answers);
         let rtt = &mut step.shared.rtt;
         let are_late = step.now >= stragglers.wait_until;
         if are_late {
@@ -350,29 +362,27 @@ impl Reading {
     }
 
     /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
-    fn ask_anew(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
+    fn repeat_round_1(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         let Some(stragglers) = &mut self.stragglers else {
             return;
         };
-        let open = self.replies.all().iter().filter(|(_, a)| a.is_open);
-        let open: Vec<_> = open.map(|(replica, _)| *replica).collect();
-        if open.is_empty() {
+        let changing = self.answers.iter().filter(|(_, answer)| answer.may_change);
+        let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
+        if changing.is_empty() {
             return;
         }
         let due = match self.candidates.is_empty() {
-            true => &mut stragglers.again_if_none,
-            false => &mut stragglers.again,
+            true => &mut stragglers.retry_if_none,
+            false => &mut stragglers.retry,
         };
         if due.fires(step.now, step.timeout()) {
-            for replica in open {
-                step.ask_again(self.request, replica);
-            }
+            step.ask_again(self.request, changing);
         }
         wake.at(due.due_at());
     }
 }
 
-/// Returns the hash from which this request searches. It differs between clients, so they find different entries.
+/// Returns the hash from which this request searches. It differs between requests, so clients find different entries.
 fn read_start(step: &Step<'_>, request: RequestId) -> u64 {
     Hasher::new(Domain::ReadStart)
         .part(&step.shared.me.key.0)
@@ -408,7 +418,7 @@ impl Operation for Read {
     }
 
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        let outcome = match self.reading.candidates.present(step, wake) {
+        let outcome = match self.reading.candidates.first_present(step, wake) {
             Some(found) => Outcome::Found(found),
             None => match self.reading.advance(step, wake) {
                 Verdict::Pending => return None,

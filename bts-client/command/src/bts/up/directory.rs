@@ -1,11 +1,10 @@
-//! The directory of `bts up`, with the keys, settings and data of all members of the cluster.
+//! The directory of `bts up`, with the keys, settings and data of all replicas and clients of the cluster.
 
 use std::error::Error;
 use std::fs::{self, File, TryLockError};
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use bts_certs::Validity;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
 use bts_client::Config;
@@ -20,7 +19,8 @@ pub(super) const USER: &str = "alice";
 pub(super) const PRODUCER: &str = "producer";
 pub(super) const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 
-/// The file that `bts up` locks. Only its own directories have it, so its buttons cannot disturb a real cluster.
+/// The file that `bts up` locks. Only directories that `bts up` has created contain this file, so the console's buttons cannot
+/// disturb a real cluster.
 const LOCK: &str = "up.lock";
 /// The disk space of each replica. A replica reserves an eighth of it at once.
 const STORE_BYTES: u64 = 1 << 30;
@@ -72,8 +72,8 @@ impl Directory {
     }
 
     /// Returns the path of the settings of a replica or client.
-    pub(super) fn settings(&self, member: &str) -> PathBuf {
-        settings_path(&self.path, member)
+    pub(super) fn settings(&self, name: &str) -> PathBuf {
+        settings_path(&self.path, name)
     }
 
     pub(super) fn config(&self, client: &str) -> Result<Config, Failure> {
@@ -98,11 +98,8 @@ pub(super) fn contains(settings: &Path) -> bool {
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;
     let clients = [USER, PRODUCER].into_iter().chain(WORKERS);
-    let mut plan = DeploymentPlan::temporary(REPLICAS, clients.map(String::from).collect())?;
-    plan.in_memory = false;
+    let mut plan = DeploymentPlan::durable(REPLICAS, clients.map(String::from).collect())?;
     plan.operators = vec![USER.into()];
-    plan.members.validity = Validity::days(3650);
-    plan.members.authority_validity = Validity::days(3650);
     create_deployment(path, &plan, Existing::Keep)?;
     for index in 0..REPLICAS {
         let mut settings = File::options()
