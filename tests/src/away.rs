@@ -3,24 +3,24 @@
 
 use std::fmt;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bts_client::{AntiEntropyProgress, Client, Config, Space, StatusReport, template};
+use bts_client::{AntiEntropyProgress, Client, Space, StatusReport, template};
 use bts_core::counters;
 use bts_core::ids::ReplicaId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::process::{Cluster, Deployment};
-use crate::soak::latency;
+use crate::process::usage::latency;
+use crate::process::{Cluster, Deployment, Failure, positive};
 
 const REPLICAS: u16 = 4;
 /// The replica that is stopped.
 const AWAY: u16 = 3;
 const PAYLOAD_BYTES: usize = 64;
-/// Of this many tuples that are written meanwhile, one is left.
+/// Of the tuples that are written while the replica is stopped, one in this many stays.
 const LEFT_ONE_OF: u64 = 10;
 /// Time between two status reports.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -29,15 +29,19 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the latency is measured before the replica starts again.
 const BEFORE: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Debug)]
+/// The size of a run.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
     /// Operations while the replica is stopped.
+    #[arg(long, default_value_t = 100_000)]
     pub operations: u64,
     /// Operations in progress at once.
+    #[arg(long, default_value_t = 64, value_parser = positive::<u64>())]
     pub at_once: u64,
 }
 
-#[derive(Clone, Debug)]
+/// The measurements of a run.
+#[derive(Clone, Debug, Default)]
 pub struct Return {
     /// Operations while the replica was stopped, and how long they took.
     operations: u64,
@@ -76,7 +80,7 @@ impl fmt::Display for Return {
         };
         writeln!(
             f,
-            "{} operations in {:.0} s while it was away: {} entries that it held are gone, {} are new",
+            "{} operations in {:.0} s while the replica was down: {} of its entries were taken, {} are new",
             self.operations,
             self.busy.as_secs_f64(),
             self.gone,
@@ -84,7 +88,7 @@ impl fmt::Display for Return {
         )?;
         writeln!(
             f,
-            "served after {:.2} s, had all after {:.2} s; {} looks showed it catching up; fetched {}; \
+            "served after {:.2} s, caught up after {:.2} s; {} reports showed it catching up; fetched {}; \
              holds {}, another replica {}",
             self.served.as_secs_f64(),
             self.caught_up.as_secs_f64(),
@@ -107,11 +111,11 @@ pub async fn run(
     program: &Path,
     plan: &Plan,
     mut told: impl FnMut(Duration, &str),
-) -> Result<Return, String> {
+) -> Result<Return, Failure> {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, 2).durable();
     let mut cluster = Cluster::start(program, deployment, &[]).await;
-    let worker = connect(&cluster, 0).await?;
-    let space = worker.space("away").map_err(|error| error.to_string())?;
+    let worker = cluster.deployment().connect(0).await?;
+    let space = worker.space("away")?;
     let old = plan.operations / 5;
     write_all(&space, plan.at_once, old).await?;
     settle(&worker, |reports| {
@@ -119,7 +123,7 @@ pub async fn run(
     })
     .await?;
     if !cluster.node(AWAY).stop() {
-        return Err("it did not end well".into());
+        return Err("the replica did not exit cleanly".into());
     }
     let began = Instant::now();
     let (operations, lacked) = go_on(&space, plan, old).await?;
@@ -129,19 +133,14 @@ pub async fn run(
     let before = probe.latency();
     let began = Instant::now();
     cluster.restart(AWAY);
-    let operator = connect(&cluster, 1).await?;
+    let operator = cluster.deployment().connect(1).await?;
     let mut back = Return {
         operations,
         busy,
         gone: old,
         lacked,
-        served: Duration::ZERO,
-        caught_up: Duration::ZERO,
-        seen: 0,
-        fetched: 0,
-        entries: [0; 2],
         before,
-        meanwhile: [Duration::ZERO; 3],
+        ..Return::default()
     };
     watch(&operator, began, &mut back, &mut told).await?;
     back.meanwhile = probe.latency();
@@ -152,18 +151,15 @@ pub async fn run(
         all && reports.iter().all(|report| report.entries == lacked)
     })
     .await?;
-    let report = report_of(&operator, AWAY).await?.ok_or("it is gone")?;
-    let other = report_of(&operator, 0).await?.ok_or("another is gone")?;
+    let report = report_of(&operator, AWAY)
+        .await?
+        .ok_or("the restarted replica does not answer")?;
+    let other = report_of(&operator, 0)
+        .await?
+        .ok_or("replica 0 does not answer")?;
     back.fetched = counter(&report, counters::FETCHED_BY_ANTI_ENTROPY);
     back.entries = [report.entries, other.entries];
     Ok(back)
-}
-
-async fn connect(cluster: &Cluster, number: usize) -> Result<Client, String> {
-    let deployment = cluster.deployment();
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    let config = config.map_err(|error| error.to_string())?;
-    Client::connect(config).await.map_err(|e| e.to_string())
 }
 
 fn payload() -> Vec<u8> {
@@ -171,32 +167,32 @@ fn payload() -> Vec<u8> {
 }
 
 /// Does `work` for each number below `all`, with at most `at_once` in progress.
-async fn in_parallel<W>(all: u64, at_once: u64, work: impl Fn(u64) -> W) -> Result<(), String>
+async fn in_parallel<W>(all: u64, at_once: u64, work: impl Fn(u64) -> W) -> Result<(), Failure>
 where
-    W: Future<Output = Result<(), String>> + Send + 'static,
+    W: Future<Output = Result<(), Failure>> + Send + 'static,
 {
     let mut under_way = JoinSet::new();
     for number in 0..all {
         if under_way.len() as u64 >= at_once
             && let Some(ended) = under_way.join_next().await
         {
-            ended.map_err(|error| error.to_string())??;
+            ended??;
         }
         under_way.spawn(work(number));
     }
     while let Some(ended) = under_way.join_next().await {
-        ended.map_err(|error| error.to_string())??;
+        ended??;
     }
     Ok(())
 }
 
-async fn write_all(space: &Space, at_once: u64, all: u64) -> Result<(), String> {
+async fn write_all(space: &Space, at_once: u64, all: u64) -> Result<(), Failure> {
     in_parallel(all, at_once, |number| {
         let space = space.clone();
         async move {
             let out = space.out(("old", number, payload())).await;
-            out.map(drop)
-                .map_err(|error| format!("out failed: {error}"))
+            out.map_err(|error| format!("out failed: {error}"))?;
+            Ok(())
         }
     })
     .await
@@ -204,7 +200,7 @@ async fn write_all(space: &Space, at_once: u64, all: u64) -> Result<(), String> 
 
 /// Takes the old tuples, and writes new ones of which few are left. Returns the number of operations, and how many tuples are
 /// left.
-async fn go_on(space: &Space, plan: &Plan, old: u64) -> Result<(u64, u64), String> {
+async fn go_on(space: &Space, plan: &Plan, old: u64) -> Result<(u64, u64), Failure> {
     let done = Arc::new(AtomicU64::new(0));
     let new = plan.operations.saturating_sub(old) * LEFT_ONE_OF / (2 * LEFT_ONE_OF - 1);
     let count = Arc::clone(&done);
@@ -231,38 +227,34 @@ async fn go_on(space: &Space, plan: &Plan, old: u64) -> Result<(u64, u64), Strin
     Ok((done.load(Ordering::Relaxed), new.div_ceil(LEFT_ONE_OF)))
 }
 
-async fn take(space: &Space, name: &'static str, number: u64) -> Result<(), String> {
+async fn take(space: &Space, name: &'static str, number: u64) -> Result<(), Failure> {
     let taken = space.inp(template![name, number, ?Vec<u8>]).await;
     match taken.map_err(|error| format!("inp failed: {error}"))? {
         Some(_) => Ok(()),
-        None => Err(format!("tuple {number} of {name} is gone")),
+        None => Err(format!("tuple {number} of {name} is gone").into()),
     }
 }
 
 /// Waits until `is_so` is true for the status reports.
-async fn settle(client: &Client, is_so: impl Fn(&[StatusReport]) -> bool) -> Result<(), String> {
+async fn settle(client: &Client, is_so: impl Fn(&[StatusReport]) -> bool) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
-        let all = client.inspect(Duration::from_secs(5)).await;
-        let all = all.map_err(|error| error.to_string())?;
+        let all = client.inspect(Duration::from_secs(5)).await?;
         let reports: Vec<_> = all.into_iter().filter_map(|one| one.report).collect();
         if is_so(&reports) {
             return Ok(());
         }
         if began.elapsed() > TIMEOUT {
-            return Err("replicas do not come to hold the same".into());
+            return Err("the replicas do not converge".into());
         }
         sleep(LOOK_EVERY).await;
     }
 }
 
-async fn report_of(client: &Client, replica: u16) -> Result<Option<StatusReport>, String> {
-    let all = client.inspect(Duration::from_secs(1)).await;
-    let all = all.map_err(|error| error.to_string())?;
-    let mut found = all
-        .into_iter()
-        .filter(|one| one.replica == ReplicaId(replica));
-    Ok(found.next().and_then(|one| one.report))
+async fn report_of(client: &Client, replica: u16) -> Result<Option<StatusReport>, Failure> {
+    let mut all = client.inspect(Duration::from_secs(1)).await?.into_iter();
+    let found = all.find(|one| one.replica == ReplicaId(replica));
+    Ok(found.and_then(|one| one.report))
 }
 
 /// Requests status reports until the replica has caught up.
@@ -271,10 +263,10 @@ async fn watch(
     began: Instant,
     back: &mut Return,
     told: &mut impl FnMut(Duration, &str),
-) -> Result<(), String> {
+) -> Result<(), Failure> {
     loop {
         if began.elapsed() > TIMEOUT {
-            return Err("it does not catch up".into());
+            return Err("the replica does not catch up".into());
         }
         sleep(LOOK_EVERY).await;
         let Some(report) = report_of(operator, AWAY).await? else {
@@ -321,21 +313,21 @@ fn counter(report: &StatusReport, name: &str) -> u64 {
 /// A client that writes and takes tuples one after the other, and measures the latency.
 struct Probe {
     took: Arc<Mutex<Vec<Duration>>>,
-    work: JoinSet<Result<(), String>>,
-    ends: Arc<AtomicU64>,
+    work: JoinSet<Result<(), Failure>>,
+    ends: Arc<AtomicBool>,
 }
 
 impl Probe {
-    async fn start(cluster: &Cluster) -> Result<Self, String> {
-        let client = connect(cluster, 1).await?;
-        let space = client.space("probe").map_err(|error| error.to_string())?;
-        let (took, ends): (Arc<Mutex<Vec<_>>>, Arc<AtomicU64>) = Default::default();
+    async fn start(cluster: &Cluster) -> Result<Self, Failure> {
+        let client = cluster.deployment().connect(1).await?;
+        let space = client.space("probe")?;
+        let (took, ends): (Arc<Mutex<Vec<_>>>, Arc<AtomicBool>) = Default::default();
         let (times, end) = (Arc::clone(&took), Arc::clone(&ends));
         let mut work = JoinSet::new();
         work.spawn(async move {
             let _alive = client;
             for number in 0_u64.. {
-                if end.load(Ordering::Relaxed) > 0 {
+                if end.load(Ordering::Relaxed) {
                     break;
                 }
                 let began = Instant::now();
@@ -357,10 +349,10 @@ impl Probe {
         latency(&mut std::mem::take(&mut *took))
     }
 
-    async fn stop(mut self) -> Result<(), String> {
-        self.ends.store(1, Ordering::Relaxed);
+    async fn stop(mut self) -> Result<(), Failure> {
+        self.ends.store(true, Ordering::Relaxed);
         match self.work.join_next().await {
-            Some(ended) => ended.map_err(|error| error.to_string())?,
+            Some(ended) => ended?,
             None => Ok(()),
         }
     }

@@ -14,7 +14,7 @@ use crate::faulty::Behavior;
 use crate::process::farm_worker::{
     HEARTBEAT_TIMEOUT, HESITATES, QUEUE, REFUSED, STUCK, Squares, space,
 };
-use crate::process::{Cluster, Deployment, Node, Role, TIMEOUT};
+use crate::process::{Cluster, Deployment, Failure, Node, Role, TIMEOUT};
 
 /// With 7 replicas, 2 may be faulty: one dies, one lies.
 const REPLICAS: u32 = 7;
@@ -57,7 +57,7 @@ impl Report {
     }
 
     /// Fails unless every task had exactly one result, and the right one.
-    pub fn check(&self, plan: &Plan) -> Result<(), String> {
+    pub fn check(&self, plan: &Plan) -> Result<(), Failure> {
         let mut wrong = self.wrong.clone();
         if self.refused == 0 {
             wrong.push("the paused worker delivered a result for a lost claim".into());
@@ -67,13 +67,13 @@ impl Report {
         wrong.extend(odd.map(|number| format!("task {number} has {} results", count(number))));
         match wrong.is_empty() {
             true => Ok(()),
-            false => Err(wrong.join("\n")),
+            false => Err(wrong.join("\n").into()),
         }
     }
 }
 
 /// Runs a farm. `program` must be `bts-node`. `told` receives messages about the progress.
-pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<Report, String> {
+pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<Report, Failure> {
     let deployment = Deployment::new(REPLICAS, FAULTS, 1 + plan.workers);
     let mut cluster = Cluster::start(program, deployment, &[(LIES, Behavior::Liar)]).await;
     let folder = cluster.deployment().path().to_owned();
@@ -95,9 +95,8 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
         )
     };
     let began = Instant::now();
-    let pushed = queue.push_all(0..plan.tasks).await;
-    pushed.map_err(|error| error.to_string())?;
-    queue.close().await.map_err(|error| error.to_string())?;
+    queue.push_all(0..plan.tasks).await?;
+    queue.close().await?;
     told(format!(
         "{} tasks pushed in {:.1} s",
         plan.tasks,
@@ -106,14 +105,13 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
 
     // The first worker is paused while it has a task, until another worker has finished this task.
     let mut workers = vec![start(0)];
-    let stuck = space.rd(template![STUCK, ?u64]).await;
-    let (_, stuck) = stuck.map_err(|error| error.to_string())?;
+    let (_, stuck) = space.rd(template![STUCK, ?u64]).await?;
     workers[0].pause();
     workers.extend((1..plan.workers).map(start));
 
     let (mut report, mut results) = (Report::default(), queue.results());
     while let Some(finished) = results.next().await {
-        let finished = finished.map_err(|error| error.to_string())?;
+        let finished = finished?;
         if finished.task == stuck {
             workers[0].resume();
         }
@@ -139,13 +137,14 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
 }
 
 /// Returns how many results the paused worker could not deliver.
-async fn refused_results(space: &Space, paused: &Node) -> Result<u64, String> {
+async fn refused_results(space: &Space, paused: &Node) -> Result<u64, Failure> {
     let space = space.with_timeout(TIMEOUT);
     match space.rd(template![REFUSED, ?u64]).await {
         Ok((_, refused)) => Ok(refused),
         Err(error) => Err(format!(
             "the paused worker did not report: {error}\n{}",
             paused.last_words()
-        )),
+        )
+        .into()),
     }
 }

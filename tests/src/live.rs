@@ -8,14 +8,14 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bts_bench::usage::{Memory, cpu_of};
-use bts_client::{Client, Config, template};
+use bts_bench::usage::Memory;
+use bts_client::template;
 use bts_core::ids::ReplicaId;
 use bts_replica::Settings;
 use tokio::time::{sleep, timeout};
 
-use crate::process::{Deployment, Node, Role, ScriptedClient};
-use crate::soak::{disk_kib, memory};
+use crate::process::usage::{cpu_time, disk_kib, memory, mib};
+use crate::process::{Deployment, Failure, Node, Role, ScriptedClient};
 
 pub use fill::Share;
 
@@ -60,7 +60,6 @@ impl Figures {
 
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mib = |kib: u64| kib as f64 / 1024.0;
         let Self { empty, full, .. } = self;
         writeln!(
             f,
@@ -77,7 +76,7 @@ impl fmt::Display for Figures {
         )?;
         writeln!(
             f,
-            "with them: serves after {:.2} s, {:.2} s of them computing; memory {:.1} MiB, at most {:.1} MiB",
+            "with entries: serves after {:.2} s, {:.2} s of CPU time; memory {:.1} MiB, at most {:.1} MiB",
             full.took.as_secs_f64(),
             full.busy.as_secs_f64(),
             mib(full.memory.resident_kib),
@@ -100,7 +99,7 @@ impl fmt::Display for Figures {
 }
 
 /// Runs the measurement. `program` must be able to run as a replica, like `bts-node`.
-pub async fn run(program: &Path, entries: u64) -> Result<Figures, String> {
+pub async fn run(program: &Path, entries: u64) -> Result<Figures, Failure> {
     let empty = deployment();
     fill::fill(settings(&empty)?, Vec::new()).await?;
     let (node, none) = start(program, &empty).await?;
@@ -129,7 +128,7 @@ pub async fn run(program: &Path, entries: u64) -> Result<Figures, String> {
     };
     match was_well {
         true => Ok(figures),
-        false => Err(format!("it did not end well:\n{}", node.last_words())),
+        false => Err(format!("the replica did not exit cleanly:\n{}", node.last_words()).into()),
     }
 }
 
@@ -137,12 +136,12 @@ fn deployment() -> Deployment {
     Deployment::new(1, 0, WRITERS).durable()
 }
 
-fn settings(deployment: &Deployment) -> Result<Settings, String> {
-    Settings::load(&deployment.settings_of(REPLICA)).map_err(|error| error.to_string())
+fn settings(deployment: &Deployment) -> Result<Settings, Failure> {
+    Ok(Settings::load(&deployment.settings_of(REPLICA))?)
 }
 
 /// Starts the replica, and waits until it accepts a client.
-async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start), String> {
+async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start), Failure> {
     let settings = deployment.settings_of(REPLICA);
     let began = Instant::now();
     let mut node = Node::start(Command::new(program), Role::Replica, &settings);
@@ -152,32 +151,25 @@ async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start),
         let took = began.elapsed();
         if let Ok(Ok(())) = attempt {
             let pid = node.pid();
-            let (busy, memory) = (busy(pid), memory(pid));
+            let (busy, memory) = (cpu_time(pid), memory(pid));
             return Ok((node, Start { took, busy, memory }));
         }
         if !node.is_alive() || took > START_TIMEOUT {
-            return Err(format!("it does not serve:\n{}", node.last_words()));
+            return Err(format!("the replica does not serve:\n{}", node.last_words()).into());
         }
         sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// Returns the CPU time of all threads of a process so far. Linux reports it in hundredths of a second.
-pub(crate) fn busy(pid: u32) -> Duration {
-    cpu_of(pid).unwrap_or_default()
-}
-
 /// Reads a tuple by a template of a new shape, and returns how long this takes.
-async fn read(deployment: &Deployment) -> Result<Duration, String> {
-    let config = Config::new(deployment.cluster().clone(), deployment.client(0));
-    let config = config.map_err(|error| error.to_string())?;
-    let client = Client::connect(config).await.map_err(|e| e.to_string())?;
-    let space = client.space(SPACE).map_err(|error| error.to_string())?;
+async fn read(deployment: &Deployment) -> Result<Duration, Failure> {
+    let client = deployment.connect(0).await?;
+    let space = client.space(SPACE)?;
     let began = Instant::now();
     let read = space.rdp(template![fill::NAME, ?u64, ?Vec<u8>]).await;
     let took = began.elapsed();
-    match read.map_err(|error| error.to_string())? {
+    match read? {
         Some(_) => Ok(took),
-        None => Err("nothing is there".into()),
+        None => Err("the read found no tuple".into()),
     }
 }

@@ -2,33 +2,39 @@
 //! contain the latency of the operations.
 
 use std::fmt;
-use std::fs;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use bts_bench::usage::{Memory, memory_of};
-use bts_client::{Client, Config, Space, template};
+use bts_client::{Client, template};
 use bts_core::ids::ReplicaId;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::process::{Cluster, Deployment};
+use crate::process::usage::{disk_kib, latency, memory, mib};
+use crate::process::{Cluster, Deployment, Failure, positive};
 
 const REPLICAS: u16 = 4;
 const PAYLOAD_BYTES: usize = 64;
 
-#[derive(Clone, Debug)]
+/// The size of a run.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    pub duration: Duration,
-    /// Time between two samples.
-    pub interval: Duration,
-    pub clients: usize,
+    /// Duration in seconds.
+    #[arg(long, default_value_t = 60)]
+    seconds: u64,
+    /// Seconds between two samples.
+    #[arg(long, default_value_t = 5, value_parser = positive::<u64>())]
+    interval: u64,
+    /// Number of clients.
+    #[arg(long, default_value_t = 2, value_parser = positive::<usize>())]
+    clients: usize,
     /// Pairs of `out` and `inp` that each client has in progress.
-    pub at_once: usize,
+    #[arg(long, default_value_t = 32, value_parser = positive::<usize>())]
+    at_once: usize,
 }
 
-/// The state at one moment.
+/// One sample of a run.
 #[derive(Clone, Debug, Default)]
 pub struct Sample {
     /// Time since the beginning.
@@ -50,8 +56,8 @@ impl Sample {
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [p50, p999, max] = self.latency.map(|took| took.as_secs_f64() * 1e3);
-        let mib = |all: &[u64]| {
-            let all = all.iter().map(|kib| format!("{:.1}", *kib as f64 / 1024.0));
+        let in_mib = |all: &[u64]| {
+            let all = all.iter().map(|kib| format!("{:.1}", mib(*kib)));
             all.collect::<Vec<_>>().join(" ")
         };
         write!(
@@ -59,8 +65,8 @@ impl fmt::Display for Sample {
             "| {:.0} | {} | {p50:.1} | {p999:.1} | {max:.1} | {} | {} |",
             self.after.as_secs_f64(),
             self.operations,
-            mib(&self.memory_kib),
-            mib(&self.disk_kib)
+            in_mib(&self.memory_kib),
+            in_mib(&self.disk_kib)
         )
     }
 }
@@ -74,44 +80,31 @@ pub async fn run(
     program: &Path,
     plan: &Plan,
     mut told: impl FnMut(&Sample),
-) -> Result<Sample, String> {
+) -> Result<Sample, Failure> {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients).durable();
     let mut cluster = Cluster::start(program, deployment, &[]).await;
     let took = Latencies::default();
     let mut work = JoinSet::new();
     let began = Instant::now();
-    let end = began + plan.duration;
+    let end = began + Duration::from_secs(plan.seconds);
     for number in 0..plan.clients {
-        let deployment = cluster.deployment();
-        let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-        let config = config.map_err(|error| error.to_string())?;
-        let client = Client::connect(config).await.map_err(|e| e.to_string())?;
-        let space = client.space("soak").map_err(|error| error.to_string())?;
+        let client = cluster.deployment().connect(number).await?;
         for worker in 0..plan.at_once {
             let name = (number * plan.at_once + worker) as u64;
-            work.spawn(pairs(
-                client.clone(),
-                space.clone(),
-                name,
-                end,
-                took.clone(),
-            ));
+            work.spawn(pairs(client.clone(), name, end, took.clone()));
         }
     }
     let (mut all, mut last) = (Vec::new(), Sample::default());
     while !work.is_empty() {
-        sleep(
-            plan.interval
-                .min(end.saturating_duration_since(Instant::now())),
-        )
-        .await;
+        let left = end.saturating_duration_since(Instant::now());
+        sleep(Duration::from_secs(plan.interval).min(left)).await;
         if Instant::now() >= end {
             while let Some(ended) = work.join_next().await {
-                ended.map_err(|error| error.to_string())??;
+                ended??;
             }
         }
         while let Some(ended) = work.try_join_next() {
-            ended.map_err(|error| error.to_string())??;
+            ended??;
         }
         let mut new = std::mem::take(&mut *took.lock().unwrap_or_else(PoisonError::into_inner));
         last = sample(&mut cluster, began.elapsed(), last.operations, &mut new);
@@ -122,13 +115,9 @@ pub async fn run(
     Ok(last)
 }
 
-async fn pairs(
-    _alive: Client,
-    space: Space,
-    worker: u64,
-    end: Instant,
-    took: Latencies,
-) -> Result<(), String> {
+/// Writes a tuple and takes it, again and again until `end`.
+async fn pairs(client: Client, worker: u64, end: Instant, took: Latencies) -> Result<(), String> {
+    let space = client.space("soak").expect("a valid name");
     let payload = vec![7_u8; PAYLOAD_BYTES];
     for number in 0_u64.. {
         let began = Instant::now();
@@ -161,43 +150,5 @@ fn sample(cluster: &mut Cluster, after: Duration, before: u64, new: &mut [Durati
         disk_kib: (0..REPLICAS)
             .map(|replica| disk_kib(&data(replica)))
             .collect(),
-    }
-}
-
-pub(crate) fn latency(all: &mut [Duration]) -> [Duration; 3] {
-    all.sort_unstable();
-    [500, 999, 1000].map(|share| per_mille(all, share))
-}
-
-/// Returns the value at this share of a sorted list, in thousandths.
-pub(crate) fn per_mille(sorted: &[Duration], share: usize) -> Duration {
-    let place = (sorted.len() * share / 1000).min(sorted.len().saturating_sub(1));
-    sorted.get(place).copied().unwrap_or_default()
-}
-
-/// Returns the memory usage of a process, or zeros if the system does not report it.
-pub(crate) fn memory(pid: u32) -> Memory {
-    memory_of(pid).unwrap_or_default()
-}
-
-/// Returns the size of all files in a folder.
-pub(crate) fn disk_kib(folder: &Path) -> u64 {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
-    let bytes = files
-        .filter_map(|file| file.metadata().ok())
-        .map(|file| file.len());
-    bytes.sum::<u64>() / 1024
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn soak_latency_reports_the_right_quantiles() {
-        let mut all: Vec<Duration> = (1..=1000).rev().map(Duration::from_millis).collect();
-        let [p50, p999, max] = latency(&mut all).map(|took| took.as_millis());
-        assert_eq!([p50, p999, max], [501, 1000, 1000]);
-        assert_eq!(latency(&mut []), [Duration::ZERO; 3]);
     }
 }

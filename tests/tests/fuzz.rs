@@ -18,6 +18,7 @@ use bts_core::replica::Record;
 use bts_core::replica::ranges::CreatorSession;
 use bts_core::tuple::{Field, Tuple};
 use bts_tests::fuzz::faulty::message_from;
+use bts_tests::fuzz::seeds::encode;
 use bts_tests::fuzz::{TARGETS, Target};
 use bts_tests::kit::node::Message;
 use bts_tests::sim::setup::{Setup, public};
@@ -196,11 +197,7 @@ proptest! {
     fn fuzz_messages_round_trip(bytes in vec(any::<u8>(), 0..400)) {
         let message = message_from(&bytes);
         prop_assert_eq!(message.over_the_wire(), Ok(message.clone()));
-        let (name, encoded) = match &message {
-            Message::Request(request) => ("request", codec::encode(request)),
-            Message::Reply(reply) => ("reply", codec::encode(reply)),
-            Message::Peer(message) => ("peer", codec::encode(message)),
-        };
+        let (name, encoded) = encode(&message);
         let decodes = decoder(name, &encoded).expect("it just did");
         for end in 0..encoded.len() {
             prop_assert!(!decodes(&encoded[..end]));

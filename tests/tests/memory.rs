@@ -1,6 +1,5 @@
-//! Checks how much memory a replica allocates for each entry. This is the same on every machine. `cargo run --release -p
-//! bts-tests
-//! --bin live` measures the memory of a whole process.
+//! Checks how much memory a replica allocates for each entry. This is the same on every machine. The command `live`
+//! measures the memory of a whole process.
 
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::{Lsn, RequestId, Session, SpaceName, TakeNumber};
@@ -10,6 +9,7 @@ use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
 use bts_core::tuple::FieldType;
+use bts_tests::kit::messages::client_request;
 use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
 use bts_tests::sim::setup::{Setup, client_ref};
 
@@ -72,15 +72,12 @@ fn memory_of_an_entry_is_bounded() {
     let indexed = per_entry(|| {
         let mut out = Outputs::default();
         replica.handle(Time::ZERO, Input::ClientConnected(client), &mut out);
-        let list = ClientRequest {
-            request: RequestId(1),
-            settled_below: TakeNumber(0),
-            body: ClientBody::List {
-                space: SpaceName::new(SPACE).expect("a good name"),
-                template,
-                after: None,
-            },
+        let list = ClientBody::List {
+            space: SpaceName::new(SPACE).expect("a good name"),
+            template,
+            after: None,
         };
+        let list = client_request(1, list);
         replica.handle(Time::ZERO, Input::Client(client, list), &mut out);
         // The index is built in steps.
         while let Some((due, _)) = replica.deadline().filter(|_| out.send.is_empty()) {

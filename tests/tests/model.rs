@@ -42,21 +42,25 @@ fn model_holds_up_to_ballot_1() {
 
 #[test]
 fn model_holds_with_three_takes() {
-    let bounds = Bounds {
-        takes: 3,
-        ..small()
-    };
-    assert_eq!(count(bounds), (3_848, 10_311, 12));
+    assert_eq!(
+        count(Bounds {
+            takes: 3,
+            ..small()
+        }),
+        (3_848, 10_311, 12)
+    );
 }
 
 /// `tests/mutants.toml` breaks each rule of A11, to show that some check notices it.
 #[test]
 fn model_a11_holds_up_to_ballot_2() {
-    let bounds = Bounds {
-        ballots: 2,
-        ..Bounds::default()
-    };
-    assert_eq!(count(bounds), (22_707, 76_871, 17));
+    assert_eq!(
+        count(Bounds {
+            ballots: 2,
+            ..small()
+        }),
+        (22_707, 76_871, 17)
+    );
 }
 
 /// A2: two contents of one id share an instance. Nobody can read one after the other was taken.
@@ -107,12 +111,7 @@ fn model_omitted_details_do_not_matter() {
 #[test]
 fn model_a1_reads_never_see_a_swap_undone() {
     for reads in [[Read::X, Read::Y], [Read::Y, Read::X]] {
-        let ways = [
-            Decided::ByFirstVotes,
-            Decided::WithoutX,
-            Decided::AfterOtherVote,
-        ];
-        for decided in ways {
+        for decided in Decided::ALL {
             let bounds = SwapBounds {
                 reads,
                 decided,

@@ -73,7 +73,7 @@ impl ChangeLiar {
             (Lie::ForgeTransition, 400),
         ];
         let lies = all.into_iter().filter_map(|(lie, per_mille)| {
-            let often = *rng.pick(&[300, 600, 1000]).expect("a choice");
+            let often = rng.one_of([300, 600, 1000]);
             rng.chance(per_mille).then_some((lie, often))
         });
         Self {

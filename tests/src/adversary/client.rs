@@ -9,10 +9,8 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
-use bts_core::ids::{
-    AbsenceCheckId, ContentHash, ReplicaId, RequestId, Session, TakeNumber, VersionId,
-};
-use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeMessage};
+use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, RequestId, Session, VersionId};
+use bts_core::message::{ClientBody, ReadMode, ReadRequest};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 
@@ -22,6 +20,8 @@ use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
 use crate::kit::constants::{shared, trusted};
 use crate::kit::machine::{ClientMachine, track_connections};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{self, anything};
@@ -85,8 +85,8 @@ impl MaliciousClient {
             9 => self.forge_certificate(),
             10 => self.replay(),
             11 | 12 => self.random_messages(),
-            13 => self.wait_much(),
-            14 => self.reserve_much(),
+            13 => self.read_much(ReadMode::In),
+            14 => self.read_much(ReadMode::Inp),
             15 => self.flood(),
             16 => self.end_sessions(),
             _ => self.nonsense(),
@@ -103,7 +103,7 @@ impl MaliciousClient {
         let read = ReadRequest {
             space,
             template: anything(self.adversaries.fields()),
-            mode: *self.rng.pick(&modes).expect("there are modes"),
+            mode: self.rng.one_of(modes),
             start: self.rng.number(),
             candidates: self.rng.between(0, 20) as u8,
             full: self.someone(),
@@ -138,11 +138,10 @@ impl MaliciousClient {
         let everybody: Vec<_> = self.connected.iter().copied().collect();
         let mut sent = Vec::new();
         for to in everybody {
-            let request = TakeMessage {
-                take: self.take(&id, hash),
-                content: Some(content.clone()),
-            };
-            sent.push((to, ClientBody::Take(request)));
+            sent.push((
+                to,
+                take_message(self.take(&id, hash), Some(content.clone())),
+            ));
         }
         sent
     }
@@ -152,11 +151,9 @@ impl MaliciousClient {
         let Some((id, hash, content)) = self.some_entry() else {
             return self.read();
         };
-        let request = TakeMessage {
-            take: self.take(&id, hash),
-            content: self.rng.chance(800).then_some(content),
-        };
-        self.some_hear(ClientBody::Take(request))
+        let take = self.take(&id, hash);
+        let content = self.rng.chance(800).then_some(content);
+        self.some_hear(take_message(take, content))
     }
 
     /// Presents real votes as a decision, even if they are too few.
@@ -167,7 +164,7 @@ impl MaliciousClient {
             return Vec::new();
         };
         let kinds = [VoteKind::First, VoteKind::Commit, VoteKind::Prepare];
-        let kind = *self.rng.pick(&kinds).expect("there are kinds");
+        let kind = self.rng.one_of(kinds);
         let of_kind: Vec<_> = votes
             .values()
             .filter(|vote| vote.kind == kind)
@@ -206,11 +203,8 @@ impl MaliciousClient {
         if self.rng.chance(500) {
             return self.some_hear(ClientBody::WriteBack { id, content });
         }
-        let request = TakeMessage {
-            take: self.take(&id, ContentHash(hash.0)),
-            content: Some(content),
-        };
-        self.some_hear(ClientBody::Take(request))
+        let take = self.take(&id, ContentHash(hash.0));
+        self.some_hear(take_message(take, Some(content)))
     }
 
     /// Returns a certificate in which the signatures belong to something else.
@@ -255,16 +249,7 @@ impl MaliciousClient {
             .collect()
     }
 
-    /// Blocks many `in`s, and ignores the entries that replicas offer to them.
-    fn wait_much(&mut self) -> Sent {
-        self.read_much(ReadMode::In)
-    }
-
-    /// Reserves many entries, and takes none of them.
-    fn reserve_much(&mut self) -> Sent {
-        self.read_much(ReadMode::Inp)
-    }
-
+    /// Blocks many `in`s or reserves many entries, and takes nothing.
     fn read_much(&mut self, mode: ReadMode) -> Sent {
         let reads = (0..MANY).flat_map(|_| {
             let read = ReadRequest {
@@ -331,13 +316,9 @@ impl MaliciousClient {
                 waiter: RequestId(self.rng.below(20)),
             },
         ];
-        self.some_hear(
-            self.rng
-                .clone()
-                .pick(&bodies)
-                .expect("there are some")
-                .clone(),
-        )
+        // Draws from a copy of the generator, because old seeds depend on that.
+        let body = bodies[self.rng.clone().index(bodies.len())].clone();
+        self.some_hear(body)
     }
 
     fn take(&mut self, id: &VersionId, hash: ContentHash) -> SignedBytes {
@@ -397,20 +378,12 @@ impl ClientMachine for MaliciousClient {
         self.next = now + Span::from_micros(self.rng.between(1, 60_000));
         for (to, body) in self.act() {
             self.counter += 1;
-            let request = ClientRequest {
-                request: RequestId(self.counter),
-                settled_below: TakeNumber(0),
-                body,
-            };
+            let request = client_request(self.counter, body);
             out.send.push((to, Arc::new(request)));
         }
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {
-        (self.budget > 0).then_some((self.next, "mischief"))
-    }
-
-    fn is_idle(&self) -> bool {
-        true
+        (self.budget > 0).then_some((self.next, "the next attack"))
     }
 }

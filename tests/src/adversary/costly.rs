@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bts_core::client::{Input, Outputs};
 use bts_core::content::{Content, NewTuple};
-use bts_core::ids::{ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, ReadMode, ReadRequest, TakeMessage};
+use bts_core::ids::ReplicaId;
+use bts_core::message::{ClientBody, ReadMode, ReadRequest};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::FieldType;
@@ -16,6 +16,8 @@ use bts_core::tuple::FieldType;
 use super::forge::{ClientForge, write_back};
 use crate::kit::constants::shared;
 use crate::kit::machine::{ClientMachine, track_connections};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{anything, tuple};
 
@@ -89,10 +91,8 @@ impl Costly {
             let entry = self.forge.entry(id.clone(), taken.clone());
             let content = self.forge.content_hash(&entry);
             let replacement = Some(NewTuple::from(taken));
-            ClientBody::Take(TakeMessage {
-                take: self.forge.take(self.requests, id, content, replacement),
-                content: Some(Content::Signed(entry)),
-            })
+            let take = self.forge.take(self.requests, id, content, replacement);
+            take_message(take, Some(Content::Signed(entry)))
         };
         (0..TAKEN).map(take).collect()
     }
@@ -124,11 +124,7 @@ impl ClientMachine for Costly {
         self.next = now + Span::from_micros(self.rng.between(1, 60_000));
         for body in self.act() {
             self.requests += 1;
-            let request = Arc::new(ClientRequest {
-                request: RequestId(self.requests),
-                settled_below: TakeNumber(0),
-                body,
-            });
+            let request = Arc::new(client_request(self.requests, body));
             let everybody = self.connected.iter();
             out.send
                 .extend(everybody.map(|to| (*to, Arc::clone(&request))));
@@ -138,9 +134,5 @@ impl ClientMachine for Costly {
     fn deadline(&self) -> Option<(Time, &'static str)> {
         let acts = self.left > 0 && !self.connected.is_empty();
         acts.then_some((self.next, "more work for replicas"))
-    }
-
-    fn is_idle(&self) -> bool {
-        true
     }
 }

@@ -6,11 +6,12 @@ use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, EntryPayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Seq, VersionId};
-use bts_core::message::{Candidate, ClientBody, Disclosed, EntryStatus, PeerMessage, ReplyBody};
+use bts_core::message::{Candidate, ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing};
 
 use super::forge;
 use super::liar_context::{LiarContext, answer};
+use crate::kit::messages::uncontested;
 use crate::kit::parts::{HasParts, Part};
 
 /// Relays a forged entry to the peers when a client writes, and offers one to each client that reads.
@@ -137,13 +138,5 @@ fn invent(context: &mut LiarContext) -> Option<(VersionId, SignedBytes)> {
 fn invented_candidate(context: &mut LiarContext) -> Option<Candidate> {
     let (id, entry) = invent(context)?;
     let hash = forge::content_hash(context.adversaries.configuration(), &entry);
-    Some(Candidate {
-        id,
-        hash,
-        full: Some(Disclosed(Content::Signed(entry))),
-        status: EntryStatus {
-            contents: vec![hash],
-            ..EntryStatus::default()
-        },
-    })
+    Some(uncontested(id, hash, Some(Content::Signed(entry))))
 }

@@ -12,6 +12,7 @@ use super::keys::falsify_page;
 use super::liar_context::LiarContext;
 use super::misbehavior::{Misbehavior, disfavours, withholds};
 use super::votes::{equivocate, only_first};
+use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
 
 /// Returns what a misbehavior makes of a message, or `None` if it drops the message.
@@ -108,15 +109,8 @@ pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
     let contents: Vec<_> = knowledge.contents.iter().collect();
     let (id, held) = context.rng.pick(&contents)?;
     let (hash, content) = context.rng.pick(held)?;
-    Some(Candidate {
-        id: (*id).clone(),
-        hash: *hash,
-        full: context.rng.chance(700).then(|| Disclosed(content.clone())),
-        status: EntryStatus {
-            contents: vec![*hash],
-            ..EntryStatus::default()
-        },
-    })
+    let full = context.rng.chance(700).then(|| content.clone());
+    Some(uncontested((*id).clone(), *hash, full))
 }
 
 fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut EntryStatus) {

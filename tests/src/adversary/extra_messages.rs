@@ -6,8 +6,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
 use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, Lsn, ReplicaId, VersionId};
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Proposal, ReplyBody,
-    Since,
+    ClientBody, ClientRequest, Disclosed, PeerMessage, Proposal, ReplyBody, Since,
 };
 use bts_core::replica::{Input, Outgoing};
 
@@ -19,6 +18,7 @@ use super::liar_context::{LiarContext, answer};
 use super::misbehavior::Misbehavior;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
+use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
 
 /// How often a flood repeats a message.
@@ -186,10 +186,9 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
 fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
     let (_, take) = context.adversaries.some_take(&mut context.rng, None)?;
     let said = forge::first_statement(context.adversaries.configuration(), &take)?;
-    let kind = if context.rng.chance(500) {
-        VoteKind::First
-    } else {
-        VoteKind::Commit
+    let kind = match context.rng.chance(500) {
+        true => VoteKind::First,
+        false => VoteKind::Commit,
     };
     let fast = context.adversaries.configuration().size().fast_quorum();
     let certificate = context.adversaries.forged_certificate(kind, &said, fast)?;
@@ -206,23 +205,15 @@ fn forge_to_client(
     let forged = decision.and_then(|decision| {
         let said = forge::first_statement(context.adversaries.configuration(), &decision.take)?;
         let (id, hash) = (said.id.next(), ContentHash(said.hash.0));
-        let content = Disclosed(Content::Replacement(Box::new(decision)));
+        let content = Content::Replacement(Box::new(decision));
         match &request.body {
             ClientBody::Read(_) => Some(ReplyBody::Found {
-                candidates: vec![Candidate {
-                    id,
-                    hash,
-                    full: Some(content),
-                    status: EntryStatus {
-                        contents: vec![hash],
-                        ..EntryStatus::default()
-                    },
-                }],
+                candidates: vec![uncontested(id, hash, Some(content))],
                 check: None,
             }),
             ClientBody::Fetch { id, .. } => Some(ReplyBody::FetchReply {
                 id: id.clone(),
-                content,
+                content: Disclosed(content),
             }),
             _ => None,
         }

@@ -50,7 +50,7 @@ enum Lie {
 
 impl Lie {
     fn draw(rng: &mut Rng) -> Self {
-        let often = |rng: &mut Rng| *rng.pick(&[30, 300, 1000]).expect("a choice");
+        let often = |rng: &mut Rng| rng.one_of([30, 300, 1000]);
         match rng.below(14) {
             0 => Self::Omit(often(rng)),
             1 => Self::Cut,
@@ -161,12 +161,7 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
         Record::FirstVote(take) | Record::CommitVote(_, take) => vec![take.clone()],
         Record::Entered(_, takes) => takes.clone(),
         Record::Decided(decision) => vec![decision.take.clone()],
-        Record::Entry(..)
-        | Record::PrepareVote(..)
-        | Record::Forgot(..)
-        | Record::Settled(..)
-        | Record::Ended(_)
-        | Record::Expired(..) => Vec::new(),
+        _ => Vec::new(),
     }
 }
 
@@ -182,13 +177,7 @@ fn entry_of(record: &Record) -> Option<VersionId> {
             Some(said.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),
-        Record::FirstVote(_)
-        | Record::Entered(..)
-        | Record::CommitVote(..)
-        | Record::Forgot(..)
-        | Record::Settled(..)
-        | Record::Ended(_)
-        | Record::Expired(..) => None,
+        _ => None,
     }
 }
 

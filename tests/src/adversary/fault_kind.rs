@@ -29,7 +29,7 @@ impl FaultKind {
             _ => {
                 let count = 1 + rng.index(4);
                 let misbehaviors = (0..count).map(|_| {
-                    let often = *rng.pick(&[50, 300, 1000]).expect("a choice");
+                    let often = rng.one_of([50, 300, 1000]);
                     (Misbehavior::draw(rng), often)
                 });
                 Self::Liar(misbehaviors.collect())

@@ -7,9 +7,7 @@ use bts_core::content::{Attributes, Content, Decision, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, Lsn, Session, TakeNumber, VersionId};
 use bts_core::key;
-use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeMessage, WatchRequest,
-};
+use bts_core::message::{ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, WatchRequest};
 use bts_core::replica::Outgoing;
 
 use super::forge::{self, ClientForge};
@@ -17,6 +15,7 @@ use super::knowledge::Adversaries;
 use super::liar_context::LiarContext;
 use crate::kit::constants::{restricted, shared, trusted};
 use crate::kit::keys::{self, LOG, NAMES};
+use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::anything;
 
@@ -27,19 +26,14 @@ pub(super) fn requests(
     rng: &mut Rng,
     number: u64,
 ) -> Vec<ClientBody> {
-    let name = NAMES[rng.index(NAMES.len())];
+    let name = rng.one_of(NAMES);
     // The index may leave a gap in the log, and the latest version may be permanent or held.
     let id = keys::id(name, rng.below(4));
     let (latest, hash) = match latest_write(adversaries, &id) {
         Some((id, hash, _)) => (id, hash),
         None => (id.clone(), key::UNWRITTEN),
     };
-    let request = |take| {
-        ClientBody::Take(TakeMessage {
-            take,
-            content: None,
-        })
-    };
+    let request = |take| take_message(take, None);
     let write =
         |rng: &mut Rng| request(forge.take(number, latest.clone(), hash, replacement(name, rng)));
     match rng.below(10) {

@@ -10,14 +10,16 @@ use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Content, Decision, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, TakeMessage};
+use bts_core::ids::{Ballot, ReplicaId};
+use bts_core::message::ClientBody;
 use bts_core::replica::Record;
 use bts_core::time::{Span, Time};
 
 use super::false_snapshots::takes_of;
 use super::forge::{first_statement, write_back};
 use crate::kit::machine::{ClientMachine, track_connections};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 
 /// Maximum number of requests.
@@ -65,10 +67,7 @@ fn requests_of(record: &Record, configuration: &Configuration) -> Vec<ClientBody
     }
     for take in takes_of(record) {
         requests.extend(forged_decision(&take, configuration).and_then(replacement_by));
-        requests.push(ClientBody::Take(TakeMessage {
-            take,
-            content: None,
-        }));
+        requests.push(take_message(take, None));
     }
     requests
 }
@@ -114,11 +113,7 @@ impl ClientMachine for StaleClient {
         for to in &self.connected {
             if self.rng.chance(700) {
                 self.told += 1;
-                let request = ClientRequest {
-                    request: RequestId(self.told),
-                    settled_below: TakeNumber(0),
-                    body: body.clone(),
-                };
+                let request = client_request(self.told, body.clone());
                 out.send.push((*to, Arc::new(request)));
             }
         }
@@ -127,9 +122,5 @@ impl ClientMachine for StaleClient {
     fn deadline(&self) -> Option<(Time, &'static str)> {
         let is_due = !self.requests.is_empty() && !self.connected.is_empty();
         is_due.then_some((self.next, "a stale request"))
-    }
-
-    fn is_idle(&self) -> bool {
-        true
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::Attack;
 use super::attacker::{Attacker, READY};
-use crate::live::busy;
+use crate::process::usage::cpu_time;
 use crate::process::{ProcessRole, end_with_stdin};
 
 /// Time limit for the preparation. An attack that needs longer is measured as far as it has come.
@@ -42,7 +42,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Plays the role if there is one. Otherwise does `work`, which gets the path of this program.
+    /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program.
     pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
         match role {
             None => ProcessRole::play_or(None, work),
@@ -68,7 +68,7 @@ fn compute(share: f64) -> ! {
     println!("{READY}");
     let (began, me) = (Instant::now(), std::process::id());
     loop {
-        if busy(me) >= began.elapsed().mul_f64(share) {
+        if cpu_time(me) >= began.elapsed().mul_f64(share) {
             thread::sleep(SLICE);
             continue;
         }
@@ -121,7 +121,7 @@ impl Companion {
 
     /// Returns the CPU time that the process has used so far.
     pub(super) fn cpu_time(&self) -> Duration {
-        busy(self.child.id())
+        cpu_time(self.child.id())
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Conditions;
-use crate::process::Deployment;
+use crate::process::{Deployment, Failure};
 
 /// The space of the correct clients.
 pub(super) const SPACE: &str = "jobs";
@@ -23,7 +23,7 @@ const CLIENT: usize = 1;
 const WORKER: usize = 2;
 /// Tasks that write, read and take.
 const TASKS: u64 = 4;
-/// Tuples of the stock that are written at once.
+/// Tuples that nobody takes and that are written at once.
 const AT_ONCE: usize = 128;
 /// Time limit of an operation. It counts as failed then.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -104,27 +104,21 @@ impl CorrectClient {
     pub(super) async fn connect(
         deployment: &Deployment,
         scene: Conditions,
-    ) -> Result<Self, String> {
-        let config = |number| {
-            let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-            config.map_err(|error| error.to_string())
-        };
-        let connect = async |number| {
-            let client = Client::connect(config(number)?).await;
-            client.map_err(|error| error.to_string())
-        };
-        let (client, worker) = (connect(CLIENT).await?, connect(WORKER).await?);
-        let space = |client: &Client| client.space(SPACE).map_err(|error| error.to_string());
+    ) -> Result<Self, Failure> {
+        let (client, worker) = (
+            deployment.connect(CLIENT).await?,
+            deployment.connect(WORKER).await?,
+        );
         Ok(Self {
-            space: space(&client)?,
-            waiting: space(&worker)?.without_timeout(),
-            config: config(CLIENT)?,
+            space: client.space(SPACE)?,
+            waiting: worker.space(SPACE)?.without_timeout(),
+            config: deployment.config(CLIENT),
             scene,
             seen: Arc::default(),
         })
     }
 
-    /// Writes tuples that stay.
+    /// Writes tuples that nobody takes.
     pub(super) async fn write_stock(&self, count: u64) -> Result<(), String> {
         let mut writes = JoinSet::new();
         for number in 0..count {
@@ -236,12 +230,9 @@ impl CorrectClient {
         while Instant::now() < end {
             let config = self.config.clone().with_connect_timeout(OPERATION_TIMEOUT);
             let visit = async {
-                let client = Client::connect(config)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                let space = client.space(SPACE).map_err(|error| error.to_string())?;
-                let read = space.rdp(template!["absent", ?u64]).await;
-                read.map(|_| client).map_err(|error| error.to_string())
+                let client = Client::connect(config).await?;
+                client.space(SPACE)?.rdp(template!["absent", ?u64]).await?;
+                Ok::<_, Failure>(client)
             };
             if let Some(client) = self.timed(visit).await {
                 client.close().await;

@@ -11,8 +11,8 @@ use super::attacker;
 use super::companion::Companion;
 use super::correct_client::CorrectClient;
 use super::report::{Row, Run};
-use crate::process::{Cluster, Deployment, SmallDisk};
-use crate::soak::{disk_kib, memory};
+use crate::process::usage::{disk_kib, memory};
+use crate::process::{Cluster, Deployment, Failure, SmallDisk};
 
 const REPLICAS: u16 = 4;
 /// Duration of the trial that measures how much CPU the attack uses.
@@ -28,9 +28,9 @@ enum Load {
     Busy(f64),
 }
 
-/// Measures the effect of an attack with `program`, which plays the roles of [`super::Role`]. Each run takes `duration` and has a
+/// Measures the effect of an attack with `program`, which must be able to run in each [`Role`](super::Role). Each run takes `duration` and has a
 /// new cluster, so that runs do not influence each other.
-pub async fn measure(program: &Path, attack: Attack, duration: Duration) -> Result<Row, String> {
+pub async fn measure(program: &Path, attack: Attack, duration: Duration) -> Result<Row, Failure> {
     let trial = run(program, attack, Load::Attack, TRIAL).await?;
     let before = run(program, attack, Load::Busy(trial.cpu), duration).await?;
     let attacked = run(program, attack, Load::Attack, duration).await?;
@@ -47,7 +47,7 @@ async fn run(
     attack: Attack,
     beside: Load,
     duration: Duration,
-) -> Result<Run, String> {
+) -> Result<Run, Failure> {
     let scene = attack.scene();
     let deployment = Deployment::new(u32::from(REPLICAS), 1, attacker::NUMBER + 1).durable();
     let mut disks = Vec::new();

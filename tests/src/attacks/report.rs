@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::Attack;
 use super::correct_client::ClientResults;
-use crate::soak::per_mille;
+use crate::process::usage::{mib, per_mille};
 
 /// The head of the table, in Markdown.
 pub const TABLE_HEAD: &str = "\
@@ -53,7 +53,7 @@ impl Run {
         }
     }
 
-    /// Notes something else that must not happen.
+    /// Counts a failure outside the client, such as a replica that ended.
     pub(super) fn on_fault(&mut self, what: String) {
         self.failed += 1;
         self.first_fault.get_or_insert(what);
@@ -185,10 +185,6 @@ impl fmt::Display for Row {
             self.attacked.answers(),
         )
     }
-}
-
-fn mib(kib: u64) -> f64 {
-    kib as f64 / 1024.0
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bts_tests::attacks::{Attack, Role, TABLE_HEAD, measure};
+use bts_tests::process::exit_code;
 use clap::{Parser, ValueEnum};
 
 /// The exit code of a command that was ended by Ctrl-C.
@@ -63,9 +64,6 @@ fn main() -> ExitCode {
         for miss in &missed {
             eprintln!("{miss}");
         }
-        match missed.is_empty() {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
-        }
+        exit_code(missed.is_empty())
     })
 }

@@ -12,12 +12,8 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
-    /// Operations while the replica is stopped.
-    #[arg(long, default_value_t = 100_000)]
-    operations: u64,
-    /// Operations in progress at once.
-    #[arg(long, default_value_t = 64)]
-    at_once: u64,
+    #[command(flatten)]
+    plan: Plan,
     #[command(subcommand)]
     role: Option<ProcessRole>,
 }
@@ -25,10 +21,6 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     ProcessRole::play_or(arguments.role.as_ref(), async |program| {
-        let plan = Plan {
-            operations: arguments.operations,
-            at_once: arguments.at_once.max(1),
-        };
         let mut last = Duration::ZERO;
         let told = |after: Duration, seen: &str| {
             if last.is_zero() || after > last + Duration::from_secs(1) {
@@ -36,10 +28,10 @@ fn main() -> ExitCode {
                 println!("{:.2} s: {seen}", after.as_secs_f64());
             }
         };
-        let back = away::run(program, &plan, told).await;
+        let back = away::run(program, &arguments.plan, told).await;
         print_result(back.and_then(|back| match back.is_well() {
             true => Ok(back),
-            false => Err(format!("{back}\nthat is not well")),
+            false => Err(format!("{back}\nthe replica lacks entries or fetched too many").into()),
         }))
     })
 }

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use bts_tests::check::{self, lines};
+use bts_tests::process::exit_code;
 use clap::Parser;
 
 /// Checks whether the histories of clients are linearizable.
@@ -44,8 +45,5 @@ fn main() -> ExitCode {
         println!("{undecided} too long for the exact checker");
     }
     println!("{histories} histories, {violations} violations");
-    match violations {
-        0 => ExitCode::SUCCESS,
-        _ => ExitCode::FAILURE,
-    }
+    exit_code(violations == 0)
 }

@@ -7,25 +7,15 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use bts_tests::crash::{self, Plan, Tally};
-use bts_tests::process::ProcessRole;
+use bts_tests::process::{ProcessRole, exit_code};
 use clap::Parser;
 
 /// Kills replicas again and again while clients work, and counts lost and duplicated tuples.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
-    /// How many times replicas are killed.
-    #[arg(long, default_value_t = 100)]
-    cycles: u64,
-    /// Number of cycles after which all tuples are counted and the history is checked.
-    #[arg(long, default_value_t = 8)]
-    round: u64,
-    /// Seed that determines which replicas are killed and what the clients do (default: random).
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Number of clients.
-    #[arg(long, default_value_t = 3)]
-    clients: usize,
+    #[command(flatten)]
+    plan: Plan,
     #[command(subcommand)]
     role: Option<ProcessRole>,
 }
@@ -33,19 +23,7 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     ProcessRole::play_or(arguments.role.as_ref(), async |program| {
-        let plan = Plan {
-            cycles: arguments.cycles,
-            round: arguments.round.max(1),
-            seed: arguments
-                .seed
-                .unwrap_or_else(|| rand::random_range(0..1 << 40)),
-            clients: arguments.clients.max(1),
-        };
-        let tally = work(program, &plan).await;
-        match tally.is_good() {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
-        }
+        exit_code(work(program, &arguments.plan).await.is_good())
     })
 }
 

@@ -12,6 +12,7 @@ use bts_tests::model::search::Verdict;
 use bts_tests::model::swap::rules::{self, BrokenSwapRule, ReadTemplate, RuleBounds};
 use bts_tests::model::swap::{self, Decided, Read, SwapBounds};
 use bts_tests::model::votes::{self, BrokenKeyRule, VoteBounds};
+use bts_tests::process::exit_code;
 use clap::{Parser, ValueEnum};
 
 /// Checks every reachable state of one consensus instance.
@@ -73,10 +74,7 @@ fn main() -> ExitCode {
         _ if arguments.votes => voting(arguments.states),
         _ => !finds(&bounds(&arguments), instance::run),
     };
-    match is_as_wanted {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
+    exit_code(is_as_wanted)
 }
 
 /// Runs a search and prints the result. Returns whether it found a violation.
@@ -111,12 +109,7 @@ fn bounds(arguments: &Arguments) -> Bounds {
 /// everything.
 fn swaps(states_max: usize) -> bool {
     let mut is_sound = true;
-    let ways = [
-        Decided::ByFirstVotes,
-        Decided::WithoutX,
-        Decided::AfterOtherVote,
-    ];
-    for decided in ways {
+    for decided in Decided::ALL {
         for number in 0..8u8 {
             let read = |place: u8| [Read::X, Read::Y][usize::from(number >> place & 1)];
             let bounds = SwapBounds {

@@ -11,6 +11,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Instant;
 
+use bts_tests::process::exit_code;
 use bts_tests::sim::batch::{self, Ended};
 use clap::Parser;
 
@@ -104,8 +105,5 @@ fn main() -> io::Result<ExitCode> {
         println!("never met: {}", missing.join(", "));
     }
     println!("{} runs, {} violations", batch.runs, batch.violations);
-    Ok(match batch.is_good() {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    })
+    Ok(exit_code(batch.is_good()))
 }

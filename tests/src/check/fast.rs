@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::VersionId;
 
-use super::history::{Answer, DisplayEntry, Moment, Operation, TupleVersion};
+use super::history::{Answer, Moment, Operation, TupleVersion};
 use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
 
 /// Returns the violations of a history, with the operations that they concern.
@@ -55,7 +55,7 @@ fn nonsense(operation: &Operation) -> Option<String> {
 /// Reports an entry if no operation can have written it with this tuple.
 fn never_written(seen: &Operation, content: &Content<'_>) -> Option<String> {
     let nobody = content.writers.is_empty();
-    nobody.then(|| format!("never written: {} in {seen}", DisplayEntry(&content.found)))
+    nobody.then(|| format!("never written: {} in {seen}", content.found))
 }
 
 /// Reports an entry that was seen before it can have been written. An entry is written after the start of its operation, and a
@@ -148,10 +148,7 @@ fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> 
             .iter()
             .find_map(|one| covering(std::slice::from_ref(one), operation.started, ended))?,
     };
-    let names: Vec<_> = covering
-        .iter()
-        .map(|one| DisplayEntry(&one.found).to_string())
-        .collect();
+    let names: Vec<_> = covering.iter().map(|one| one.found.to_string()).collect();
     Some(format!("overlooked {}: {operation}", names.join(" ")))
 }
 

@@ -16,10 +16,15 @@ pub struct TupleVersion {
     pub tuple: Tuple,
 }
 
+impl TupleVersion {
+    pub fn new(id: VersionId, tuple: Tuple) -> Self {
+        Self { id, tuple }
+    }
+}
+
 impl From<&FoundEntry> for TupleVersion {
     fn from(found: &FoundEntry) -> Self {
-        let (id, tuple) = (found.id.clone(), found.tuple.clone());
-        Self { id, tuple }
+        Self::new(found.id.clone(), found.tuple.clone())
     }
 }
 
@@ -60,6 +65,15 @@ pub enum Call {
     Ghost,
 }
 
+impl Call {
+    pub fn template(&self) -> Option<&Template> {
+        match self {
+            Self::Read(t) | Self::Take(t) | Self::Swap(t) | Self::List(t) => Some(t),
+            Self::Out(_) | Self::Ghost => None,
+        }
+    }
+}
+
 /// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -98,33 +112,30 @@ impl Operation {
     /// Returns whether the answer is wrong in every order: it does not match the request, or a blocking operation found nothing.
     pub fn is_nonsense(&self) -> bool {
         let fits = |content: &TupleVersion| {
-            let matches = self.template().is_none_or(|t| t.matches(&content.tuple));
+            let matches = self
+                .call
+                .template()
+                .is_none_or(|t| t.matches(&content.tuple));
             matches && *content.id.space() == self.space
         };
         self.waits && self.answer == Answer::None || !self.seen().iter().all(fits)
     }
 
-    /// Returns the template of the request, if it has one.
-    pub fn template(&self) -> Option<&Template> {
-        match &self.call {
-            Call::Read(t) | Call::Take(t) | Call::Swap(t) | Call::List(t) => Some(t),
-            Call::Out(_) | Call::Ghost => None,
-        }
-    }
-
     /// Returns whether the operation must find this content, or another one, while this one is present.
     pub fn finds(&self, content: &TupleVersion) -> bool {
-        let matches = self.template().is_some_and(|t| t.matches(&content.tuple));
+        let matches = self
+            .call
+            .template()
+            .is_some_and(|t| t.matches(&content.tuple));
         matches && *content.id.space() == self.space && !self.hidden.contains(content)
     }
 
     /// Returns the entries that the operation surely wrote.
     pub fn written(&self) -> Vec<TupleVersion> {
         match (&self.call, &self.answer) {
-            (Call::Out(tuple), Answer::Written(id)) => vec![TupleVersion {
-                id: id.clone(),
-                tuple: tuple.clone(),
-            }],
+            (Call::Out(tuple), Answer::Written(id)) => {
+                vec![TupleVersion::new(id.clone(), tuple.clone())]
+            }
             (_, Answer::Swapped(_, puts)) => puts.clone(),
             _ => Vec::new(),
         }
@@ -193,18 +204,16 @@ impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Written(id) => write!(f, "written {id}"),
-            Self::Found(found) => write!(f, "{}", DisplayEntry(found)),
+            Self::Found(found) => write!(f, "{found}"),
             Self::Swapped(taken, puts) => {
-                write!(f, "{} became", DisplayEntry(taken))?;
-                puts.iter()
-                    .try_for_each(|replacement| write!(f, " {}", DisplayEntry(replacement)))
+                write!(f, "{taken} became")?;
+                puts.iter().try_for_each(|put| write!(f, " {put}"))
             }
-            Self::Declined(found) => write!(f, "declined {}", DisplayEntry(found)),
+            Self::Declined(found) => write!(f, "declined {found}"),
             Self::None => f.write_str("none"),
             Self::Listed(all) => {
                 write!(f, "{} listed", all.len())?;
-                all.iter()
-                    .try_for_each(|one| write!(f, " {}", DisplayEntry(one)))
+                all.iter().try_for_each(|one| write!(f, " {one}"))
             }
             Self::Open(effects) => {
                 f.write_str("?")?;
@@ -218,22 +227,18 @@ impl fmt::Display for Answer {
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Write(found) => write!(f, "+{}", DisplayEntry(found)),
+            Self::Write(found) => write!(f, "+{found}"),
             Self::Replace(taken, puts) => {
-                write!(f, "-{}", DisplayEntry(taken))?;
-                puts.iter()
-                    .try_for_each(|replacement| write!(f, "+{}", DisplayEntry(replacement)))
+                write!(f, "-{taken}")?;
+                puts.iter().try_for_each(|put| write!(f, "+{put}"))
             }
         }
     }
 }
 
-#[derive(Debug)]
-pub struct DisplayEntry<'a>(pub &'a TupleVersion);
-
-impl fmt::Display for DisplayEntry<'_> {
+impl fmt::Display for TupleVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}", self.0.id, short(&self.0.tuple))
+        write!(f, "{}{}", self.id, short(&self.tuple))
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
 use super::bits::Bits;
-use super::history::{DisplayEntry, Operation};
+use super::history::Operation;
 use super::spec::{AllowedSteps, Contents, Step};
 
 /// The search gives up when the states that it has visited in one part of a history take this many bytes. So a program with eight
@@ -290,7 +290,7 @@ impl<'a> Search<'a> {
             order: self.longest.iter().map(show).collect(),
             state: present
                 .filter_map(|number| self.contents.content(number))
-                .map(|content| DisplayEntry(content).to_string())
+                .map(ToString::to_string)
                 .collect(),
             blocked: required.map(show).collect(),
         }

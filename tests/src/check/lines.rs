@@ -206,10 +206,7 @@ fn possible(effect: &PossibleEffect) -> Result<history::Effect, String> {
 }
 
 fn content(entry: &Entry) -> TupleVersion {
-    TupleVersion {
-        id: entry.id.clone(),
-        tuple: entry.tuple.clone(),
-    }
+    TupleVersion::new(entry.id.clone(), entry.tuple.clone())
 }
 
 #[cfg(test)]

@@ -4,22 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bts_client::{Client, Config, Space};
+use bts_client::{Client, Config};
 use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 use tokio::task::JoinSet;
 
-use crate::check::history::Call;
 use crate::kit::rng::Rng;
-use crate::process::{ClientResult, Deployment, HistoryRecorder, of_key};
+use crate::process::recorded_space::{KEYS, RecordedSpace, TOKEN};
+use crate::process::{Deployment, HistoryRecorder};
 
-/// The first fields of most tuples.
-const KEYS: [&str; 3] = ["a", "b", "c"];
-/// The first field of tuples for which clients wait. A client writes one before it waits for one.
-const HANDED: &str = "handed";
-/// The first field of a tuple that is always present.
-const TOKEN: &str = "token";
 /// The first field of a tuple that is always present, and counts how often it was replaced.
 const COUNTER: &str = "counter";
 /// Minimum and maximum number of operations before a client is replaced by a new one. It is low because a client waits longer and
@@ -32,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(Debug)]
 pub(super) struct RoundState {
     pub(super) space: SpaceName,
-    pub(super) recorder: HistoryRecorder,
+    pub(super) recorder: Arc<HistoryRecorder>,
     /// Acknowledged steps of the counter.
     pub(super) counted: AtomicU64,
     is_over: AtomicBool,
@@ -41,23 +35,21 @@ pub(super) struct RoundState {
 impl RoundState {
     pub(super) fn new(space: SpaceName) -> Self {
         Self {
-            recorder: HistoryRecorder::new(&space),
+            recorder: Arc::new(HistoryRecorder::new(&space)),
             space,
             counted: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
         }
     }
 
-    fn new_tuple(&self, key: &str) -> Tuple {
-        Tuple(vec![key.into(), self.recorder.number().into()])
-    }
-
-    fn new_counter(&self, value: u64) -> Tuple {
-        Tuple(vec![
-            COUNTER.into(),
-            self.recorder.number().into(),
-            value.into(),
-        ])
+    fn recorded(&self, who: String, client: &Client) -> RecordedSpace {
+        let space = client.space(self.space.as_str()).expect("a valid name");
+        let recorder = self.recorder.clone();
+        RecordedSpace {
+            who,
+            space,
+            recorder,
+        }
     }
 }
 
@@ -75,19 +67,19 @@ impl ClientPool {
         clients: usize,
         rng: &mut Rng,
     ) -> Result<Self, String> {
-        let mut first = Worker::start(deployment, round, 1, "first".into(), rng.fork())?;
-        first.out(round.new_tuple(TOKEN)).await?;
-        first.out(round.new_counter(0)).await?;
-        first.leave();
+        let client = start(config(deployment, 1))?;
+        let first = round.recorded("first".into(), &client);
+        first.write(TOKEN).await?;
+        first.out(counter(round.recorder.number(), 0)).await?;
+        close(client);
         let mut seats = JoinSet::new();
         for number in 1..=clients {
-            let seat = ClientSlot {
+            seats.spawn(run_clients(
                 number,
-                config: config(deployment, number)?,
-                round: round.clone(),
-                rng: rng.fork(),
-            };
-            seats.spawn(seat.work());
+                config(deployment, number),
+                round.clone(),
+                rng.fork(),
+            ));
         }
         Ok(Self {
             round: round.clone(),
@@ -118,14 +110,14 @@ impl ClientPool {
 
 /// Returns the tuples of a space, as a new client finds them.
 pub(super) async fn list(deployment: &Deployment, space: &SpaceName) -> Result<Vec<Tuple>, String> {
-    let client = Client::start(config(deployment, 0)?).map_err(|error| error.to_string())?;
+    let client = start(config(deployment, 0))?;
     let found = list_with(&client, space).await;
-    tokio::spawn(async move { client.close().await });
+    close(client);
     found.map_err(|error| format!("the listing of {space} failed: {error}"))
 }
 
 async fn list_with(client: &Client, space: &SpaceName) -> Result<Vec<Tuple>, bts_client::Error> {
-    let space = client.space(space.as_str()).expect("it is a name already");
+    let space = client.space(space.as_str()).expect("a valid name");
     let mut all = Vec::new();
     for arity in [2, 3] {
         all.extend(space.rd_all(Template(vec![Pattern::Any; arity])).await?);
@@ -142,180 +134,65 @@ pub(super) fn counter_in(listed: &[Tuple]) -> Option<u64> {
     }
 }
 
-/// Runs one client after the other.
-struct ClientSlot {
+/// Runs one client after the other with the key of this number, until the round is over.
+async fn run_clients(
     number: usize,
     config: Config,
     round: Arc<RoundState>,
-    rng: Rng,
-}
-
-impl ClientSlot {
-    async fn work(mut self) -> Result<(), String> {
-        for life in 0.. {
-            let who = format!("w{}.{life}", self.number);
-            let client = Client::start(self.config.clone());
-            let client = client.map_err(|error| format!("{who}: {error}"))?;
-            let mut worker = Worker::of(client, &self.round, who, self.rng.fork());
-            for _ in 0..self.rng.between(LIFE.0, LIFE.1) {
-                if self.round.is_over.load(Ordering::Relaxed) {
-                    worker.leave();
-                    return Ok(());
-                }
-                worker.act().await?;
-            }
-            worker.leave();
+    mut rng: Rng,
+) -> Result<(), String> {
+    let is_over = || round.is_over.load(Ordering::Relaxed);
+    for generation in (0..).take_while(|_| !is_over()) {
+        let client = start(config.clone())?;
+        let space = round.recorded(format!("w{number}.{generation}"), &client);
+        for _ in (0..rng.between(LIFE.0, LIFE.1)).take_while(|_| !is_over()) {
+            operate(&space, &round, &mut rng).await?;
         }
-        Ok(())
+        close(client);
+    }
+    Ok(())
+}
+
+/// Runs a random operation.
+async fn operate(space: &RecordedSpace, round: &RoundState, rng: &mut Rng) -> Result<(), String> {
+    let key = rng.one_of(KEYS);
+    match rng.below(16) {
+        0..=5 => space.write(key).await,
+        6..=9 => space.inp(key).await.map(drop),
+        10..=11 => space.swap_key(key, rng.one_of(KEYS)).await,
+        12 => space.rdp(key).await,
+        13 => space.swap_key(TOKEN, TOKEN).await,
+        14 => increment_counter(space, round).await,
+        _ => space.hand_over().await,
     }
 }
 
-struct Worker {
-    who: String,
-    client: Client,
-    space: Space,
-    round: Arc<RoundState>,
-    rng: Rng,
+async fn increment_counter(space: &RecordedSpace, round: &RoundState) -> Result<(), String> {
+    let uint = || Pattern::Typed(FieldType::Uint);
+    let template = Template(vec![Pattern::Exact(COUNTER.into()), uint(), uint()]);
+    let number = round.recorder.number();
+    let next = move |old: &Tuple| counter(number, value_of(old) + 1);
+    if space.swapp(template, next).await? {
+        round.counted.fetch_add(1, Ordering::Relaxed);
+    }
+    Ok(())
 }
 
-impl Worker {
-    fn start(
-        deployment: &Deployment,
-        round: &Arc<RoundState>,
-        number: usize,
-        who: String,
-        rng: Rng,
-    ) -> Result<Self, String> {
-        let client = Client::start(config(deployment, number)?);
-        let client = client.map_err(|error| format!("{who}: {error}"))?;
-        Ok(Self::of(client, round, who, rng))
-    }
-
-    fn of(client: Client, round: &Arc<RoundState>, who: String, rng: Rng) -> Self {
-        let space = client.space(round.space.as_str());
-        Self {
-            who,
-            space: space.expect("it is a name already"),
-            client,
-            round: round.clone(),
-            rng,
-        }
-    }
-
-    /// Closes the client in the background.
-    fn leave(self) {
-        tokio::spawn(async move { self.client.close().await });
-    }
-
-    async fn act(&mut self) -> Result<(), String> {
-        let key = KEYS[self.rng.index(KEYS.len())];
-        match self.rng.below(16) {
-            0..=5 => self.out(self.round.new_tuple(key)).await,
-            6..=9 => self.take(key).await,
-            10..=11 => self.swap(key).await,
-            12 => self.read(key).await,
-            13 => {
-                self.replace(of_key(TOKEN), self.round.new_tuple(TOKEN))
-                    .await
-            }
-            14 => self.count().await,
-            _ => self.hand_over().await,
-        }
-    }
-
-    async fn out(&mut self, tuple: Tuple) -> Result<(), String> {
-        let began = self.round.recorder.moment();
-        self.ended("out", self.space.out(tuple.clone())).await?;
-        self.note(Call::Out(tuple), began, ClientResult::Written);
-        Ok(())
-    }
-
-    async fn read(&mut self, key: &str) -> Result<(), String> {
-        let (template, began) = (of_key(key), self.round.recorder.moment());
-        let found = self.ended("rdp", self.space.rdp(template.clone())).await?;
-        self.note(Call::Read(template), began, told(found));
-        Ok(())
-    }
-
-    async fn take(&mut self, key: &str) -> Result<(), String> {
-        let (template, began) = (of_key(key), self.round.recorder.moment());
-        let found = self.ended("inp", self.space.inp(template.clone())).await?;
-        self.note(Call::Take(template), began, told(found));
-        Ok(())
-    }
-
-    /// Writes a tuple and waits for one, which another client may have written.
-    async fn hand_over(&mut self) -> Result<(), String> {
-        self.out(self.round.new_tuple(HANDED)).await?;
-        let (template, began) = (of_key(HANDED), self.round.recorder.moment());
-        let found = self.ended("in", self.space.take(template.clone())).await?;
-        self.note(Call::Take(template), began, ClientResult::Found(found));
-        Ok(())
-    }
-
-    async fn swap(&mut self, key: &str) -> Result<(), String> {
-        let other = KEYS[self.rng.index(KEYS.len())];
-        let replacement = self.round.new_tuple(other);
-        self.replace(of_key(key), replacement).await
-    }
-
-    async fn replace(&mut self, template: Template, replacement: Tuple) -> Result<(), String> {
-        let began = self.round.recorder.moment();
-        let with = {
-            let replacement = replacement.clone();
-            move |_: Tuple| replacement.clone()
-        };
-        let swapped = self.space.swapp(template.clone(), with);
-        let told = match self.ended("swapp", swapped).await? {
-            Some(taken) => ClientResult::Swapped(taken, replacement),
-            None => ClientResult::None,
-        };
-        self.note(Call::Swap(template), began, told);
-        Ok(())
-    }
-
-    async fn count(&mut self) -> Result<(), String> {
-        let uint = || Pattern::Typed(FieldType::Uint);
-        let template = Template(vec![Pattern::Exact(COUNTER.into()), uint(), uint()]);
-        let began = self.round.recorder.moment();
-        let number = self.round.recorder.number();
-        let next = move |old: &Tuple| {
-            let value = value_of(old) + 1;
-            Tuple(vec![COUNTER.into(), number.into(), value.into()])
-        };
-        let with = move |old: Tuple| next(&old);
-        let swapped = self.space.swapp(template.clone(), with);
-        let told = match self.ended("swapp", swapped).await? {
-            Some(taken) => {
-                self.round.counted.fetch_add(1, Ordering::Relaxed);
-                let replacement = next(&taken);
-                ClientResult::Swapped(taken, replacement)
-            }
-            None => ClientResult::None,
-        };
-        self.note(Call::Swap(template), began, told);
-        Ok(())
-    }
-
-    async fn ended<T>(
-        &self,
-        what: &str,
-        operation: impl Future<Output = Result<T, bts_client::Error>>,
-    ) -> Result<T, String> {
-        let who = &self.who;
-        let done = operation.await;
-        done.map_err(|error| format!("{what} of {who} failed: {error}"))
-    }
-
-    fn note(&self, call: Call, began: u64, told: ClientResult) {
-        self.round.recorder.note(&self.who, call, began, told);
-    }
+fn config(deployment: &Deployment, number: usize) -> Config {
+    deployment.config(number).with_timeout(Some(TIMEOUT))
 }
 
-fn config(deployment: &Deployment, number: usize) -> Result<Config, String> {
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    let config = config.map_err(|error| error.to_string())?;
-    Ok(config.with_timeout(Some(TIMEOUT)))
+fn start(config: Config) -> Result<Client, String> {
+    Client::start(config).map_err(|error| error.to_string())
+}
+
+/// Closes a client in the background.
+fn close(client: Client) {
+    tokio::spawn(async move { client.close().await });
+}
+
+fn counter(number: u64, value: u64) -> Tuple {
+    Tuple(vec![COUNTER.into(), number.into(), value.into()])
 }
 
 fn value_of(counter: &Tuple) -> u64 {
@@ -323,8 +200,4 @@ fn value_of(counter: &Tuple) -> u64 {
         Some(Field::Int(value)) => (*value).try_into().unwrap_or_default(),
         _ => 0,
     }
-}
-
-fn told(found: Option<Tuple>) -> ClientResult {
-    found.map_or(ClientResult::None, ClientResult::Found)
 }

@@ -9,7 +9,7 @@ const OPERATIONS_MAX: u64 = 12;
 /// Maximum time before replicas are killed, in milliseconds. It is short, so that some are killed while they start.
 const WAIT_MAX_MS: u64 = 120;
 /// Maximum additional delay, in microseconds. It is as long as an operation, so that replicas are killed at any point of one.
-const MOMENT_MAX_US: u64 = 8_000;
+const DELAY_MAX_US: u64 = 8_000;
 /// Maximum time for which replicas stay down, in milliseconds.
 const DOWN_MAX_MS: u64 = 30;
 
@@ -23,15 +23,14 @@ pub(super) enum Trigger {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct KillSchedule {
-    /// When the additional delay begins.
+    /// The replicas are killed `delay` after this trigger.
     pub(super) when: Trigger,
-    /// The additional delay.
-    pub(super) moment: Duration,
-    /// The replicas that are killed at once.
-    pub(super) killed: Vec<u16>,
+    pub(super) delay: Duration,
+    /// How long the replicas stay down.
     pub(super) down: Duration,
-    /// The order in which they start, and how long each waits for the one before it.
+    /// The replicas that are killed at once, in the order in which they start again.
     pub(super) order: Vec<u16>,
+    /// The time between two of these starts.
     pub(super) stagger: Duration,
 }
 
@@ -56,8 +55,7 @@ impl KillSchedule {
         };
         Self {
             when,
-            moment: up_to(1000, MOMENT_MAX_US),
-            killed: order.clone(),
+            delay: up_to(1000, DELAY_MAX_US),
             down: up_to(300, DOWN_MAX_MS * 1000),
             stagger: up_to(300, DOWN_MAX_MS * 1000),
             order,
@@ -77,7 +75,7 @@ mod tests {
         };
         assert!(draw().eq(draw()));
         for killed in [1, 2, 4] {
-            assert!(draw().any(|kills| kills.killed.len() == killed), "{killed}");
+            assert!(draw().any(|kills| kills.order.len() == killed), "{killed}");
         }
         assert!(draw().any(|kills| matches!(kills.when, Trigger::Time(_))));
     }

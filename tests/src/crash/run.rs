@@ -9,14 +9,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bts_core::ids::SpaceName;
-use bts_core::tuple::Tuple;
 use tokio::time::sleep;
 
 use super::accounts::Accounts;
 use super::client_pool::{ClientPool, RoundState, counter_in, list};
 use super::kill_schedule::{KillSchedule, Trigger};
 use crate::kit::rng::Rng;
-use crate::process::{CheckedBy, Cluster, Deployment, number_of};
+use crate::process::{CheckedBy, Cluster, Deployment, number_of, positive};
 
 /// Number of replicas. None of them is malicious.
 const REPLICAS: u16 = 4;
@@ -25,15 +24,20 @@ const PROGRESS: Duration = Duration::from_secs(120);
 /// Part of the message of a replica if its peers know more of its log than its store contains.
 const LOST_MEMORY: &str = "LOST RECORDS";
 
-#[derive(Clone, Debug)]
+/// The size of a run.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// How often replicas are killed.
+    /// How many times replicas are killed.
+    #[arg(long, default_value_t = 100)]
     pub cycles: u64,
     /// Number of cycles after which all tuples are counted and the history is checked.
+    #[arg(long, default_value_t = 8, value_parser = positive::<u64>())]
     pub round: u64,
-    /// The seed of the first round. It increases by one with each round. A seed determines which replicas are killed and what
-    /// the clients do, but not the order of events.
+    /// Seed of the first round; it determines the kills and the operations, but not their timing (default: random).
+    #[arg(long, default_value_t = rand::random_range(0..1 << 40), hide_default_value = true)]
     pub seed: u64,
+    /// Number of clients.
+    #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     pub clients: usize,
 }
 
@@ -59,6 +63,7 @@ impl Tally {
         self.failure.is_none() && self.lost == 0 && self.doubled == 0
     }
 
+    /// Adds the lost and duplicated tuples of a space. Fails if there are any.
     fn charge(&mut self, accounts: &Accounts, space: &SpaceName) -> Result<(), String> {
         self.lost += accounts.lost.len() as u64;
         self.doubled += accounts.doubled.len() as u64;
@@ -171,7 +176,7 @@ impl Run {
             Trigger::Operations(count) => wait_for(count, round, pool).await?,
             Trigger::Time(time) => sleep(time).await,
         }
-        sleep(kills.moment).await;
+        sleep(kills.delay).await;
         self.check_alive()?;
         self.cluster.kill(&kills.order);
         self.tally.killed += kills.order.len() as u64;
@@ -202,8 +207,7 @@ impl Run {
 
     /// Compares the tuples with the acknowledged operations of a round in which some clients could not finish.
     async fn count_after_failure(&mut self, round: &RoundState, open: usize) -> Result<(), String> {
-        let listed = list(self.cluster.deployment(), &round.space).await?;
-        let numbers: Vec<u64> = listed.iter().map(number_of).collect();
+        let numbers = list_numbers(&self.cluster, &round.space).await?;
         let (written, taken) = round.recorder.told();
         let accounts = Accounts::with_open(&written, &taken, &numbers, open);
         self.tally.charge(&accounts, &round.space)
@@ -212,8 +216,7 @@ impl Run {
     /// Checks that the tuples which earlier rounds left are still present.
     async fn look_back(&mut self) -> Result<(), String> {
         for (space, left) in &self.leftovers {
-            let listed: Vec<Tuple> = list(self.cluster.deployment(), space).await?;
-            let listed: Vec<u64> = listed.iter().map(number_of).collect();
+            let listed = list_numbers(&self.cluster, space).await?;
             let accounts = Accounts::of(left, &[], &listed);
             self.tally.charge(&accounts, space)?;
         }
@@ -246,13 +249,20 @@ impl Run {
     }
 }
 
+/// Returns the numbers of the tuples in a space.
+async fn list_numbers(cluster: &Cluster, space: &SpaceName) -> Result<Vec<u64>, String> {
+    let listed = list(cluster.deployment(), space).await?;
+    Ok(listed.iter().map(number_of).collect())
+}
+
+/// Waits until this many further operations have ended.
 async fn wait_for(count: u64, round: &RoundState, pool: &mut ClientPool) -> Result<(), String> {
     let began = Instant::now();
     let wanted = round.recorder.ended() as u64 + count;
     while (round.recorder.ended() as u64) < wanted {
         pool.check()?;
         if began.elapsed() > PROGRESS {
-            return Err(format!("not {count} operations within {PROGRESS:?}"));
+            return Err(format!("fewer than {count} operations within {PROGRESS:?}"));
         }
         sleep(Duration::from_millis(1)).await;
     }

@@ -1,20 +1,20 @@
 //! Malicious clients that a schedule drives step by step, and the faulty replica that helps them.
 
-use std::sync::{Arc, Mutex};
-
 use bts_core::client;
 use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ContentHash, RequestId, TakeNumber, VersionId};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeMessage};
+use bts_core::ids::{Ballot, ClientRef, ContentHash, VersionId};
+use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::time::{Span, Time};
 
 use crate::adversary::forge::{ClientForge, take_hash_of};
 use crate::adversary::misbehavior::Misbehavior;
 use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::machine::ClientMachine;
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, space, tuple};
@@ -86,22 +86,15 @@ impl MaliciousClient {
 
     /// Sends a take request together with the content of its entry.
     pub fn send_take(&mut self, c: &mut Cluster, item: &Item, take: &SignedBytes, to: &[u16]) {
-        let request = TakeMessage {
-            take: take.clone(),
-            content: Some(Content::Signed(item.signed.clone())),
-        };
-        self.ask(c, to, &ClientBody::Take(request));
+        let content = Content::Signed(item.signed.clone());
+        self.ask(c, to, &take_message(take.clone(), Some(content)));
     }
 
     /// Sends a request to these replicas.
     pub fn ask(&mut self, c: &mut Cluster, to: &[u16], body: &ClientBody) {
         self.requests += 1;
         for number in to {
-            let request = ClientRequest {
-                request: RequestId(self.requests),
-                settled_below: TakeNumber(0),
-                body: body.clone(),
-            };
+            let request = client_request(self.requests, body.clone());
             c.world.send(Flight {
                 from: Node::Client(self.node),
                 to: replica(*number),
@@ -161,32 +154,10 @@ pub fn send_promise(c: &mut Cluster, promise: SignedBytes, takes: &[&SignedBytes
     say(c, to, &PeerMessage::Promise { promise, takes });
 }
 
-/// Records what `pick` returns for the messages that are sent from now on.
-pub fn overhear<T: Send + 'static>(
-    c: &mut Cluster,
-    pick: impl Fn(&Flight) -> Option<T> + Send + 'static,
-) -> Arc<Mutex<Vec<T>>> {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let recorded = Arc::clone(&heard);
-    c.world.lose(move |flight| {
-        recorded.lock().expect("one thread").extend(pick(flight));
-        false
-    });
-    heard
-}
-
 /// A client that never acts by itself.
 #[derive(Debug)]
 struct Mute;
 
 impl ClientMachine for Mute {
     fn handle(&mut self, _now: Time, _input: client::Input, _out: &mut client::Outputs) {}
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        None
-    }
-
-    fn is_idle(&self) -> bool {
-        true
-    }
 }

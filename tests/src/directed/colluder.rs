@@ -9,7 +9,7 @@ use bts_core::configuration::Configuration;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, VersionId};
-use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, Reply, ReplyBody, Since};
+use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Since};
 use bts_core::replica::{Outgoing, Outputs};
 use bts_core::template::Template;
 use bts_core::time::Span;
@@ -17,6 +17,7 @@ use bts_core::tuple::Tuple;
 
 use crate::adversary::forge::{ReplicaForge, content_hash, take_hash_of};
 use crate::adversary::scripted_replica::{Heard, ScriptedReplica};
+use crate::kit::messages::uncontested;
 use crate::sim::cluster::Cluster;
 use crate::sim::setup::Setup;
 
@@ -146,12 +147,7 @@ impl Colluder {
             .known
             .iter()
             .filter(|(_, _, tuple)| template.matches(tuple));
-        let named = matching.map(|(id, hash, _)| Candidate {
-            id: id.clone(),
-            hash: *hash,
-            full: None,
-            status: holding(*hash),
-        });
+        let named = matching.map(|(id, hash, _)| uncontested(id.clone(), *hash, None));
         let candidates: Vec<_> = match self.is_empty.load(Ordering::Relaxed) {
             true => Vec::new(),
             false => named.take(1).collect(),
@@ -160,12 +156,5 @@ impl Colluder {
             check: candidates.is_empty().then_some(AbsenceCheckId(1)),
             candidates,
         }
-    }
-}
-
-fn holding(hash: ContentHash) -> EntryStatus {
-    EntryStatus {
-        contents: vec![hash],
-        ..EntryStatus::default()
     }
 }

@@ -1,9 +1,6 @@
 //! Clients that crash in the middle of an operation.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use super::Schedule;
-use crate::kit::node::Node;
 use crate::sim::cluster::{Cluster, out, swap, take, template, tuple};
 
 pub(super) const ALL: &[Schedule] = schedules![a1_b2_clients_may_die_after_any_message];
@@ -17,13 +14,9 @@ fn a1_b2_clients_may_die_after_any_message() {
     for operation in 0..3 {
         for survivors in 0..MESSAGES {
             let mut c = Cluster::new(4, 1, &[3]);
-            let (one, dying) = (c.client(), c.client());
+            let [one, dying] = c.clients();
             c.out(one, tuple("old 1"));
-            let sent = AtomicUsize::new(0);
-            c.world.lose(move |f| {
-                let its = f.from == Node::Client(dying);
-                its && sent.fetch_add(1, Ordering::Relaxed) >= survivors
-            });
+            c.silence_after(dying, survivors);
             let op = match operation {
                 0 => out(tuple("old 2")),
                 1 => take(template("old *"), false),

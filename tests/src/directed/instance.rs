@@ -56,7 +56,7 @@ struct Fast {
 fn fast(s: &mut Stage) -> Fast {
     let item = s.item();
     let (rival, take) = s.rivals(&item);
-    let votes = s.ask_votes(s.signer_of(&take), &take, &[0, 1, 2]);
+    let votes = s.ask_votes(&take, &[0, 1, 2]);
     let decision = s.certify(&votes, true).expect("all vote");
     let promises = s.climb(&item, 1, &[&take, &rival], [0, 1]);
     Fast {
@@ -143,8 +143,8 @@ fn prepared_hidden_by_votes() {
     play(|s| {
         let item = s.item();
         let (b, a) = s.rivals(&item);
-        s.ask_votes(s.signer_of(&b), &b, &[2]);
-        s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+        s.ask_votes(&b, &[2]);
+        s.ask_votes(&a, &[0, 1]);
         let commits = s.commit_votes(&s.says(&item, 0, &a), &[1, 2]);
         let one = s.certify(&commits, false).expect("nobody promised more");
         let [zero, two] = s.climb(&item, 1, &[&a, &b], [0, 2]);
@@ -171,10 +171,9 @@ fn prepared_replaced() {
         let one = one.expect("a free choice");
         cut_power(s, &[1]);
         s.commit_votes(&s.says(&half.item, 0, &half.a), &[1]);
-        let [two, three] = s.climb(&half.item, 3, &[&half.a, &half.b], [1, 2]);
-        let lie = s.lie(&half.item, 3, None, &[&half.a]);
+        let promises = s.promises(&half.item, 3, &[&half.a, &half.b], [1, 2], &half.a);
         let after = s.says(&half.item, 3, &half.a);
-        let other = s.ballot(&after, &[two, three, lie], &[&half.a, &half.b], &[1, 2])?;
+        let other = s.ballot(&after, &promises, &[&half.a, &half.b], &[1, 2])?;
         s.reveal((&one, &half.b), (&other, &half.a));
         Some(())
     });
@@ -186,16 +185,15 @@ fn two_prepared_certificates() {
     play(|s| {
         let item = s.item();
         let (b, a) = s.rivals(&item);
-        s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+        s.ask_votes(&a, &[0, 1]);
         s.commit_votes(&s.says(&item, 0, &a), &[0]);
         let promises = promises_of(s, &item, [1, 2], &[&b]);
         let said = s.says(&item, 1, &b);
         let one = s.ballot(&said, &promises, &[&a, &b], &[1, 2]);
         let one = one.expect("a free choice");
-        let [two, three] = s.climb(&item, 3, &[&a, &b], [0, 1]);
-        let lie = s.lie(&item, 3, None, &[&a]);
+        let promises = s.promises(&item, 3, &[&a, &b], [0, 1], &a);
         let after = s.says(&item, 3, &a);
-        let other = s.ballot(&after, &[two, three, lie], &[&a, &b], &[0, 1])?;
+        let other = s.ballot(&after, &promises, &[&a, &b], &[0, 1])?;
         s.reveal((&one, &b), (&other, &a));
         Some(())
     });
@@ -207,8 +205,8 @@ fn commit_votes_on_a_lie() {
     play(|s| {
         let item = s.item();
         let (a, b) = s.rivals(&item);
-        s.ask_votes(s.signer_of(&b), &b, &[2]);
-        s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+        s.ask_votes(&b, &[2]);
+        s.ask_votes(&a, &[0, 1]);
         let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
         let one = s.certify(&commits, false).expect("3 equal first votes");
         s.decide(&one, &a, &[0]);
@@ -227,8 +225,8 @@ fn commit_votes_on_an_unsigned_vote() {
     play(|s| {
         let item = s.item();
         let (a, b) = s.rivals(&item);
-        s.ask_votes(s.signer_of(&b), &b, &[2]);
-        s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+        s.ask_votes(&b, &[2]);
+        s.ask_votes(&a, &[0, 1]);
         let said = s.says(&item, 0, &a);
         let mut unsigned =
             s.c.forge(FAULTY)
@@ -253,8 +251,8 @@ fn commit_votes_on_unequal_votes() {
     play(|s| {
         let item = s.item();
         let (a, b) = s.rivals(&item);
-        s.ask_votes(s.signer_of(&b), &b, &[2]);
-        s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+        s.ask_votes(&b, &[2]);
+        s.ask_votes(&a, &[0, 1]);
         s.pass_votes(VoteKind::First, &s.says(&item, 0, &b), &[1]);
         let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
         assert!(
@@ -283,10 +281,9 @@ fn prepared(s: &mut Stage) -> Prepared {
     let said = s.says(&item, 1, &take);
     let votes = s.propose(&said, &promises, &takes, &[0, 1, 2]);
     let votes = s.certify(&votes, true).expect("a free choice");
-    let [two, three] = s.climb(&item, 3, &takes, [0, 1]);
-    let lie = s.lie(&item, 3, None, &[&rival]);
+    let promises = s.promises(&item, 3, &takes, [0, 1], &rival);
     let said = s.says(&item, 3, &rival);
-    let decision = s.ballot(&said, &[two, three, lie], &takes, &[0, 1]);
+    let decision = s.ballot(&said, &promises, &takes, &[0, 1]);
     Prepared {
         decision: decision.expect("no prepared certificate forbids it"),
         item,
@@ -389,9 +386,9 @@ fn a3_takes_of_one_number() {
         play(|s| {
             let item = s.item();
             let [one, other] = ["y 1", "y 2"].map(|words| s.take(0, 0, &item, Some(words)));
-            let mut votes = s.ask_votes(0, &one, &[0, 1]);
+            let mut votes = s.ask_votes(&one, &[0, 1]);
             votes.retain(|vote| vote.replica.0 != FAULTY);
-            let rest = s.ask_votes(0, if is_split { &other } else { &one }, &[2]);
+            let rest = s.ask_votes(if is_split { &other } else { &one }, &[2]);
             votes.extend(rest.into_iter().filter(|vote| vote.replica.0 >= 2));
             assert_eq!(votes.len(), 4, "each half votes for what it was sent");
             let certificate = s.certify(&votes, true).expect("four votes");
@@ -421,7 +418,7 @@ fn a3_takes_of_one_number() {
 fn a2_only_one_take_of_two_contents_wins() {
     for swaps in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);
-        let (one, other) = (c.client(), c.client());
+        let [one, other] = c.clients();
         let [mut attacker] = MaliciousClient::join(&mut c);
         for content in ["left 1", "right 1"] {
             let entry = attacker.item(1, content);

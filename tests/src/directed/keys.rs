@@ -125,7 +125,7 @@ fn r86_shortened_log() {
 /// One report and one gap must cause a warning.
 fn r87_late_replica() {
     let mut c = Cluster::new(4, 1, &[]);
-    let (watcher, writer) = (c.client(), c.client());
+    let [watcher, writer] = c.clients();
     let to = move |number| move |it: &Flight| it.is("watch") && it.to == replica(number);
     let late = c.world.hold(to(1));
     watch(&mut c, watcher, 200);

@@ -1,8 +1,7 @@
 //! Accidents and attacks that could stop progress forever. Each schedule ends with operations of correct clients, which must
 //! end.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use bts_core::client::Outcome;
 use bts_core::content::Content;
@@ -39,7 +38,7 @@ fn skipped_version_is_forgotten() {
     let mut setup = Setup::calm(4, 1);
     setup.ballot_timeout = Span::from_millis(500);
     let mut c = Cluster::of(setup, &[]);
-    let [one, other] = [(); 2].map(|()| c.client());
+    let [one, other] = c.clients();
     c.out(one, tuple("x 1"));
     c.run_ms(50);
     let late = replica(2);
@@ -77,7 +76,7 @@ fn skipped_version_is_forgotten() {
 /// A client waits for a tuple that another one swaps all the time.
 fn rd_beside_swaps() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [swapper, reader] = [(); 2].map(|()| c.client());
+    let [swapper, reader] = c.clients();
     c.out(swapper, tuple("a 0"));
     let waiting = c.start(reader, read(template("b *"), true));
     c.run_ms(20);
@@ -94,7 +93,7 @@ fn reads_postpone_no_commit_vote() {
     let mut setup = Setup::calm(4, 1);
     setup.ballot_timeout = Span::from_millis(200);
     let mut c = Cluster::of(setup, &[3]);
-    let [taker, reader] = [(); 2].map(|()| c.client());
+    let [taker, reader] = c.clients();
     for number in 0..20 {
         c.out(taker, tuple(&format!("x {number}")));
     }
@@ -117,7 +116,7 @@ fn reads_postpone_no_commit_vote() {
 /// `f = 0` a recovery needs all three replicas. So unless the two repeat their votes, a read that matches the tuple never ends.
 fn votes_lost_without_recovery() {
     let mut c = Cluster::new(3, 0, &[]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
     c.world.crash_replica(ReplicaId(2));
     let votes = c.world.lose(|f| f.is("votes"));
@@ -131,7 +130,7 @@ fn votes_lost_without_recovery() {
 /// A client that waits for what a swap puts is told of it.
 fn replacement_wakes() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [writer, waiter, swapper] = [(); 3].map(|()| c.client());
+    let [writer, waiter, swapper] = c.clients();
     c.out(writer, tuple("todo 1"));
     let hungry = c.start(waiter, take(template("doing *"), true));
     c.run_ms(20);
@@ -140,23 +139,14 @@ fn replacement_wakes() {
     c.check_history();
 }
 
-/// Drops all messages to a replica until the returned switch is turned off.
-fn deafen(c: &mut Cluster, number: u16) -> Arc<AtomicBool> {
-    let deaf = Arc::new(AtomicBool::new(true));
-    let switch = Arc::clone(&deaf);
-    c.world
-        .lose(move |f| f.to == replica(number) && switch.load(Ordering::Relaxed));
-    deaf
-}
-
 /// A client has won a swap and does not know it. s2 has missed this swap, and receives the next one first. If s2 then told the
 /// winner that another client took the entry, as the faulty replica does, the winner would believe that it has lost (A5).
 fn a5_later_version_first() {
     let (mut c, denies) = colluder::forgetful_cluster();
-    let [writer, winner, other, reader] = [(); 4].map(|()| c.client());
+    let [writer, winner, other, reader] = c.clients();
     c.out(writer, tuple("todo 1"));
     c.run_ms(20);
-    let deaf = deafen(&mut c, 2);
+    let deaf = c.world.lose(|f| f.to == replica(2));
     let news = c
         .world
         .lose(move |f| f.to == Node::Client(winner) && f.is("won"));
@@ -171,7 +161,7 @@ fn a5_later_version_first() {
     let others = c
         .world
         .lose(move |f| f.to == replica(2) && f.from != Node::Client(reader));
-    deaf.store(false, Ordering::Relaxed);
+    c.world.discard(deaf);
     c.cut(Node::Client(reader), replica(1));
     c.start(reader, read(template("done *"), false));
     c.run_ms(100);
@@ -187,13 +177,11 @@ fn a5_later_version_first() {
 /// without s0. So s0 must keep the decision (A6).
 fn a6_forgotten_by_one() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
-    let apart = Arc::new(AtomicBool::new(true));
-    let switch = Arc::clone(&apart);
-    c.world.lose(move |f| {
+    let apart = c.world.lose(|f| {
         let is_between_replicas = matches!((f.from, f.to), (Node::Replica(_), Node::Replica(_)));
-        switch.load(Ordering::Relaxed) && is_between_replicas && f.to != replica(0)
+        is_between_replicas && f.to != replica(0)
     });
     assert!(c.inp(taker, template("prize *")).is_some());
     // s0 receives the votes.
@@ -203,7 +191,7 @@ fn a6_forgotten_by_one() {
     c.start(taker, read(template("nothing *"), false));
     c.run_ms(500);
     c.crash_client(taker);
-    apart.store(false, Ordering::Relaxed);
+    c.world.discard(apart);
     assert_eq!(c.rdp(reader, template("prize *")), None);
     c.check_history();
 }
@@ -212,7 +200,7 @@ fn a6_forgotten_by_one() {
 /// then s2 must have found the entry by anti-entropy.
 fn hole_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     c.run_ms(1_000);
     c.world
         .lose(|f| (f.is("out") || f.is("write-back")) && f.to == replica(2));
@@ -227,15 +215,15 @@ fn hole_nobody_tells_of() {
 /// A replica misses that an entry was taken, and neither streams nor clients tell it. It must find out by anti-entropy.
 fn removal_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
-    let deaf = deafen(&mut c, 2);
+    let deaf = c.world.lose(|f| f.to == replica(2));
     assert!(c.inp(taker, template("prize *")).is_some());
     c.crash_client(taker);
     c.run_ms(10_000);
     c.world
         .lose(|f| (f.is("dropped") || f.is("applied")) && f.to == replica(2));
-    deaf.store(false, Ordering::Relaxed);
+    c.world.discard(deaf);
     c.run_ms(10_000);
     c.world.crash_replica(ReplicaId(3));
     assert_eq!(c.rdp(reader, template("prize *")), None);
@@ -282,7 +270,7 @@ fn fetch_reply_with_a_forged_entry() {
 /// client is back, it learns that it won, and does not swap again.
 fn a5_disconnected_winner_learns_that_it_won() {
     let mut c = Cluster::new(4, 1, &[3]);
-    let (writer, swapper) = (c.client(), c.client());
+    let [writer, swapper] = c.clients();
     c.out(writer, tuple("count 1"));
     let unheard = c.world.lose(|f| f.is("voted") || f.is("won"));
     let handle = c.start_swap(swapper, template("count *"), tuple("count 2"));

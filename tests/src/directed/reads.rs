@@ -3,9 +3,9 @@
 
 use std::sync::atomic::Ordering;
 
-use bts_core::client::{Op, Outcome};
+use bts_core::client::Outcome;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, ReplyBody};
+use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
 use super::Schedule;
 use super::attackers::beside;
@@ -13,10 +13,11 @@ use super::colluder::{self, COLLUDER};
 use super::steps::play;
 use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
 use crate::adversary::{Adversaries, FaultKind};
+use crate::kit::messages::uncontested;
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Interception;
-use crate::sim::cluster::{Cluster, out, read, space, swap, take, template, tuple};
+use crate::sim::cluster::{Cluster, list, out, read, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -87,7 +88,7 @@ fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
 /// at once, although the client of the swap has crashed.
 fn a1_swap_half_seen() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, swapper, one, other] = [(); 4].map(|()| c.client());
+    let [writer, swapper, one, other] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "todo 1");
     let commits = swap_at_one(&mut c, swapper);
@@ -109,7 +110,7 @@ fn a1_swap_half_seen() {
 /// that puts a match. Another reader sees that this swap has happened. Then the only other match is taken.
 fn swap_between_rounds() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, swapper, witness, taker, reader] = [(); 5].map(|()| c.client());
+    let [writer, swapper, witness, taker, reader] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "todo 1");
     out_without(&mut c, writer, 1, "doing 0");
@@ -135,7 +136,7 @@ fn swap_between_rounds() {
 /// there, and another client takes it later.
 fn none_before_a_take() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, dead, reader, taker] = [(); 4].map(|()| c.client());
+    let [writer, dead, reader, taker] = c.clients();
     let apart = c.world.hold(is_between_correct);
     out_without(&mut c, writer, 2, "prize 1");
     let unheard = c.world.lose(|f| f.is("take") && f.to != replica(0));
@@ -157,7 +158,7 @@ fn none_before_a_take() {
 /// asks again, and of the third one late (B3).
 fn b3_late_empty() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, reader, first, second] = [(); 4].map(|()| c.client());
+    let [writer, reader, first, second] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "job 1");
     let ask = |number: u16| {
@@ -196,7 +197,7 @@ fn b3_late_empty() {
 /// Something matches all the time. A reader hears that s2 was empty, and later that s0 and s1 are.
 fn none_of_two_moments() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, reader, taker] = [(); 3].map(|()| c.client());
+    let [writer, reader, taker] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "job 1");
     let asked = c.world.hold(move |f| {
@@ -218,7 +219,7 @@ fn none_of_two_moments() {
 /// Only s0 holds an entry that is being written. Before a reader returns this entry, it must make a quorum hold it.
 fn read_of_few() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, one, other] = [(); 3].map(|()| c.client());
+    let [writer, one, other] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     let unheard = c.world.lose(|f| f.is("out") && f.to != replica(0));
     c.start(writer, out(tuple("news 1")));
@@ -237,7 +238,7 @@ fn read_of_few() {
 /// others. The colluder names the entry to a reader.
 fn read_after_fast_take() {
     let (mut c, _) = colluder::cluster();
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     let apart = c.world.hold(is_between_correct);
     c.out(writer, tuple("prize 1"));
     assert!(c.inp(taker, template("prize *")).is_some());
@@ -252,17 +253,16 @@ fn read_after_fast_take() {
 fn read_after_recovered_take() {
     play(|s| {
         let item = s.item();
-        let [taker, reader] = [(); 2].map(|()| s.c.client());
+        let [taker, reader] = s.c.clients();
         let correct = [replica(1), replica(2)];
         s.c.world
             .lose(move |f| f.is("take") && correct.contains(&f.to));
         let taken = s.c.start(taker, take(template("prize *"), false));
         s.pass(50);
         let won = s.take_of(taker);
-        let [one, two] = s.climb(&item, 1, &[&won], [0, 1]);
-        let lie = s.lie(&item, 1, None, &[&won]);
+        let promises = s.promises(&item, 1, &[&won], [0, 1], &won);
         let said = s.says(&item, 1, &won);
-        let decision = s.ballot(&said, &[one, two, lie], &[&won], &[0, 1]);
+        let decision = s.ballot(&said, &promises, &[&won], &[0, 1]);
         s.decide(&decision.expect("the only Take"), &won, &[0]);
         let is_take = |asked: &ClientBody| matches!(asked, ClientBody::Take(_));
         s.reply(taker, is_take, ReplyBody::Won);
@@ -270,17 +270,8 @@ fn read_after_recovered_take() {
         s.c.cut(Node::Client(reader), replica(0));
         s.c.start(reader, read(template("prize *"), false));
         s.pass(10);
-        let named = Candidate {
-            id: item.id,
-            hash: item.content,
-            full: None,
-            status: EntryStatus {
-                contents: vec![item.content],
-                ..EntryStatus::default()
-            },
-        };
         let found = ReplyBody::Found {
-            candidates: vec![named],
+            candidates: vec![uncontested(item.id, item.content, None)],
             check: None,
         };
         let is_read = |asked: &ClientBody| matches!(asked, ClientBody::Read(_));
@@ -298,7 +289,7 @@ fn reads_during_indexing() {
     let mut setup = Setup::calm(4, 1);
     setup.limits.index_chunk = 1;
     let mut c = Cluster::of(setup, &[]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     let jobs: Vec<_> = (0..20).map(|number| format!("job {number}")).collect();
     for job in &jobs {
         c.out(writer, tuple(job));
@@ -315,7 +306,7 @@ fn reads_during_indexing() {
 /// the whole decision to s2, which has `x`. So nobody finds `x` afterwards, even if s0 is cut off.
 fn a7_replacement_is_written_back_with_its_decision() {
     let mut c = beside(&[Agree, Boast, Empty]);
-    let [writer, reader, swapper] = [(); 3].map(|()| c.client());
+    let [writer, reader, swapper] = c.clients();
     c.out(writer, tuple("x 1"));
     c.world
         .lose(move |f| f.from == Node::Client(swapper) && f.to == replica(2));
@@ -344,28 +335,17 @@ fn listing_beside_a_replica_with_longer_pages() {
         FaultKind::Liar(Vec::new()).machine(options, Adversaries::new(configuration), Rng::new(7));
     setup.limits.page_entries = 2;
     let mut c = Cluster::with(setup, vec![(0, long)]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     for number in 0..6 {
         c.out(writer, tuple("todo 1"));
-        let swapping = c.start_swap(
-            writer,
-            template("todo 1"),
-            tuple(&format!("doing {number}")),
-        );
+        let doing = tuple(&format!("doing {number}"));
+        let swapping = c.start_swap(writer, template("todo 1"), doing);
         c.finish(swapping);
     }
     c.run_ms(1_000);
     let (mut listed, mut next) = (0, Some(None));
     while let Some(after) = next {
-        let (space, template) = (space(), template("doing *"));
-        let part = c.start(
-            reader,
-            Op::List {
-                space,
-                template,
-                after,
-            },
-        );
+        let part = c.start(reader, list(template("doing *"), after));
         let Outcome::Listed(found, end) = c.finish(part) else {
             panic!("the listing has failed");
         };
@@ -378,21 +358,13 @@ fn listing_beside_a_replica_with_longer_pages() {
 /// replacement.
 fn listing_after_a_fast_swap() {
     let mut c = Cluster::of(Setup::calm(4, 1), &[]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     c.out(writer, tuple("todo 1"));
     c.run_ms(1_000);
     let between_replicas = c.world.hold(|f| matches!(f.message, Message::Peer(_)));
     let swapping = c.start_swap(writer, template("todo 1"), tuple("doing 1"));
     c.finish(swapping);
-    let (space, template, after) = (space(), template("doing *"), None);
-    let listing = c.start(
-        reader,
-        Op::List {
-            space,
-            template,
-            after,
-        },
-    );
+    let listing = c.start(reader, list(template("doing *"), None));
     c.run_ms(100);
     c.world.release(between_replicas);
     let listed = c.finish(listing);

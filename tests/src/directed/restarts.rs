@@ -55,10 +55,10 @@ fn vote_twice(s: &mut Stage) -> Option<()> {
     // The entry becomes durable.
     s.pass(2 * SLOW_SYNC_US / 1_000);
     let (b, a) = s.rivals(&item);
-    let votes = s.ask_votes(s.signer_of(&a), &a, &[0, 1, 2]);
+    let votes = s.ask_votes(&a, &[0, 1, 2]);
     let one = s.certify(&votes, true)?;
     cut_power(s, &[0, 1, 2]);
-    let votes = s.ask_votes(s.signer_of(&b), &b, &[0, 1, 2]);
+    let votes = s.ask_votes(&b, &[0, 1, 2]);
     let other = s.certify(&votes, true)?;
     s.reveal((&one, &a), (&other, &b));
     Some(())

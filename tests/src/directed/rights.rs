@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, Seq, Session, TakeNumber, VersionId};
 
 use super::Schedule;
-use super::attackers::{FAULTY, Item, overhear, send_promise};
+use super::attackers::{FAULTY, Item, send_promise};
 use super::stage::{BALLOT_TIMEOUT_MS, Stage};
 use super::steps::play;
 use super::waiting::SOON_MS;
@@ -43,7 +43,7 @@ fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
 /// there.
 fn told(s: &mut Stage, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
-    s.ask_votes(0, take, &[0, 1, 2]);
+    s.ask_votes(take, &[0, 1, 2]);
     s.show(item, 1, &[take], &[0, 1, 2]);
     s.c.run_ms(10_000);
     demand_prize(s);
@@ -94,7 +94,7 @@ fn a4_entry_not_held() {
                 }
             };
             let take = s.take(0, 0, &item, None);
-            let votes = s.ask_votes(0, &take, &[0, 1, 2]);
+            let votes = s.ask_votes(&take, &[0, 1, 2]);
             if let Some(decision) = s.certify(&votes, true) {
                 s.decide(&decision, &take, &[0, 1, 2]);
             }
@@ -117,7 +117,7 @@ fn a4_policy() {
     assert_eq!(s.c.client(), entitled);
     let item = s.item();
     let take = s.take(1, 0, &item, None);
-    let signs = overhear(&mut s.c, |f| {
+    let signs = s.c.record(|f| {
         let binds = ["promise", "votes", "voted"].iter().any(|kind| f.is(kind));
         (binds && f.from != replica(FAULTY)).then(|| f.message.kind())
     });
@@ -154,7 +154,7 @@ fn claim(s: &mut Stage, item: &Item, take: &SignedBytes) {
 /// E6: a client that may read but not take calls `inp`. The operation ends soon, and the entry stays.
 fn e6_inp_without_the_right_to_take_ends() {
     let mut c = Cluster::of(restricted(0, |rights| &mut rights.take), &[FAULTY]);
-    let (entitled, other) = (c.client(), c.client());
+    let [entitled, other] = c.clients();
     c.out(entitled, tuple("x 1"));
     let handle = c.start(other, take(template("x *"), false));
     c.run_ms(SOON_MS);
@@ -168,7 +168,7 @@ fn e6_inp_without_the_right_to_take_ends() {
 /// operation ends with the reason, and the entry stays.
 fn e6_swap_without_the_right_to_write_ends() {
     let mut c = Cluster::of(restricted(0, |rights| &mut rights.insert), &[FAULTY]);
-    let (entitled, other) = (c.client(), c.client());
+    let [entitled, other] = c.clients();
     c.out(entitled, tuple("x 1"));
     let handle = c.start_swap(other, template("x *"), tuple("y 1"));
     c.run_ms(SOON_MS);

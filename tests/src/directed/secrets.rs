@@ -1,16 +1,13 @@
 //! Clients that use a space with entries that they may not read (mark G).
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use bts_core::client::{Op, Outcome, TakeCallback};
 use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::ReplicaId;
 
 use super::Schedule;
-use super::attackers::overhear;
 use crate::kit::node::{Message, Node, replica};
-use crate::sim::cluster::{Cluster, read, space, take, template, tuple};
+use crate::sim::cluster::{Cluster, list, read, space, take, template, tuple};
 use crate::sim::setup::public;
 use crate::sim::world::World;
 
@@ -53,11 +50,7 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
         &|| read(old(), true),
         &|| take(old(), false),
         &|| take(old(), true),
-        &|| Op::List {
-            after: None,
-            space: space(),
-            template: old(),
-        },
+        &|| list(old(), None),
     ];
     for (begin, survivors) in operations
         .iter()
@@ -65,17 +58,13 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
     {
         // One replica is silent, so that Bob depends on all others.
         let mut c = Cluster::new(4, 1, &[3]);
-        let (alice, bob, carol) = (c.client(), c.client(), c.client());
-        let told = overhear(&mut c, move |f| match &f.message {
+        let [alice, bob, carol] = c.clients();
+        let told = c.record(move |f| match &f.message {
             Message::Reply(reply) if f.to == Node::Client(bob) => Some(codec::encode(reply)),
             _ => None,
         });
         c.out(alice, tuple("old 1"));
-        let sent = AtomicUsize::new(0);
-        c.world.lose(move |f| {
-            let its = f.from == Node::Client(alice);
-            its && sent.fetch_add(1, Ordering::Relaxed) >= survivors
-        });
+        c.silence_after(alice, survivors);
         let swap = secret_swap(&c, alice);
         c.start(alice, swap);
         for number in 2..5 {
@@ -106,7 +95,7 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
 fn g1_restarted_replica_finds_out_that_a_swap_was_decided() {
     for is_taken in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);
-        let (alice, bob) = (c.client(), c.client());
+        let [alice, bob] = c.clients();
         c.out(alice, tuple("old 1"));
         let swap = secret_swap(&c, alice);
         let swap = c.start(alice, swap);

@@ -28,7 +28,7 @@ fn cluster() -> Cluster {
 /// end this session.
 fn f1_living_sibling() {
     let mut c = cluster();
-    let (living, writer) = (c.client(), c.client());
+    let [living, writer] = c.clients();
     let sibling = c.sibling(living);
     c.out(writer, tuple("job 1"));
     // The replicas keep the decision that this client won as long as the replacement is present.
@@ -65,7 +65,7 @@ fn f3_end_of_another() {
 /// A process ends its session, and then tries to take an entry.
 fn f5_goes_on_after_its_end() {
     let mut c = cluster();
-    let (client, writer) = (c.client(), c.client());
+    let [client, writer] = c.clients();
     c.out(writer, tuple("job 1"));
     let end = c.start(client, Op::End { own: true });
     assert_eq!(c.finish(end), Outcome::Ended);

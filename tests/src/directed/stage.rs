@@ -12,12 +12,13 @@ use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement,
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId, TakeHash};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Proposal, TakeMessage};
+use bts_core::message::{ClientRequest, PeerMessage, Proposal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
 use super::attackers::{FAULTY, Item, MaliciousClient, promise, say, send_promise};
 use crate::adversary::forge::{certificate, first_statement, take_hash_of};
+use crate::kit::messages::take_message;
 use crate::kit::node::{Flight, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, template};
@@ -62,13 +63,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    /// Creates a stage with four replicas, the last of which is the faulty replica. The correct ones are not connected to each
-    /// other.
-    pub fn new() -> Self {
-        Self::of(Setup::calm(4, 1))
-    }
-
-    /// As [`new`](Self::new), but with any setup.
+    /// Creates the cluster. The last replica is the faulty one, and the correct ones are not connected to each other.
     pub fn of(mut setup: Setup) -> Self {
         setup.ballot_timeout = Span::from_millis(BALLOT_TIMEOUT_MS);
         let mut c = Cluster::of(setup, &[FAULTY]);
@@ -164,13 +159,10 @@ impl Stage {
 
     /// Asks these replicas for their first votes. Returns all first votes for the take request, including that of the faulty
     /// replica.
-    pub fn ask_votes(&mut self, who: usize, take: &SignedBytes, of: &[u16]) -> Vec<SignedVote> {
+    pub fn ask_votes(&mut self, take: &SignedBytes, of: &[u16]) -> Vec<SignedVote> {
         self.takes.push(take.clone());
-        let request = TakeMessage {
-            take: take.clone(),
-            content: None,
-        };
-        self.clients[who].ask(&mut self.c, of, &ClientBody::Take(request));
+        let who = self.signer_of(take);
+        self.clients[who].ask(&mut self.c, of, &take_message(take.clone(), None));
         self.pass(STEP_MS);
         let said = first_statement(&self.c.world.configuration, take).expect("a Take");
         self.votes(VoteKind::First, &said)
@@ -182,7 +174,7 @@ impl Stage {
         send_promise(&mut self.c, promise, takes, to);
     }
 
-    /// Waits until these replicas have entered a ballot. They receive promises of each other and of the faulty replica. Returns
+    /// Waits until these replicas have entered a ballot, which may take several timeouts. They receive promises of each other and of the faulty replica. Returns
     /// their promises.
     pub fn climb(
         &mut self,
@@ -201,6 +193,20 @@ impl Stage {
             self.pass(STEP_MS);
         }
         panic!("{of:?} do not enter ballot {ballot}");
+    }
+
+    /// Lets two replicas enter a ballot. Returns their promises, and one of the faulty replica that reports no vote and names the
+    /// take request `named`.
+    pub fn promises(
+        &mut self,
+        item: &Item,
+        ballot: u32,
+        takes: &[&SignedBytes],
+        of: [u16; 2],
+        named: &SignedBytes,
+    ) -> [SignedBytes; 3] {
+        let [one, two] = self.climb(item, ballot, takes, of);
+        [one, two, self.lie(item, ballot, None, &[named])]
     }
 
     /// Returns a promise of the faulty replica with this first vote and without a prepared certificate.
@@ -332,12 +338,6 @@ impl Stage {
         self.connected.store(ALL, Ordering::Relaxed);
         self.c.run_ms(3_000);
         take_all(&mut self.c);
-    }
-}
-
-impl Default for Stage {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

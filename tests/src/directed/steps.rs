@@ -5,10 +5,11 @@ use bts_core::crypto::sign::SignedBytes;
 
 use super::attackers::Item;
 use super::stage::{BALLOT_TIMEOUT_MS, Stage};
+use crate::sim::setup::Setup;
 
 /// Plays an attack until a correct replica refuses, and checks that the replicas still agree.
 pub(super) fn play(attack: impl FnOnce(&mut Stage) -> Option<()>) {
-    let mut stage = Stage::new();
+    let mut stage = Stage::of(Setup::calm(4, 1));
     attack(&mut stage);
     stage.end();
 }
@@ -27,11 +28,11 @@ pub(super) struct HalfVoted {
 pub(super) fn half_voted(s: &mut Stage) -> HalfVoted {
     let item = s.item();
     let (b, a) = s.rivals(&item);
-    s.ask_votes(s.signer_of(&a), &a, &[0]);
+    s.ask_votes(&a, &[0]);
     s.show(&item, 1, &[&b], &[2]);
     // s1 learns of a take request later than the others, and so stays longer in ballot 0.
     s.pass(BALLOT_TIMEOUT_MS / 2);
-    let votes = s.ask_votes(s.signer_of(&a), &a, &[1]);
+    let votes = s.ask_votes(&a, &[1]);
     let votes = s
         .certify(&votes, false)
         .expect("two and the faulty replica");
@@ -65,7 +66,7 @@ pub(super) fn first_vote_after(s: &mut Stage, between: impl FnOnce(&mut Stage)) 
     let votes = s.propose(&said, &half.promises, &[&half.a, &half.b], &[0, 1]);
     s.certify(&votes, false).expect("a free choice");
     between(s);
-    let votes = s.ask_votes(s.signer_of(&half.a), &half.a, &[2]);
+    let votes = s.ask_votes(&half.a, &[2]);
     let fast = s.certify(&votes, true)?;
     let commits = s.commit_votes(&said, &[0, 1]);
     let other = s.certify(&commits, false)?;
@@ -78,7 +79,7 @@ pub(super) fn first_vote_after(s: &mut Stage, between: impl FnOnce(&mut Stage)) 
 pub(super) fn prepared_carried_on(s: &mut Stage, between: impl FnOnce(&mut Stage)) -> Option<()> {
     let item = s.item();
     let (b, a) = s.rivals(&item);
-    s.ask_votes(s.signer_of(&a), &a, &[0, 1]);
+    s.ask_votes(&a, &[0, 1]);
     let before = s.says(&item, 0, &a);
     let commits = s.commit_votes(&before, &[0, 1]);
     let one = s.certify(&commits, false).expect("nobody promised more");
@@ -124,7 +125,7 @@ fn decide_slowly(
     take: &SignedBytes,
     of: &[u16],
 ) -> Option<QuorumCertificate> {
-    let votes = s.ask_votes(s.signer_of(take), take, of);
+    let votes = s.ask_votes(take, of);
     s.certify(&votes, false)?;
     let commits = s.commit_votes(&s.says(item, 0, take), of);
     s.certify(&commits, false)

@@ -53,7 +53,7 @@ fn take_with_vote_for(c: &mut Cluster, taker: usize, to: &[u16]) -> (SignedBytes
 /// Two clients send their take requests of one entry at the same moment. Only one of them may win.
 fn clients_compete() {
     let mut c = Cluster::new(4, 1, &[]);
-    let [writer, one, other] = [(); 3].map(|()| c.client());
+    let [writer, one, other] = c.clients();
     c.out(writer, tuple("prize 1"));
     let takes = c.world.hold(|f| f.is("take"));
     let ends = [one, other].map(|client| c.start(client, take(template("prize *"), false)));
@@ -71,7 +71,7 @@ fn clients_compete() {
 fn won_by_few() {
     play(|s| {
         let item = s.item();
-        let clients = [(); 2].map(|()| s.c.client());
+        let clients = s.c.clients::<2>();
         let takes = s.c.world.hold(|f| f.is("take") && f.to != replica(FAULTY));
         let ends = clients.map(|client| s.c.start(client, take(template("prize *"), false)));
         s.pass(400);
@@ -92,10 +92,9 @@ fn won_by_few() {
                 lie,
             );
         }
-        let [zero, two] = s.climb(&item, 1, &[&b], [0, 2]);
-        let lie = s.lie(&item, 1, None, &[&b]);
+        let promises = s.promises(&item, 1, &[&b], [0, 2], &b);
         let said = s.says(&item, 1, &b);
-        let decision = s.ballot(&said, &[zero, two, lie], &[&a, &b], &[0, 2]);
+        let decision = s.ballot(&said, &promises, &[&a, &b], &[0, 2]);
         s.decide(&decision.expect("a free choice"), &b, &[0, 1, 2]);
         ends.into_iter().for_each(|end| drop(s.c.finish(end)));
         Some(())
@@ -106,7 +105,7 @@ fn won_by_few() {
 /// and the other replicas must finish too.
 fn vote_for_one_replica_only() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     for number in 0..FAULTY {
         c.out(writer, tuple("prize 1"));
         c.run_ms(20);
@@ -120,7 +119,7 @@ fn vote_for_one_replica_only() {
 /// begin a recovery. s0 must give them the decision, as the two alone cannot finish.
 fn applied_by_one() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
     c.world
         .lose(|f| f.from == replica(0) && (f.is("votes") || f.is("applied")));
@@ -133,7 +132,7 @@ fn applied_by_one() {
 /// So s0 forgets the take request. With the faulty replica silent, s2 must learn from s1 how the entry ended, or reads never end.
 fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     let id = c.out(writer, tuple("prize 1"));
     let deaf = c
         .world

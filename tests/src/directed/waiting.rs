@@ -5,7 +5,7 @@ use bts_core::ids::{ReplicaId, TakeNumber};
 use bts_core::message::{ClientBody, ReadMode, ReadRequest};
 
 use super::Schedule;
-use super::attackers::{FAULTY, MaliciousClient, beside, overhear, promise, send_promise};
+use super::attackers::{FAULTY, MaliciousClient, beside, promise, send_promise};
 use super::stage::take_all;
 use super::steps::play;
 use crate::adversary::misbehavior::Misbehavior;
@@ -42,7 +42,7 @@ fn a9_entry_lost_by_replicas_can_still_be_taken() {
         ..Setup::calm(4, 1)
     };
     let mut c = Cluster::of(setup, &[]);
-    let (writer, taker) = (c.client(), c.client());
+    let [writer, taker] = c.clients();
     c.isolate(3);
     c.start(writer, out(tuple("x 1")));
     c.run_ms(5);
@@ -92,7 +92,7 @@ fn b1_ballot_of_one() {
 /// Others can still read and take the entry.
 fn b2_take_of_a_crashed_client_does_not_block_others() {
     let mut c = beside(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
-    let (reader, taker) = (c.client(), c.client());
+    let [reader, taker] = c.clients();
     let [mut attacker] = MaliciousClient::join(&mut c);
     let entry = attacker.item(1, "x 1");
     attacker.write(&mut c, &entry, &[0, 1, 2]);
@@ -159,7 +159,7 @@ fn r42c_none_after_lost_connections() {
 /// B4: a faulty key has fifty blocked `in`s that never take. Another client still gets each entry for which it waits.
 fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     let mut c = Cluster::new(4, 1, &[]);
-    let (writer, worker) = (c.client(), c.client());
+    let [writer, worker] = c.clients();
     let [mut attacker] = MaliciousClient::join(&mut c);
     for start in 0..50 {
         let read = ReadRequest {
@@ -187,7 +187,7 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
 fn d1_climbing_alone() {
     for (alone, away_ms, pause_ms) in [(0, 200_000, 1_000), (2, 3_600_000, 0)] {
         let mut c = Cluster::new(4, 1, &[FAULTY]);
-        let [writer, dead, taker] = [(); 3].map(|()| c.client());
+        let [writer, dead, taker] = c.clients();
         c.out(writer, tuple("x 1"));
         c.world
             .lose(move |f| f.is("take") && f.to != replica(alone));
@@ -214,7 +214,7 @@ fn e3_joined_by_propose() {
         play(|s| {
             let item = s.item();
             let take = s.take(0, 0, &item, None);
-            s.ask_votes(0, &take, voters);
+            s.ask_votes(&take, voters);
             let [one, two] = s.climb(&item, 1, &[&take], [0, 1]);
             assert_eq!(s.promise_of(2, &item, 1), None, "only s0 and s1 promised");
             let lie = s.lie(&item, 1, voters.first().map(|_| &take), &[&take]);
@@ -237,7 +237,7 @@ fn e3_joined_by_propose() {
 fn e4_blocked_in_does_not_delay_settling() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();
-    let settled = overhear(&mut c, move |f| match &f.message {
+    let settled = c.record(move |f| match &f.message {
         Message::Request(request) if f.from == Node::Client(client) => Some(request.settled_below),
         _ => None,
     });
@@ -308,7 +308,7 @@ fn missed_by_s2() -> (Cluster, usize, Interception) {
 
 /// Lets a client take `x` and crash. Returns a reader, and the interception that drops the messages of all others to s2.
 fn take_without_s2(c: &mut Cluster) -> (usize, Interception) {
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("x 1"));
     c.run_ms(20);
     let is_other = move |f: &Flight| f.to == replica(2) && f.from != Node::Client(reader);

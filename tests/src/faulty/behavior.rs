@@ -1,14 +1,13 @@
 //! The ways in which a replica misbehaves, by name.
 
-use std::fmt;
-use std::str::FromStr;
+use clap::ValueEnum;
 
 use crate::adversary::FaultKind;
 use crate::adversary::misbehavior::Misbehavior;
 use crate::kit::rng::Rng;
 
 /// A way in which a replica misbehaves.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Behavior {
     /// Changes bytes in signed entries and votes.
     Altered,
@@ -20,7 +19,7 @@ pub enum Behavior {
     Garbage,
     /// Names entries that nobody wrote.
     Inventor,
-    /// Misbehaves in all [ways](Misbehavior), in each on some occasions.
+    /// Shows each kind of misbehavior on some occasions.
     Liar,
     /// Answers every second client only.
     Silent,
@@ -63,42 +62,11 @@ const ALL_MISBEHAVIORS: [Misbehavior; 20] = [
     Misbehavior::Withhold(1),
 ];
 
-/// The error that no behavior has this name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct UnknownBehavior(String);
-
 impl Behavior {
-    pub const ALL: [Self; 12] = [
-        Self::Altered,
-        Self::Endless,
-        Self::Forger,
-        Self::Garbage,
-        Self::Inventor,
-        Self::Liar,
-        Self::Silent,
-        Self::Slow,
-        Self::Stale,
-        Self::TwoFaced,
-        Self::TwoVotes,
-        Self::WrongCertificates,
-    ];
-
     /// Returns the name on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Altered => "altered",
-            Self::Endless => "endless",
-            Self::Forger => "forger",
-            Self::Garbage => "garbage",
-            Self::Inventor => "inventor",
-            Self::Liar => "liar",
-            Self::Silent => "silent",
-            Self::Slow => "slow",
-            Self::Stale => "stale",
-            Self::TwoFaced => "two-faced",
-            Self::TwoVotes => "two-votes",
-            Self::WrongCertificates => "wrong-certificates",
-        }
+    pub fn name(self) -> String {
+        let value = self.to_possible_value().expect("no behavior is skipped");
+        value.get_name().to_owned()
     }
 
     /// Returns what the replica does with valid messages.
@@ -135,40 +103,15 @@ impl Behavior {
     }
 }
 
-impl FromStr for Behavior {
-    type Err = UnknownBehavior;
-
-    fn from_str(name: &str) -> Result<Self, UnknownBehavior> {
-        let found = Self::ALL.into_iter().find(|one| one.name() == name);
-        found.ok_or_else(|| UnknownBehavior(name.to_owned()))
-    }
-}
-
-impl fmt::Display for Behavior {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl fmt::Display for UnknownBehavior {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = Behavior::ALL.map(Behavior::name).join(", ");
-        write!(f, "no behavior is called {:?}; there are {names}", self.0)
-    }
-}
-
-impl std::error::Error for UnknownBehavior {}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn behavior_is_found_by_its_name() {
-        for behavior in Behavior::ALL {
-            assert_eq!(behavior.name().parse(), Ok(behavior));
+        for behavior in Behavior::value_variants() {
+            assert_eq!(Behavior::from_str(&behavior.name(), false), Ok(*behavior));
         }
-        let error = "good".parse::<Behavior>().expect_err("nobody is good");
-        assert!(error.to_string().contains("altered, endless"), "{error}");
+        assert!(Behavior::from_str("good", false).is_err());
     }
 }

@@ -7,14 +7,14 @@ mod replica;
 
 use bts_replica::{RunError, Settings, Start};
 
-pub use behavior::{Behavior, UnknownBehavior};
+pub use behavior::Behavior;
 
 use noise::Noise;
 use replica::FaultyReplica;
 
 /// Runs a faulty replica until the process receives SIGTERM or SIGINT.
 pub fn serve(settings: Settings, behavior: Behavior) -> Result<(), RunError> {
-    tracing::warn!("this replica is faulty: {behavior}");
+    tracing::warn!("this replica is faulty: {}", behavior.name());
     match Noise::of(behavior) {
         Some(noise) => noise::serve(settings, noise),
         None => bts_replica::serve(settings, |start: Start<'_>| {

@@ -43,16 +43,7 @@ impl Noise {
         match behavior {
             Behavior::Endless => Some(Self::Endless),
             Behavior::Garbage => Some(Self::Garbage),
-            Behavior::Altered
-            | Behavior::Forger
-            | Behavior::Inventor
-            | Behavior::Liar
-            | Behavior::Silent
-            | Behavior::Slow
-            | Behavior::Stale
-            | Behavior::TwoFaced
-            | Behavior::TwoVotes
-            | Behavior::WrongCertificates => None,
+            _ => None,
         }
     }
 }

@@ -246,10 +246,6 @@ impl ClientMachine for PassiveClient {
         }
     }
 
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        None
-    }
-
     fn is_idle(&self) -> bool {
         true
     }

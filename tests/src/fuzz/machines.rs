@@ -1,17 +1,18 @@
 //! Fuzzes the state machine of a replica or of a client. The other processes are malicious, and the bytes determine what they
 //! send. The machine must not panic, its messages must be decodable, and its memory must stay within the limits.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bts_core::client::{self, Client, Handle};
 use bts_core::codec;
-use bts_core::ids::{Lsn, ReplicaId, RequestId, Session};
+use bts_core::ids::{Lsn, ReplicaId, Session};
 use bts_core::message::{ClientBody, ClientRequest, ReplyBody, StatusReport};
 use bts_core::replica::{self, Limits, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 
 use super::faulty::Faulty;
+use crate::kit::messages::client_request;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 use crate::sim::setup::Setup;
@@ -138,11 +139,7 @@ impl ReplicaHost {
 
     /// Asserts that the state kept for two clients and their entries stays within the limits.
     fn end(&mut self) {
-        let inspect = ClientRequest {
-            request: RequestId(99),
-            settled_below: Default::default(),
-            body: ClientBody::Inspect,
-        };
+        let inspect = client_request(99, ClientBody::Inspect);
         self.report = None;
         self.handle(replica::Input::Client(self.faulty.names[0], inspect));
         self.handle(replica::Input::Synced(self.last));
@@ -164,7 +161,7 @@ pub fn client(bytes: &[u8]) {
         faulty,
         now: Time::ZERO,
         asked: Vec::new(),
-        open: BTreeMap::new(),
+        open: BTreeSet::new(),
         begun: 0,
     };
     let mut rng = Rng::from_input(bytes);
@@ -178,7 +175,7 @@ pub fn client(bytes: &[u8]) {
         let input = host.input(&mut rng);
         host.handle(input);
     }
-    for handle in host.open.keys().copied().collect::<Vec<_>>() {
+    for handle in host.open.iter().copied().collect::<Vec<_>>() {
         host.handle(client::Input::Cancel(handle));
     }
     assert!(host.open.is_empty(), "what is cancelled ends");
@@ -189,7 +186,7 @@ struct ClientHost {
     faulty: Faulty,
     now: Time,
     asked: Vec<(ReplicaId, ClientRequest)>,
-    open: BTreeMap<Handle, ()>,
+    open: BTreeSet<Handle>,
     begun: u64,
 }
 
@@ -212,7 +209,7 @@ impl ClientHost {
                 client::Input::Connected(replica)
             }
             _ => {
-                let handles: Vec<_> = self.open.keys().copied().collect();
+                let handles: Vec<_> = self.open.iter().copied().collect();
                 let handle = rng.pick(&handles).copied();
                 handle.map_or(client::Input::Tick, |handle| match rng.once_in(4) {
                     false => client::Input::Cancel(handle),
@@ -234,7 +231,7 @@ impl ClientHost {
     fn invoke(&mut self, rng: &mut Rng) -> client::Input {
         let handle = Handle(self.begun);
         self.begun += 1;
-        self.open.insert(handle, ());
+        self.open.insert(handle);
         client::Input::Invoke(handle, self.faulty.operation(true, rng))
     }
 
@@ -255,7 +252,7 @@ impl ClientHost {
             self.asked.push((to, request));
         }
         for (handle, _) in out.done {
-            assert!(self.open.remove(&handle).is_some(), "{handle:?} ends twice");
+            assert!(self.open.remove(&handle), "{handle:?} ends twice");
         }
         let stuck = self.machine.deadline().is_some_and(|(at, _)| at < self.now);
         assert!(!stuck, "{:?} is over", self.machine.deadline());

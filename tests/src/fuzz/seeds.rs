@@ -31,11 +31,7 @@ pub fn all() -> Seeds {
     let messages = overheard();
     let mut seeds = Vec::new();
     for (name, message) in &messages {
-        let (target, bytes) = match message {
-            Message::Request(request) => ("request", codec::encode(request)),
-            Message::Reply(reply) => ("reply", codec::encode(reply)),
-            Message::Peer(message) => ("peer", codec::encode(message)),
-        };
+        let (target, bytes) = encode(message);
         seeds.push((target, name.clone(), bytes));
     }
     seeds.extend(hellos());
@@ -85,25 +81,24 @@ fn invented() -> impl Iterator<Item = Message> {
     (0..400).map(move |_| message_from(&[rng.bytes(), rng.bytes()].concat()))
 }
 
-fn length(message: &Message) -> usize {
+/// Returns the name of the target that decodes a message, and the encoded message.
+pub fn encode(message: &Message) -> (&'static str, Vec<u8>) {
     match message {
-        Message::Request(request) => codec::encode(request).len(),
-        Message::Reply(reply) => codec::encode(reply).len(),
-        Message::Peer(message) => codec::encode(message).len(),
+        Message::Request(request) => ("request", codec::encode(request)),
+        Message::Reply(reply) => ("reply", codec::encode(reply)),
+        Message::Peer(message) => ("peer", codec::encode(message)),
     }
+}
+
+fn length(message: &Message) -> usize {
+    encode(message).1.len()
 }
 
 /// Returns all messages of a short run with the keys of [`super::verify::Keys`]. Clients write, read, swap and take tuples. One
 /// of them crashes before it knows that it won, so the replicas have to decide its take request.
 fn rehearsal() -> Vec<Message> {
     let mut cluster = Cluster::new(4, 1, &[]);
-    let heard: Arc<Mutex<Vec<Message>>> = Arc::default();
-    let recorded = Arc::clone(&heard);
-    cluster.world.lose(move |flight| {
-        let mut heard = recorded.lock().expect("nobody panics while holding it");
-        heard.push(flight.message.clone());
-        false
-    });
+    let heard = cluster.record(|flight| Some(flight.message.clone()));
     let (one, two) = (cluster.client(), cluster.client());
     cluster.out(one, tuple("task 1"));
     cluster.swapp(two, template("task *"), tuple("done 1"));

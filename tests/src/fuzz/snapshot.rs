@@ -3,13 +3,12 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::FileId;
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, Session, TakeNumber, VersionId};
-use bts_core::message::ClientBody;
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
@@ -234,14 +233,7 @@ fn bound_in(record: &Record) -> Option<VersionId> {
             take.ok().map(|take| take.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),
-        Record::Entry(..)
-        | Record::Entered(..)
-        | Record::CommitVote(..)
-        | Record::Decided(_)
-        | Record::Forgot(..)
-        | Record::Settled(..)
-        | Record::Ended(_)
-        | Record::Expired(..) => None,
+        _ => None,
     }
 }
 
@@ -261,16 +253,11 @@ impl RecordedRun {
     fn record() -> Self {
         let setup = Setup::calm(REPLICAS, 1);
         let mut cluster = Cluster::of(setup, &[]);
-        let heard: Arc<Mutex<Vec<(Node, Message)>>> = Arc::default();
-        let recorded = Arc::clone(&heard);
+        let heard = cluster.record(|flight| Some((flight.from, flight.message.clone())));
         let lonely: Arc<AtomicBool> = Arc::default();
         let is_lonely = Arc::clone(&lonely);
         cluster.world.lose(move |flight| {
-            let mut heard = recorded.lock().unwrap_or_else(PoisonError::into_inner);
-            heard.push((flight.from, flight.message.clone()));
-            let is_take = matches!(&flight.message, Message::Request(request)
-                if matches!(request.body, ClientBody::Take(_)));
-            is_take && is_lonely.load(Ordering::Relaxed) && flight.to != replica(1)
+            flight.is("take") && is_lonely.load(Ordering::Relaxed) && flight.to != replica(1)
         });
         let (one, two) = (cluster.client(), cluster.client());
         for number in 1..=6 {

@@ -18,7 +18,7 @@ use crate::sim::setup::Setup;
 
 /// The keys of the cluster: four replicas and two clients.
 #[derive(Debug)]
-pub struct Keys {
+struct Keys {
     configuration: Arc<Configuration>,
     replicas: Vec<Signer>,
     clients: Vec<Signer>,
@@ -26,7 +26,7 @@ pub struct Keys {
 
 impl Keys {
     /// Creates the keys of [`Setup::calm`].
-    pub fn new() -> Self {
+    fn new() -> Self {
         let setup = Setup::calm(4, 1);
         let configuration = setup.configuration();
         let context = *configuration.signing_context();
@@ -87,12 +87,6 @@ impl Keys {
     fn decide(&self, rng: &mut Rng, decision: &mut Decision) {
         self.certify(&mut decision.certificate);
         self.sign(rng, Kind::Take, &mut decision.take);
-    }
-}
-
-impl Default for Keys {
-    fn default() -> Self {
-        Self::new()
     }
 }
 

@@ -36,5 +36,5 @@ pub fn draw_expiry(rng: &mut Rng) -> Expiry {
 
 /// Draws an early version of a key, which the workload may replace.
 fn draw_parent(rng: &mut Rng) -> VersionId {
-    id(NAMES[rng.index(NAMES.len())], 0).at(rng.below(3))
+    id(rng.one_of(NAMES), 0).at(rng.below(3))
 }

@@ -16,6 +16,7 @@ pub trait ReplicaMachine: StateMachine + Debug + Send {
     fn live(&self) -> Vec<(VersionId, ContentHash)> {
         Vec::new()
     }
+
     /// Returns the entries whose decisions the replica keeps, and the clients that won them.
     fn kept(&self) -> Vec<(VersionId, ClientRef)> {
         Vec::new()
@@ -38,9 +39,14 @@ impl ReplicaMachine for Replica {
 pub trait ClientMachine: Debug + Send {
     fn handle(&mut self, now: Time, input: client::Input, out: &mut client::Outputs);
     /// Returns when the client wants a `Tick`, and what for.
-    fn deadline(&self) -> Option<(Time, &'static str)>;
+    fn deadline(&self) -> Option<(Time, &'static str)> {
+        None
+    }
+
     /// Returns whether the client has nothing left to do in the background.
-    fn is_idle(&self) -> bool;
+    fn is_idle(&self) -> bool {
+        true
+    }
 }
 
 impl ClientMachine for Client {

@@ -3,6 +3,7 @@
 pub mod constants;
 pub mod keys;
 pub mod machine;
+pub mod messages;
 pub mod node;
 pub mod parts;
 pub mod rng;

@@ -64,6 +64,14 @@ impl Rng {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
+    /// Returns a number from `low` to `high` with a probability of `per_mille` in 1000, and otherwise 0.
+    pub fn sometimes(&mut self, per_mille: u64, low: u64, high: u64) -> u64 {
+        match self.chance(per_mille) {
+            true => self.between(low, high),
+            false => 0,
+        }
+    }
+
     /// Returns an index into a list of this length.
     pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
@@ -82,6 +90,10 @@ impl Rng {
     /// Returns a random item, or `None` if there is none.
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> Option<&'a T> {
         among.get(self.index(among.len()))
+    }
+
+    pub fn one_of<T: Copy, const N: usize>(&mut self, among: [T; N]) -> T {
+        among[self.index(N)]
     }
 
     pub fn byte(&mut self) -> u8 {

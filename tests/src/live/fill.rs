@@ -7,10 +7,8 @@ use std::rc::Rc;
 use bts_core::codec;
 use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::ids::{
-    ClientRef, Lsn, PublicKey, ReplicaId, RequestId, Seq, Session, SpaceName, TakeNumber, VersionId,
-};
-use bts_core::message::{ClientBody, ClientRequest};
+use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId, Seq, Session, SpaceName, VersionId};
+use bts_core::message::ClientBody;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::{Field, Tuple};
@@ -20,6 +18,7 @@ use bts_replica::{Settings, StateMachine};
 use tokio::sync::oneshot;
 
 use super::{SPACE, TUPLE_BYTES};
+use crate::kit::messages::client_request;
 
 /// The first field of every tuple.
 pub(super) const NAME: &str = "entry";
@@ -135,11 +134,7 @@ impl Filler {
                 self.core.handle(now, Input::ClientConnected(client), out);
             }
             for entry in share.take(AT_ONCE) {
-                let request = ClientRequest {
-                    request: RequestId(0),
-                    settled_below: TakeNumber(0),
-                    body: ClientBody::Out { entry },
-                };
+                let request = client_request(0, ClientBody::Out { entry });
                 self.core.handle(now, Input::Client(client, request), out);
             }
         }

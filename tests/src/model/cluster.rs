@@ -1,10 +1,7 @@
 //! The cluster that all models share: its keys, an entry, and the means to run replicas and clients of bts-core.
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{
-    ClientRef, Incarnation, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
-};
-use bts_core::message::{ClientBody, ClientRequest};
+use bts_core::ids::{ClientRef, Incarnation, ReplicaId, Session, SpaceName, VersionId};
 use bts_core::replica::{Input, Options, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -85,15 +82,6 @@ pub(super) fn session_of(client: &ClientForge) -> ClientRef {
     ClientRef {
         key: client.public(),
         session: client.session(),
-    }
-}
-
-/// Returns a request of a client that has settled none of its take requests.
-pub(super) fn request(number: u64, body: ClientBody) -> ClientRequest {
-    ClientRequest {
-        request: RequestId(number),
-        settled_below: TakeNumber(0),
-        body,
     }
 }
 

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
-use bts_client::{Client, Config};
+use bts_client::Client;
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
 
@@ -18,7 +18,7 @@ use super::scripted::ScriptedClient;
 use super::until;
 use crate::faulty::Behavior;
 
-/// The cluster. Its processes end when it is dropped. If the test has failed, it prints the ends of their logs.
+/// A running cluster. Its processes end when it is dropped. If the test has failed, it prints the ends of their logs.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: BTreeMap<ReplicaId, Node>,
@@ -76,11 +76,7 @@ impl Cluster {
 
     /// Connects the client of this number.
     pub async fn client(&self, number: usize) -> Client {
-        let config = Config::new(
-            self.deployment.cluster().clone(),
-            self.deployment.client(number),
-        );
-        let config = config.expect("a client").with_timeout(Some(TIMEOUT));
+        let config = self.deployment.config(number).with_timeout(Some(TIMEOUT));
         Client::connect(config).await.expect("a quorum")
     }
 
@@ -149,6 +145,12 @@ impl Cluster {
             scripted.connect(ReplicaId(replica)).await.ok()
         })
         .await;
+    }
+
+    /// Waits until the log of a replica contains this text.
+    pub async fn wait_for_log(&mut self, replica: u16, text: &str) {
+        let is_logged = async || self.node(replica).log().contains(text).then_some(());
+        until(&format!("replica {replica} logs {text:?}"), is_logged).await;
     }
 
     fn replicas(&self) -> Vec<ReplicaId> {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
 use bts_certs::directory::{Existing, add_member, load_member, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
+use bts_client::{Client, Config, ConnectError};
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, LocalIdentity, replica_name};
@@ -118,6 +119,16 @@ impl Deployment {
     /// Returns the key and the certificate of a client.
     pub fn client(&self, number: usize) -> LocalIdentity {
         load(self.path(), number).1
+    }
+
+    /// Returns the default settings of a client.
+    pub fn config(&self, number: usize) -> Config {
+        Config::new(self.cluster.clone(), self.client(number)).expect("a client's certificate")
+    }
+
+    /// Connects a client with the default settings.
+    pub async fn connect(&self, number: usize) -> Result<Client, ConnectError> {
+        Client::connect(self.config(number)).await
     }
 
     /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.

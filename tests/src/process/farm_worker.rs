@@ -9,6 +9,8 @@ use bts_client::tasks::Tasks;
 use bts_client::{Client, Config, Space};
 use tokio::time::sleep;
 
+use super::Failure;
+
 /// Tasks that a worker executes at the same time.
 const AT_ONCE: usize = 4;
 
@@ -17,8 +19,9 @@ pub(crate) const QUEUE: &str = "squares";
 /// A task is a number. Its result is the square, with the process id of the worker.
 pub(crate) type Squares = Tasks<u64, (u64, u32)>;
 
-/// Environment variables of workers.
+/// The environment variable with the heartbeat timeout, in milliseconds.
 pub(crate) const HEARTBEAT_TIMEOUT: &str = "BTS_FARM_HEARTBEAT_TIMEOUT_MS";
+/// If this environment variable is set, the worker does not finish its first task until it has been paused.
 pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
 /// First fields of the tuples that the paused worker writes: its first task, and how many of its results were refused.
 pub(crate) const STUCK: &str = "stuck";
@@ -36,9 +39,8 @@ pub(super) fn run(settings: &Path) -> ExitCode {
     }
 }
 
-async fn work(settings: &Path) -> Result<(), String> {
-    let timeout = std::env::var(HEARTBEAT_TIMEOUT).map_err(|error| error.to_string())?;
-    let timeout = Duration::from_millis(timeout.parse().map_err(|error| format!("{error}"))?);
+async fn work(settings: &Path) -> Result<(), Failure> {
+    let timeout = Duration::from_millis(std::env::var(HEARTBEAT_TIMEOUT)?.parse()?);
     let space = space(settings).await?;
     let hesitates = std::env::var_os(HESITATES).is_some();
     let (process, is_first) = (std::process::id(), AtomicBool::new(hesitates));
@@ -56,11 +58,9 @@ async fn work(settings: &Path) -> Result<(), String> {
         }
     };
     let queue: Squares = space.tasks(QUEUE).heartbeat_timeout(timeout);
-    let worked = queue.work(AT_ONCE, square).await;
-    let worked = worked.map_err(|error| error.to_string())?;
+    let worked = queue.work(AT_ONCE, square).await?;
     if hesitates {
-        let told = space.out((REFUSED, worked.lost)).await;
-        told.map_err(|error| error.to_string())?;
+        space.out((REFUSED, worked.lost)).await?;
     }
     Ok(())
 }
@@ -75,9 +75,7 @@ async fn until_paused(timeout: Duration) {
 }
 
 /// Connects to the space of the farm.
-pub(crate) async fn space(settings: &Path) -> Result<Space, String> {
-    let config = Config::load(settings).map_err(|error| error.to_string())?;
-    let client = Client::connect(config).await;
-    let client = client.map_err(|error| error.to_string())?;
-    client.space("farm").map_err(|error| error.to_string())
+pub(crate) async fn space(settings: &Path) -> Result<Space, Failure> {
+    let client = Client::connect(Config::load(settings)?).await?;
+    Ok(client.space("farm")?)
 }

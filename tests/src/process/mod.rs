@@ -4,9 +4,9 @@
 //! * [`Deployment`] creates an authority, certificates and settings in a temporary folder.
 //! * [`Cluster`] runs one process per replica, and kills all of them when the test ends.
 //! * [`SmallDisk`] is a disk that a replica fills soon.
-//! * [`Proxy`] drops and delays datagrams between a client and a replica.
+//! * [`Proxies`] drop and delay datagrams between a client and the replicas.
 //! * [`Lab`] gives each process its own network, whose links can be cut.
-//! * [`Workers`] are correct clients. Their [`HistoryRecorder`] is checked in the end.
+//! * [`Workers`] are correct clients. A [`HistoryRecorder`] records and checks their history.
 //! * [`ScriptedClient`] is a client that sends exactly what a test wants, valid or not.
 
 mod cluster;
@@ -18,8 +18,10 @@ mod moves;
 mod node;
 mod program;
 mod proxy;
+pub(crate) mod recorded_space;
 mod recorder;
 mod scripted;
+pub(crate) mod usage;
 mod workers;
 
 pub use cluster::Cluster;
@@ -29,12 +31,17 @@ pub use disk::SmallDisk;
 pub use lab::{Lab, NamespaceThread};
 pub use moves::{Target, Votes};
 pub use node::{Node, Role};
-pub use program::{ProcessRole, end_with_stdin, print_result};
-pub use proxy::{NetworkConditions, Proxy};
+pub(crate) use program::positive;
+pub use program::{ProcessRole, end_with_stdin, exit_code, print_result};
+pub use proxy::{NetworkConditions, Proxies};
+pub use recorded_space::{KEYS, of_key};
 pub(crate) use recorder::number_of;
 pub use recorder::{CheckedBy, ClientResult, HistoryRecorder};
 pub use scripted::{Heard, ScriptedClient};
-pub use workers::{KEYS, SPACE, Workers, of_key, space_name};
+pub use workers::{SPACE, Workers, space_name};
+
+/// Why a run with real processes failed.
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 use std::time::{Duration, Instant};
 

@@ -20,7 +20,7 @@ pub enum Role {
     Worker,
 }
 
-/// The process. It is killed when the handle is dropped. Its log is in a file beside its settings.
+/// A child process. It is killed when the handle is dropped. Its log is in a file beside its settings.
 #[derive(Debug)]
 pub struct Node(bts_bench::Node);
 
@@ -30,7 +30,7 @@ impl Node {
         match role {
             Role::Replica => command.arg("replica"),
             Role::Worker => command.arg("worker"),
-            Role::Faulty(behavior) => command.args(["faulty", "--behavior", behavior.name()]),
+            Role::Faulty(behavior) => command.args(["faulty", "--behavior", &behavior.name()]),
         };
         let node = bts_bench::Node::start(&mut command, settings);
         Self(node.expect("bts-node was built with the tests"))

@@ -7,8 +7,10 @@ use std::process::ExitCode;
 
 use bts_replica::Settings;
 use clap::Subcommand;
+use clap::builder::RangedU64ValueParser;
 use tracing_subscriber::filter::LevelFilter;
 
+use super::Failure;
 use super::farm_worker;
 use crate::faulty::{self, Behavior};
 
@@ -23,7 +25,7 @@ pub enum ProcessRole {
         config: PathBuf,
     },
     /// Runs a replica that misbehaves.
-    #[command(hide = true, alias = "hostile")]
+    #[command(hide = true)]
     Faulty {
         /// The settings of the replica.
         #[arg(long, value_name = "FILE")]
@@ -42,7 +44,7 @@ pub enum ProcessRole {
 }
 
 impl ProcessRole {
-    /// Plays the role until the process is told to stop.
+    /// Runs in this role until the process is told to stop.
     pub fn play(&self) -> ExitCode {
         match self {
             Self::Replica { config } => be_replica(config, None),
@@ -54,7 +56,7 @@ impl ProcessRole {
         }
     }
 
-    /// Plays the role if there is one. Otherwise does `work`, which gets the path of this program to start it in other roles.
+    /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program to start child processes.
     pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
         if let Some(role) = role {
             return role.play();
@@ -69,17 +71,21 @@ impl ProcessRole {
 }
 
 /// Prints the result or the error of a program, and returns its exit code.
-pub fn print_result(result: Result<impl Display, String>) -> ExitCode {
-    match result {
-        Ok(result) => {
-            println!("{result}");
-            ExitCode::SUCCESS
-        }
-        Err(why) => {
-            println!("{why}");
-            ExitCode::FAILURE
-        }
+pub fn print_result(result: Result<impl Display, Failure>) -> ExitCode {
+    match &result {
+        Ok(result) => println!("{result}"),
+        Err(why) => println!("{why}"),
     }
+    exit_code(result.is_ok())
+}
+
+pub fn exit_code(is_success: bool) -> ExitCode {
+    ExitCode::from(u8::from(!is_success))
+}
+
+/// Returns a parser for command-line numbers that must be at least 1.
+pub(crate) fn positive<T: TryFrom<u64>>() -> RangedU64ValueParser<T> {
+    RangedU64ValueParser::new().range(1..)
 }
 
 /// Runs a correct or faulty replica until it is told to stop, or until its standard input is closed.

@@ -1,13 +1,17 @@
-//! An unreliable network: a UDP proxy in front of one replica, which drops and delays datagrams.
+//! An unreliable network: UDP proxies in front of the replicas, which drop and delay datagrams.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bts_link::cluster::Cluster;
 use rand::random_range;
 use tokio::net::UdpSocket;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
+
+use super::Deployment;
 
 /// Larger than any QUIC datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_536;
@@ -38,48 +42,41 @@ impl NetworkConditions {
     };
 }
 
-/// The proxy. It stops when the handle is dropped.
+/// One proxy in front of each replica. The proxies stop when the handle is dropped.
 #[derive(Debug)]
-pub struct Proxy {
-    address: SocketAddr,
-    conditions: Shared,
-    task: JoinHandle<()>,
+pub struct Proxies {
+    /// The cluster file for a client that uses the proxies.
+    pub cluster: Cluster,
+    conditions: Vec<Shared>,
+    _tasks: JoinSet<()>,
 }
 
 type Shared = Arc<Mutex<NetworkConditions>>;
 
-impl Proxy {
-    /// Creates a proxy in front of this address, without faults.
-    pub async fn before(replica: SocketAddr) -> Self {
-        let socket = UdpSocket::bind(("127.0.0.1", 0))
-            .await
-            .expect("a free port");
-        let address = socket.local_addr().expect("a bound socket has an address");
-        let conditions = Shared::default();
-        let task = tokio::spawn(serve(Arc::new(socket), replica, conditions.clone()));
+impl Proxies {
+    /// Starts the proxies, without faults.
+    pub async fn start(deployment: &Deployment) -> Self {
+        let (mut addresses, mut conditions, mut tasks) =
+            (BTreeMap::new(), Vec::new(), JoinSet::new());
+        for replica in deployment.cluster().configuration().replicas() {
+            let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a free port");
+            addresses.insert(replica, socket.local_addr().expect("a bound socket"));
+            let (target, shared) = (deployment.address_of(replica), Shared::default());
+            tasks.spawn(serve(Arc::new(socket), target, shared.clone()));
+            conditions.push(shared);
+        }
         Self {
-            address,
+            cluster: deployment.cluster_through(&addresses),
             conditions,
-            task,
+            _tasks: tasks,
         }
     }
 
-    pub fn address(&self) -> SocketAddr {
-        self.address
-    }
-
-    /// Changes the faults.
-    pub fn set(&self, conditions: NetworkConditions) {
-        *self
-            .conditions
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = conditions;
-    }
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        self.task.abort();
+    /// Changes the faults on the way to and from these replicas.
+    pub fn set(&self, replicas: Range<usize>, conditions: NetworkConditions) {
+        for shared in &self.conditions[replicas] {
+            *shared.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
+        }
     }
 }
 

@@ -73,6 +73,12 @@ impl HistoryRecorder {
         lines.numbers
     }
 
+    /// Returns a tuple with this key and a new number.
+    pub fn new_tuple(&self, key: &str) -> Tuple {
+        Tuple(vec![key.into(), self.number().into()])
+    }
+
+    /// Returns the current time in the history.
     pub fn moment(&self) -> Moment {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(Moment::MAX)
     }
@@ -151,10 +157,8 @@ impl HistoryRecorder {
     fn history(&self) -> Vec<Operation> {
         let lines = self.lines();
         let taken = lines.surely_taken();
-        let found = |tuple: &Tuple| TupleVersion {
-            id: self.id_of(&lines, number_of(tuple)),
-            tuple: tuple.clone(),
-        };
+        let found =
+            |tuple: &Tuple| TupleVersion::new(self.id_of(&lines, number_of(tuple)), tuple.clone());
         // If a client surely took a tuple, no other can have taken it. So the checker need not try this.
         let is_possible = |told: &ClientResult| match told {
             ClientResult::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),

@@ -9,13 +9,9 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::NewTuple;
 use bts_core::crypto::sign::{PROTOCOL_VERSION, SignedBytes, Signer};
-use bts_core::ids::{
-    ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
-};
+use bts_core::ids::{ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, VersionId};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
-use bts_core::message::{
-    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody,
-};
+use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_link::cluster::Cluster;
 use bts_link::{Closer, Dialer, FrameReader, FrameWriter, LinkLimits, LocalIdentity};
@@ -25,6 +21,7 @@ use tokio::time::timeout;
 use super::TIMEOUT;
 use super::deployment::Deployment;
 use crate::adversary::forge::ClientForge;
+use crate::kit::messages::client_request;
 
 /// Time limit for the answer to a Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(6);
@@ -34,7 +31,7 @@ const HEARD_MAX: usize = 65_536;
 /// An answer, and the replica that sent it.
 pub type Heard = (ReplicaId, Reply);
 
-/// The client. When it is dropped, its connections end at once.
+/// A scripted client. When it is dropped, its connections end at once.
 #[derive(Debug)]
 pub struct ScriptedClient {
     local: LocalIdentity,
@@ -146,7 +143,7 @@ impl ScriptedClient {
         RequestId(self.requests)
     }
 
-    /// Sends a request to these replicas, and waits for room in the queue of each link.
+    /// Sends a request to these replicas, and waits while the queue of a link is full.
     pub(crate) async fn send_waiting(&mut self, to: &[ReplicaId], body: ClientBody) -> RequestId {
         let frame = self.frame(body);
         for replica in to {
@@ -161,11 +158,7 @@ impl ScriptedClient {
     /// Encodes a new request.
     pub(crate) fn frame(&mut self, body: ClientBody) -> Vec<u8> {
         self.requests += 1;
-        codec::encode(&ClientRequest {
-            request: RequestId(self.requests),
-            settled_below: TakeNumber(0),
-            body,
-        })
+        codec::encode(&client_request(self.requests, body))
     }
 
     /// Sends a frame of any bytes. If the link has ended, the frame is lost.
@@ -179,10 +172,8 @@ impl ScriptedClient {
     pub fn flood(&self, to: ReplicaId, frame: Vec<u8>) -> impl Future<Output = ()> + use<> {
         let writer = self.links.get(&to).map(|(_, writer, _)| writer.clone());
         async move {
-            while let Some(Ok(())) = match &writer {
-                Some(writer) => Some(writer.send(frame.clone()).await),
-                None => None,
-            } {}
+            let Some(writer) = writer else { return };
+            while writer.send(frame.clone()).await.is_ok() {}
         }
     }
 
@@ -197,11 +188,6 @@ impl ScriptedClient {
         let next = timeout(TIMEOUT, self.heard.recv()).await;
         next.expect("somebody answers")
             .expect("it holds the other end itself")
-    }
-
-    /// Returns the next answer, if it has arrived.
-    pub fn try_next(&mut self) -> Option<Heard> {
-        self.heard.try_recv().ok()
     }
 
     /// Drops all further answers as they arrive.

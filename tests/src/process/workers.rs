@@ -7,26 +7,16 @@ use std::time::Duration;
 
 use bts_client::{Client, Config, Space};
 use bts_core::ids::SpaceName;
-use bts_core::template::{Pattern, Template};
-use bts_core::tuple::{FieldType, Tuple};
-use bts_link::cluster::Cluster as ClusterFile;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::deployment::Deployment;
-use super::recorder::{ClientResult, HistoryRecorder};
+use super::recorded_space::{HANDED, KEYS, RecordedSpace, TOKEN};
+use super::recorder::HistoryRecorder;
 use super::until;
-use crate::check::history::Call;
 use crate::kit::rng::Rng;
 
 pub const SPACE: &str = "jobs";
-/// First fields of the tuples that clients look for without waiting.
-pub const KEYS: [&str; 3] = ["a", "b", "c"];
-/// First field of the tuples for which clients wait. A client writes one before it waits for one.
-const HANDED: &str = "handed";
-/// First field of a tuple that is always present after it was written. Clients replace it by swaps, so no operation may find it
-/// missing.
-const TOKEN: &str = "token";
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(25);
 /// Time limit for all operations of a test.
 const WORK_TIMEOUT: Duration = Duration::from_secs(120);
@@ -51,20 +41,19 @@ impl Workers {
     ) -> Self {
         let mut workers = Self::writing(Arc::new(HistoryRecorder::new(&space_name())), 0);
         for number in numbers {
-            let cluster = deployment.cluster().clone();
-            workers.add(deployment, number, cluster).await;
+            workers.join(deployment.config(number)).await;
         }
         workers
     }
 
-    /// Lets each client rest for this time after each round, so that only few operations take long.
+    /// Lets each client sleep for this time in each round, so that few operations overlap.
     #[must_use]
     pub fn resting(mut self, rest: Duration) -> Self {
         self.rest = rest;
         self
     }
 
-    /// Creates a group without clients. They will write into this recorder, and the first one is called `w` and this number.
+    /// Creates a group without clients. Clients that join use this recorder, and are numbered from `first`.
     pub fn writing(recorder: Arc<HistoryRecorder>, first: usize) -> Self {
         Self {
             recorder,
@@ -78,13 +67,7 @@ impl Workers {
         }
     }
 
-    /// Connects another client, which uses this cluster file.
-    pub async fn add(&mut self, deployment: &Deployment, number: usize, cluster: ClusterFile) {
-        self.join(Config::new(cluster, deployment.client(number)).expect("a client"))
-            .await;
-    }
-
-    /// Connects another client with these settings, except the deadline.
+    /// Connects another client with these settings, but with a longer timeout for operations.
     pub async fn join(&mut self, config: Config) {
         let name = config.identity().name.clone();
         let config = config.with_timeout(Some(OPERATION_TIMEOUT));
@@ -97,18 +80,14 @@ impl Workers {
     /// Lets each client work this many rounds of a few operations.
     pub fn start(&mut self, rounds: usize) {
         for (index, space) in (self.first..).zip(&self.spaces) {
-            let worker = Worker {
-                who: name(index),
-                space: space.clone(),
-                recorder: self.recorder.clone(),
-                rng: Rng::new(index as u64),
-            };
+            let space = self.recorded(name(index), space);
             let (at_work, rest) = (self.at_work.clone(), self.rest);
             let is_stopped = self.is_stopped.clone();
             let rounds = (0..rounds).take_while(move |_| !is_stopped.load(Ordering::Relaxed));
             at_work.fetch_add(1, Ordering::Relaxed);
             self.work.spawn(async move {
-                worker.work(rounds, rest).await;
+                let worked = work(space, index, rounds, rest).await;
+                worked.unwrap_or_else(|why| panic!("{why}"));
                 at_work.fetch_sub(1, Ordering::Relaxed);
             });
         }
@@ -182,14 +161,18 @@ impl Workers {
     }
 
     async fn take_the_rest(&self) {
-        let mut last = Worker {
-            who: "last".into(),
-            space: self.spaces[0].clone(),
-            recorder: self.recorder.clone(),
-            rng: Rng::new(0),
-        };
+        let last = self.recorded("last".into(), self.space());
         for key in KEYS.into_iter().chain([HANDED, TOKEN]) {
-            while last.take_one(of_key(key)).await {}
+            while last.inp(key).await.unwrap_or_else(|why| panic!("{why}")) {}
+        }
+    }
+
+    fn recorded(&self, who: String, space: &Space) -> RecordedSpace {
+        let (space, recorder) = (space.clone(), self.recorder.clone());
+        RecordedSpace {
+            who,
+            space,
+            recorder,
         }
     }
 
@@ -200,115 +183,31 @@ impl Workers {
     }
 }
 
-struct Worker {
-    who: String,
-    space: Space,
-    recorder: Arc<HistoryRecorder>,
-    rng: Rng,
-}
-
-impl Worker {
-    async fn work(mut self, rounds: impl Iterator, rest: Duration) {
-        if self.who == name(0) {
-            self.out(TOKEN).await;
-        }
-        for _ in rounds {
-            let key = self.key();
-            self.out(key).await;
-            sleep(rest).await;
-            match self.rng.below(8) {
-                0 => self.read(key).await,
-                1 => self.take().await,
-                2 => self.swap().await,
-                3 | 4 => self.read(TOKEN).await,
-                5 | 6 => self.pass_token().await,
-                _ => {
-                    self.out(HANDED).await;
-                    self.wait_for_one().await;
-                }
-            }
+/// Runs the rounds of the client with this index. The first client also writes the token.
+async fn work(
+    space: RecordedSpace,
+    index: usize,
+    rounds: impl Iterator,
+    rest: Duration,
+) -> Result<(), String> {
+    let mut rng = Rng::new(index as u64);
+    if index == 0 {
+        space.write(TOKEN).await?;
+    }
+    for _ in rounds {
+        let key = rng.one_of(KEYS);
+        space.write(key).await?;
+        sleep(rest).await;
+        match rng.below(8) {
+            0 => space.rdp(key).await?,
+            1 => _ = space.inp(rng.one_of(KEYS)).await?,
+            2 => space.swap_key(rng.one_of(KEYS), rng.one_of(KEYS)).await?,
+            3 | 4 => space.rdp(TOKEN).await?,
+            5 | 6 => space.swap_key(TOKEN, TOKEN).await?,
+            _ => space.hand_over().await?,
         }
     }
-
-    fn key(&mut self) -> &'static str {
-        KEYS[self.rng.index(KEYS.len())]
-    }
-
-    async fn out(&mut self, key: &str) {
-        let tuple = self.new_tuple(key);
-        let began = self.recorder.moment();
-        let done = self.space.out(tuple.clone()).await;
-        self.good("out", done);
-        self.recorder
-            .note(&self.who, Call::Out(tuple), began, ClientResult::Written);
-    }
-
-    async fn read(&mut self, key: &str) {
-        let template = of_key(key);
-        let began = self.recorder.moment();
-        let done = self.space.rdp(template.clone()).await;
-        let told = told(self.good("rdp", done));
-        self.recorder
-            .note(&self.who, Call::Read(template), began, told);
-    }
-
-    async fn take(&mut self) {
-        let template = of_key(self.key());
-        self.take_one(template).await;
-    }
-
-    async fn take_one(&mut self, template: Template) -> bool {
-        let began = self.recorder.moment();
-        let done = self.space.inp(template.clone()).await;
-        let told = told(self.good("inp", done));
-        let found = told != ClientResult::None;
-        self.recorder
-            .note(&self.who, Call::Take(template), began, told);
-        found
-    }
-
-    async fn wait_for_one(&mut self) {
-        let template = of_key(HANDED);
-        let began = self.recorder.moment();
-        let done = self.space.take(template.clone()).await;
-        let told = ClientResult::Found(self.good("take", done));
-        self.recorder
-            .note(&self.who, Call::Take(template), began, told);
-    }
-
-    async fn swap(&mut self) {
-        let (from, to) = (self.key(), self.key());
-        let replacement = self.new_tuple(to);
-        self.replace(of_key(from), replacement).await;
-    }
-
-    async fn pass_token(&mut self) {
-        let replacement = self.new_tuple(TOKEN);
-        self.replace(of_key(TOKEN), replacement).await;
-    }
-
-    async fn replace(&mut self, template: Template, replacement: Tuple) {
-        let began = self.recorder.moment();
-        let with = {
-            let replacement = replacement.clone();
-            move |_: Tuple| replacement.clone()
-        };
-        let done = self.space.swapp(template.clone(), with).await;
-        let told = match self.good("swapp", done) {
-            Some(taken) => ClientResult::Swapped(taken, replacement),
-            None => ClientResult::None,
-        };
-        self.recorder
-            .note(&self.who, Call::Swap(template), began, told);
-    }
-
-    fn new_tuple(&self, key: &str) -> Tuple {
-        Tuple(vec![key.into(), self.recorder.number().into()])
-    }
-
-    fn good<T>(&self, what: &str, done: Result<T, bts_client::Error>) -> T {
-        done.unwrap_or_else(|error| panic!("{what} of {} failed: {error}", self.who))
-    }
+    Ok(())
 }
 
 /// Returns the name of a client in the recorder.
@@ -318,16 +217,4 @@ fn name(index: usize) -> String {
 
 pub fn space_name() -> SpaceName {
     SpaceName::new(SPACE).expect("a good name")
-}
-
-/// Returns a template for all tuples of this key.
-pub fn of_key(key: &str) -> Template {
-    Template(vec![
-        Pattern::Exact(key.into()),
-        Pattern::Typed(FieldType::Uint),
-    ])
-}
-
-fn told(found: Option<Tuple>) -> ClientResult {
-    found.map_or(ClientResult::None, ClientResult::Found)
 }

@@ -68,7 +68,7 @@ impl Run {
         let absent: Vec<_> = absent.into_iter().map(Node::Replica).collect();
         for node in &absent {
             for other in self.world.nodes() {
-                self.cut_off(*node, other);
+                self.world.cut(*node, other);
             }
         }
         for _ in 0..rng.between(1, 3) {
@@ -126,8 +126,8 @@ impl Run {
         self.plan_work(&swarm.workload);
         (0..swarm.clients).for_each(|client| self.plan_keys(client));
         let changes = &mut self.world.changes;
-        changes.crashes_left = if rng.chance(500) { rng.below(8) } else { 0 };
-        changes.commits_from = Ballot(if rng.chance(250) { rng.below(5) } else { 0 } as u32);
+        changes.crashes_left = rng.sometimes(500, 0, 7);
+        changes.commits_from = Ballot(rng.sometimes(250, 0, 4) as u32);
     }
 
     /// Draws other replicas, another size, and sometimes a client to exclude.

@@ -5,7 +5,7 @@
 //! use bts_tests::kit::node::replica;
 //!
 //! let mut c = Cluster::new(4, 1, &[3]);              // s3 sends only what the test makes it send
-//! let (a, b) = (c.client(), c.client());             // two clients, connected to all replicas
+//! let [a, b] = c.clients();                          // two clients, connected to all replicas
 //! let hold = c.world.hold(move |f| f.is("out") && f.to == replica(2)); // delays the entry on its way to s2
 //! c.out(a, tuple("todo 1"));                         // returns when the operation has ended
 //! let swap = c.start_swap(b, template("todo *"), tuple("doing 1"));
@@ -13,13 +13,13 @@
 //! c.crash_client(b);
 //! c.world.release(hold);                             // now s2 receives the entry
 //! assert_eq!(c.rdp(a, template("nothing *")), None);
-//! c.check_history();                                         // panics if the history is not linearizable
+//! c.check_history();                                 // panics if the history is not linearizable
 //! # let _ = swap;
 //! ```
 //!
 //! * Tuples and templates consist of words. Numbers become unsigned integers, and other words become texts. In templates, `*`
 //!   matches anything, and `uint` and `text` match all values of a type.
-//! * `out`, `rdp`, `rd`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic after a minute of virtual
+//! * `out`, `rdp`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic after a minute of virtual
 //!   time. `start` does not wait. `finish` waits for an operation that was started.
 //! * [`World::hold`] delays the messages that its filter selects until [`World::release`], and [`World::lose`] drops them.
 //!   [`World::send`] sends a message in the name of any node.
@@ -27,8 +27,12 @@
 //!   received, and [`Cluster::forge`] signs with their keys. [`Cluster::with`] takes any other machine.
 //! * `c.show()` prints all events from then on. To see them, run `cargo test NAME -- --nocapture`.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
+use bts_core::hash::Digest;
 use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::message::FoundEntry;
 use bts_core::template::{Pattern, Template};
@@ -39,8 +43,9 @@ use super::world::World;
 use crate::adversary::forge::{ClientForge, ReplicaForge};
 use crate::adversary::scripted_replica::{Heard, Inbox, ScriptedReplica};
 use crate::check;
+use crate::kit::constants::MALICIOUS;
 use crate::kit::machine::ReplicaMachine;
-use crate::kit::node::{Node, replica};
+use crate::kit::node::{Flight, Node, replica};
 
 /// How long an operation may take, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 60_000_000;
@@ -103,6 +108,11 @@ impl Cluster {
         self.connect(client)
     }
 
+    /// Adds `N` correct clients.
+    pub fn clients<const N: usize>(&mut self) -> [usize; N] {
+        std::array::from_fn(|_| self.client())
+    }
+
     /// Adds another client with the key of this one.
     pub fn sibling(&mut self, of: usize) -> usize {
         let key = self.world.setup.client_key(of);
@@ -122,7 +132,7 @@ impl Cluster {
 
     /// Returns the key of a malicious client. No client in the cluster has this key.
     pub fn client_forge(&self, number: usize) -> ClientForge {
-        let key = self.world.setup.client_key(1_000_000 + number);
+        let key = self.world.setup.client_key(MALICIOUS + number);
         ClientForge::new(&self.world.configuration, key, Session(1))
     }
 
@@ -131,6 +141,28 @@ impl Cluster {
         let inbox = self.inboxes.iter().find(|(id, _)| id.0 == number);
         let (_, inbox) = inbox.expect("a scripted replica of this cluster");
         std::mem::take(&mut *inbox.lock().expect("nobody panics while holding it"))
+    }
+
+    /// Records what `pick` returns for the messages that are sent from now on.
+    pub fn record<T: Send + 'static>(
+        &mut self,
+        pick: impl Fn(&Flight) -> Option<T> + Send + 'static,
+    ) -> Arc<Mutex<Vec<T>>> {
+        let picked = Arc::new(Mutex::new(Vec::new()));
+        let shared = Arc::clone(&picked);
+        self.world.lose(move |flight| {
+            shared.lock().expect("one thread").extend(pick(flight));
+            false
+        });
+        picked
+    }
+
+    /// Drops all messages of a client after the next `count`, as if the client crashed then.
+    pub fn silence_after(&mut self, client: usize, count: usize) {
+        let sent = AtomicUsize::new(0);
+        self.world.lose(move |flight| {
+            flight.from == Node::Client(client) && sent.fetch_add(1, Ordering::Relaxed) >= count
+        });
     }
 
     pub fn run_ms(&mut self, span_ms: u64) {
@@ -147,8 +179,7 @@ impl Cluster {
 
     /// Cuts both directions between two nodes.
     pub fn cut(&mut self, one: Node, other: Node) {
-        self.world.cut_one_way(one, other);
-        self.world.cut_one_way(other, one);
+        self.world.cut(one, other);
     }
 
     /// Cuts a replica off from everybody.
@@ -193,11 +224,6 @@ impl Cluster {
     pub fn rdp(&mut self, client: usize, template: Template) -> Option<FoundEntry> {
         let handle = self.start(client, read(template, false));
         found(self.finish(handle))
-    }
-
-    pub fn rd(&mut self, client: usize, template: Template) -> FoundEntry {
-        let handle = self.start(client, read(template, true));
-        found(self.finish(handle)).expect("rd does not end with None")
     }
 
     pub fn inp(&mut self, client: usize, template: Template) -> Option<FoundEntry> {
@@ -315,6 +341,15 @@ pub fn swap(template: Template, wait: bool, replacement: Tuple) -> Op {
         template,
         wait,
         with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
+    }
+}
+
+/// Returns the request for one part of a listing.
+pub fn list(template: Template, after: Option<Digest>) -> Op {
+    Op::List {
+        space: space(),
+        template,
+        after,
     }
 }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bts_core::counters;
-use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
+use bts_core::ids::{ClientRef, Lsn, ReplicaId};
+use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
 use bts_core::supervisor::{Action, Supervisor};
@@ -12,6 +12,7 @@ use bts_core::time::Time;
 use bts_core::{client, replica};
 
 use super::world::{ReplicaNode, World};
+use crate::kit::messages::client_request;
 use crate::kit::node::{Flight, Message, Node};
 
 impl World {
@@ -171,11 +172,7 @@ impl World {
         let takes_part = |node: &ReplicaNode| node.wal_verdict() == WalVerdict::Accepted;
         let nodes = self.replicas.values_mut();
         for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
-            let inspect = ClientRequest {
-                request: RequestId(0),
-                settled_below: TakeNumber(0),
-                body: ClientBody::Inspect,
-            };
+            let inspect = client_request(0, ClientBody::Inspect);
             let input = replica::Input::Client(asker, inspect);
             let mut out = replica::Outputs::default();
             node.machine

@@ -45,14 +45,9 @@ impl Loss {
 /// Returns those of the first `replicas` replicas that are correct until the end of a run with these faults.
 pub fn lasting(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
+        use ReplicaFault::{Crash, Faulty, Forgets};
         let fault = replica_faults.iter().find(|(of, _)| of == number);
-        matches!(
-            fault,
-            Some((
-                _,
-                ReplicaFault::Crash(_) | ReplicaFault::Faulty(_) | ReplicaFault::Forgets(_)
-            ))
-        )
+        matches!(fault, Some((_, Crash(_) | Faulty(_) | Forgets(_))))
     };
     let numbers = (0..replicas).filter(|number| !ends(number));
     numbers.map(ReplicaId).collect()
@@ -96,10 +91,10 @@ impl Phases {
     pub fn draw(rng: &mut Rng) -> Self {
         Self {
             count: rng.between(3, 10),
-            cut_per_mille: *rng.pick(&[300, 700, 1000]).expect("a choice"),
-            lost_per_mille: *rng.pick(&[0, 300]).expect("a choice"),
+            cut_per_mille: rng.one_of([300, 700, 1000]),
+            lost_per_mille: rng.one_of([0, 300]),
             is_silent: false,
-            length_us: *rng.pick(&[4_000, 20_000, 150_000]).expect("a choice"),
+            length_us: rng.one_of([4_000, 20_000, 150_000]),
         }
     }
 }

@@ -84,11 +84,7 @@ pub(super) fn plan_faults(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
 /// Records that were logged before still reach the disk.
 fn plan_full_disk(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
-    let mut ids = swarm.lasting();
-    if !rng.chance(300) {
-        rng.shuffle(&mut ids);
-        ids.truncate(1);
-    }
+    let ids = swarm.all_or_one(300, &mut rng);
     let (mark, room) = match rng.chance(700) {
         true => ("only the reserve left", Room::Reserve("full".into())),
         false => ("no room at all", Room::Nothing("full".into())),
@@ -110,11 +106,7 @@ fn plan_full_disk(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
 /// Plans that one correct replica, or all at once, restart.
 fn plan_restart(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
-    let mut ids = swarm.lasting();
-    if !rng.chance(200) {
-        rng.shuffle(&mut ids);
-        ids.truncate(1);
-    }
+    let ids = swarm.all_or_one(200, &mut rng);
     let at_a_write = rng.chance(500);
     world.after(rng.below(swarm.trouble_us), move |world| {
         for id in ids {

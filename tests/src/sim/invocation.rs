@@ -8,7 +8,6 @@ use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::{NewTuple, TakePayload};
 use bts_core::ids::{SpaceName, VersionId};
 use bts_core::message::FoundEntry;
-use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 
 use crate::check::history::{Answer, Call, Moment, TupleVersion};
@@ -58,23 +57,15 @@ impl KeyCall {
 pub(super) type Offers = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
 
 impl Invocation {
-    pub(super) fn call_template(&self) -> Option<&Template> {
-        match &self.call {
-            Call::Read(t) | Call::Take(t) | Call::Swap(t) | Call::List(t) => Some(t),
-            Call::Out(_) | Call::Ghost => None,
-        }
-    }
-
     /// Derives the taken entry from what the swap put. The observer may never have seen the entry of a malicious client.
     pub(super) fn offered(&self, take: &TakePayload) -> Option<TupleVersion> {
         let offers = self.offers.lock().expect("nobody panics while holding it");
         let mut tuples = offers
             .iter()
             .filter(|(_, replacement)| **replacement == take.replacement);
-        tuples.next().map(|(tuple, _)| TupleVersion {
-            id: take.id.clone(),
-            tuple: tuple.clone(),
-        })
+        tuples
+            .next()
+            .map(|(tuple, _)| TupleVersion::new(take.id.clone(), tuple.clone()))
     }
 
     /// Returns what the swap puts in place of a tuple.
@@ -88,12 +79,9 @@ impl Invocation {
             Outcome::Written(id, _) => Answer::Written(id.clone()),
             Outcome::Found(found) | Outcome::Taken(found) => Answer::Found(found.into()),
             Outcome::Swapped(taken) => {
-                let replacement =
-                    self.replacement_for(&taken.tuple)
-                        .map(|replacement| TupleVersion {
-                            id: taken.id.next(),
-                            tuple: replacement.tuple,
-                        });
+                let replacement = self
+                    .replacement_for(&taken.tuple)
+                    .map(|replacement| TupleVersion::new(taken.id.next(), replacement.tuple));
                 Answer::Swapped(taken.into(), replacement.into_iter().collect())
             }
             Outcome::Declined(found) => Answer::Declined(found.into()),

@@ -47,7 +47,7 @@ impl Run {
             left: rng.between(3, 10),
             think_us,
             cancelled_per_mille: workload.cancelled_per_mille,
-            name: NAMES[rng.index(NAMES.len())],
+            name: rng.one_of(NAMES),
             index: 0,
             last: None,
             rng,
@@ -146,7 +146,7 @@ impl KeyPlan {
             };
         }
         if self.rng.chance(400) {
-            self.name = NAMES[self.rng.index(NAMES.len())];
+            self.name = self.rng.one_of(NAMES);
         }
         Op::Get {
             id: keys::id(self.name, self.index),

@@ -48,6 +48,12 @@ impl World {
         self.network.block(from, to);
     }
 
+    /// Delays the messages between two nodes in both directions.
+    pub fn cut(&mut self, one: Node, other: Node) {
+        self.cut_one_way(one, other);
+        self.cut_one_way(other, one);
+    }
+
     /// Ends a cut, and delivers the messages that it delayed.
     pub fn heal_one_way(&mut self, from: Node, to: Node) {
         self.trace
@@ -134,7 +140,7 @@ impl World {
         if self.is_correct(flight.from) {
             let Flight { from, to, message } = flight;
             self.violation(format!(
-                "{from} sent {to} what cannot be decoded, {error}: {message}"
+                "{from} sent {to} a message that cannot be decoded, {error}: {message}"
             ));
         }
     }
@@ -188,7 +194,7 @@ impl World {
             Node::Client(number) => {
                 let identity = self.clients[number].identity;
                 let arrived = Notice::Replica(replica::Input::ClientConnected(identity));
-                self.on_notice_now(listener, arrived);
+                self.plan(self.now_us(), Event::Notice(listener, arrived));
                 let welcome = Notice::Client(client::Input::Connected(to));
                 self.plan(welcome_us, Event::Notice(dialer, welcome));
             }
@@ -202,10 +208,6 @@ impl World {
                 self.plan(welcome_us, Event::Notice(dialer, welcome));
             }
         }
-    }
-
-    fn on_notice_now(&mut self, node: Node, notice: Notice) {
-        self.plan(self.now_us(), Event::Notice(node, notice));
     }
 
     pub(super) fn end_links_of(&mut self, node: Node) {

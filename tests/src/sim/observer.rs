@@ -135,11 +135,6 @@ impl Observer {
         &self.sent_entries
     }
 
-    /// Returns whether there are violations that were not reported yet.
-    pub fn objects(&self) -> bool {
-        !self.objections.is_empty()
-    }
-
     /// Returns the violations since the last call.
     pub fn take_objections(&mut self) -> Vec<String> {
         std::mem::take(&mut self.objections)

@@ -2,7 +2,7 @@
 
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakePayload;
-use bts_core::ids::{ClientRef, VersionId};
+use bts_core::ids::VersionId;
 
 use super::invocation::{Invocation, KeyCall, Offers, describe};
 use super::watch_check::WatchCheck;
@@ -133,7 +133,7 @@ impl World {
             ));
         }
         let (client, space) = (invocation.client, invocation.space.clone());
-        let template = invocation.call_template().expect("a listing").clone();
+        let template = invocation.call.template().expect("a listing").clone();
         self.observer.coverage.mark("listing in parts");
         self.after(0, move |world| {
             if world.is_alive(Node::Client(client)) {
@@ -214,21 +214,17 @@ impl World {
             let is_its = invocation.entry.as_ref() == Some(&entry.id);
             is_its && !self.is_acknowledged(&entry.id)
         });
-        let written = written.map(|entry| {
-            Effect::Write(TupleVersion {
-                id: entry.id.clone(),
-                tuple: entry.tuple.clone(),
-            })
-        });
+        let written = written
+            .map(|entry| Effect::Write(TupleVersion::new(entry.id.clone(), entry.tuple.clone())));
         let takes = self.observer.takes().filter(|(hash, take)| {
             let winner = self.observer.decided_on(&take.payload.id);
             let may_win = winner.is_none_or(|winner| winner == **hash);
-            is_by(&take.payload, client) && take.since >= invocation.started && may_win
+            take.payload.taker() == client && take.since >= invocation.started && may_win
         });
         let takes = takes.filter_map(|(_, take)| {
             let offered = || invocation.offered(&take.payload);
             let taken = self.content_of(&take.payload).or_else(offered)?;
-            let template = invocation.call_template()?;
+            let template = invocation.call.template()?;
             let offered = invocation.replacement_for(&taken.tuple) == take.payload.replacement;
             (template.matches(&taken.tuple) && offered).then(|| replace(&take.payload, taken))
         });
@@ -248,10 +244,7 @@ impl World {
         let own = self.observer.sent_entries().iter();
         own.filter(|entry| !known.contains(&entry.id))
             .map(|entry| {
-                let content = TupleVersion {
-                    id: entry.id.clone(),
-                    tuple: entry.tuple.clone(),
-                };
+                let content = TupleVersion::new(entry.id.clone(), entry.tuple.clone());
                 ghost(
                     "back",
                     &content.id.clone(),
@@ -329,10 +322,10 @@ fn all_written(operation: &Operation) -> Vec<VersionId> {
 }
 
 fn replace(take: &TakePayload, taken: TupleVersion) -> Effect {
-    let replacement = take.replacement.as_ref().map(|replacement| TupleVersion {
-        id: take.id.next(),
-        tuple: replacement.tuple.clone(),
-    });
+    let replacement = take
+        .replacement
+        .as_ref()
+        .map(|replacement| TupleVersion::new(take.id.next(), replacement.tuple.clone()));
     Effect::Replace(taken, replacement.into_iter().collect())
 }
 
@@ -348,8 +341,4 @@ fn ghost(who: &str, id: &VersionId, started: Moment, effect: Effect) -> Operatio
         answer: Answer::Open(vec![effect]),
         hidden: Vec::new(),
     }
-}
-
-fn is_by(take: &TakePayload, client: ClientRef) -> bool {
-    take.client == client.key && take.session == client.session
 }

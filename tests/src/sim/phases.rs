@@ -20,11 +20,7 @@ impl Run {
         self.world.connect_all(1);
         self.run(10_000, |_| false);
         let faulty: Vec<_> = self.faulty();
-        let restart_per_mille = if self.swarm.rates.restarts > 0 {
-            250
-        } else {
-            0
-        };
+        let restart_per_mille = 250 * u64::from(self.swarm.rates.restarts > 0);
         let mut held: Option<Interception> = None;
         for _ in 0..phases.count {
             if rng.chance(restart_per_mille) {
@@ -55,11 +51,7 @@ impl Run {
 
     /// Restarts one correct replica, or all of them.
     fn restart_some(&mut self, rng: &mut Rng) {
-        let mut ids = self.swarm.lasting();
-        if !rng.chance(300) {
-            rng.shuffle(&mut ids);
-            ids.truncate(1);
-        }
+        let ids = self.swarm.all_or_one(300, rng);
         if rng.chance(500) {
             return ids
                 .into_iter()

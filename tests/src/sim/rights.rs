@@ -73,12 +73,8 @@ pub(super) fn draw_rights(
     let key = |number| public(&setup.client_key(number));
     let malicious = (0..malicious_clients).map(|number| MALICIOUS + number);
     let lists = Lists {
-        per_mille: *rng.pick(&[200, 600, 900]).expect("a choice"),
-        hidden: if rng.chance(500) {
-            rng.between(2, 8)
-        } else {
-            0
-        },
+        per_mille: rng.one_of([200, 600, 900]),
+        hidden: rng.sometimes(500, 2, 8),
         clients: (0..clients).chain(malicious).map(key).collect(),
         final_clients: (FINAL_CLIENTS..FINAL_CLIENTS + 2).map(key).collect(),
     };

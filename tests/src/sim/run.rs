@@ -26,7 +26,7 @@ use crate::adversary::client::MaliciousClient;
 use crate::adversary::costly::Costly;
 use crate::adversary::forge::ClientForge;
 use crate::check;
-use crate::check::history::{Call, Operation};
+use crate::check::history::Operation;
 use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS, restricted, shared, trusted};
 use crate::kit::node::{Node, replica};
 use crate::kit::rng::Rng;
@@ -124,11 +124,12 @@ impl Run {
             violations.extend(result.violations);
             undecided = result.undecided;
         }
-        self.world.observer.coverage.mark(if left > 0 {
+        let mark = if left > 0 {
             "left over"
         } else {
             "nothing left over"
-        });
+        };
+        self.world.observer.coverage.mark(mark);
         let report = Report {
             violations,
             undecided,
@@ -204,7 +205,7 @@ impl Run {
         }
         for away in self.away() {
             for other in self.world.nodes() {
-                self.cut_off(away, other);
+                self.world.cut(away, other);
             }
         }
     }
@@ -219,9 +220,12 @@ impl Run {
         away.map(|(number, _)| replica(*number)).collect()
     }
 
-    pub(super) fn cut_off(&mut self, away: Node, other: Node) {
-        self.world.cut_one_way(away, other);
-        self.world.cut_one_way(other, away);
+    /// Connects a new client to all replicas but those that stay cut off.
+    pub(super) fn connect_new_client(&mut self, client: usize) {
+        for away in self.away() {
+            self.world.cut(away, Node::Client(client));
+        }
+        self.world.connect_client(client, 1);
     }
 
     /// Checks that all operations end. Those that wait for a tuple get one, or are cancelled.
@@ -274,10 +278,11 @@ impl Run {
     fn feed(&mut self, feeder: usize, hungry: Handle) {
         let invocation = self.world.invocation(hungry);
         let space = invocation.space.clone();
-        let template = match &invocation.call {
-            Call::Read(t) | Call::Take(t) | Call::Swap(t) => t.clone(),
-            other => unreachable!("{other} does not wait"),
-        };
+        let template = invocation
+            .call
+            .template()
+            .expect("an operation that waits")
+            .clone();
         self.numbers += 2;
         let new = tuples::matching(&template, 500_000 + self.numbers * 2).into();
         self.world.invoke(feeder, Op::Out { space, new });
@@ -318,10 +323,7 @@ impl Run {
             .client_key(FINAL_CLIENTS + self.final_clients);
         self.final_clients += 1;
         let client = self.world.add_client_of(key, Session(1));
-        for away in self.away() {
-            self.cut_off(away, Node::Client(client));
-        }
-        self.world.connect_client(client, 1);
+        self.connect_new_client(client);
         client
     }
 

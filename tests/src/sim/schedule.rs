@@ -1,7 +1,6 @@
 //! The event queue. Events happen in the order of time, and then in the order in which they were planned.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 use bts_core::ids::ReplicaId;
 use bts_core::{client, replica};
@@ -39,80 +38,46 @@ pub(super) enum Notice {
     Client(client::Input),
 }
 
-/// An event with its place in the order.
-pub(super) struct Planned<W> {
-    pub(super) at_us: u64,
-    order: u64,
-    pub(super) event: Event<W>,
+/// The time of an event in microseconds, and the number of events that were planned before it.
+pub(super) type Slot = (u64, u64);
+
+pub(super) struct EventQueue<W> {
+    events: BTreeMap<Slot, Event<W>>,
+    planned: u64,
 }
 
-pub(super) struct Schedule<W> {
-    planned: BinaryHeap<Planned<W>>,
-    orders: u64,
-}
-
-impl<W> Default for Schedule<W> {
-    fn default() -> Self {
+impl<W> EventQueue<W> {
+    pub(super) fn new() -> Self {
         Self {
-            planned: BinaryHeap::new(),
-            orders: 0,
+            events: BTreeMap::new(),
+            planned: 0,
         }
     }
-}
 
-impl<W> Schedule<W> {
     pub(super) fn plan(&mut self, at_us: u64, event: Event<W>) {
-        let order = self.orders;
-        self.orders += 1;
-        self.planned.push(Planned {
-            at_us,
-            order,
-            event,
-        });
+        self.events.insert((at_us, self.planned), event);
+        self.planned += 1;
     }
 
     /// Plans an event again for a later time. Among the events of that time, it keeps its place.
-    pub(super) fn postpone(&mut self, mut planned: Planned<W>, at_us: u64) {
-        planned.at_us = at_us;
-        self.planned.push(planned);
+    pub(super) fn postpone(&mut self, (_, order): Slot, event: Event<W>, at_us: u64) {
+        self.events.insert((at_us, order), event);
     }
 
     /// Drops all notices about connections for this machine.
     pub(super) fn drop_notices(&mut self, to: Node) {
-        let is_for_it = |planned: &Planned<W>| match planned.event {
-            Event::Notice(_, Notice::Client(client::Input::Consumed(..))) => false,
-            Event::Notice(node, _) => node == to,
-            _ => false,
-        };
-        self.planned.retain(|planned| !is_for_it(planned));
+        self.events.retain(|_, event| match event {
+            Event::Notice(_, Notice::Client(client::Input::Consumed(..))) => true,
+            Event::Notice(node, _) => *node != to,
+            _ => true,
+        });
     }
 
     pub(super) fn next_us(&self) -> Option<u64> {
-        self.planned.peek().map(|planned| planned.at_us)
+        self.events.keys().next().map(|(at_us, _)| *at_us)
     }
 
-    pub(super) fn pop(&mut self) -> Option<Planned<W>> {
-        self.planned.pop()
-    }
-}
-
-impl<W> Ord for Planned<W> {
-    /// Orders earlier events as greater, because the heap returns the greatest one first.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at_us, other.order).cmp(&(self.at_us, self.order))
+    pub(super) fn pop(&mut self) -> Option<(Slot, Event<W>)> {
+        self.events.pop_first()
     }
 }
-
-impl<W> PartialOrd for Planned<W> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl<W> PartialEq for Planned<W> {
-    fn eq(&self, other: &Self) -> bool {
-        self.order == other.order
-    }
-}
-
-impl<W> Eq for Planned<W> {}

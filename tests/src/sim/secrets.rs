@@ -72,10 +72,7 @@ impl Secrets {
             .lists
             .iter()
             .filter(|((id, _), lists)| is_hidden((id, lists)));
-        let hidden = hidden.map(|((id, tuple), _)| TupleVersion {
-            id: id.clone(),
-            tuple: tuple.clone(),
-        });
+        let hidden = hidden.map(|((id, tuple), _)| TupleVersion::new(id.clone(), tuple.clone()));
         hidden.filter(|content| operation.finds(content)).collect()
     }
 

@@ -109,11 +109,7 @@ impl Run {
                 .position(|n| n.identity.key == key)?;
             let session = Session(2 * SESSION + self.next_number());
             let successor = self.world.add_sibling(dead, session);
-            for away in self.away() {
-                self.world.cut_one_way(away, Node::Client(successor));
-                self.world.cut_one_way(Node::Client(successor), away);
-            }
-            self.world.connect_client(successor, 1);
+            self.connect_new_client(successor);
             Some(successor)
         })
     }

@@ -115,7 +115,7 @@ impl Swarm {
         let mut rng = Rng::new(seed);
         let (replicas, faults) = *rng.pick(SIZES).expect("there are sizes");
         let clients = 1 + rng.index(4);
-        let malicious_clients = if rng.chance(350) { 1 + rng.index(2) } else { 0 };
+        let malicious_clients = rng.sometimes(350, 1, 2) as usize;
         let mut setup = Setup::calm(replicas, faults);
         setup.seed = seed;
         draw_times(&mut setup, &mut rng);
@@ -142,16 +142,8 @@ impl Swarm {
         }
         // An independent sequence, for the same reason.
         let mut rng = Rng::new(!seed);
-        swarm.rates.restarts = if rng.chance(350) {
-            rng.between(1, 10)
-        } else {
-            0
-        };
-        swarm.rates.holes = if rng.chance(250) {
-            rng.between(100, 1000)
-        } else {
-            0
-        };
+        swarm.rates.restarts = rng.sometimes(350, 1, 10);
+        swarm.rates.holes = rng.sometimes(250, 100, 1000);
         swarm.reconfigures = rng.chance(RECONFIGURATIONS_PER_MILLE);
         if rng.chance(LOSSES_PER_MILLE) {
             swarm.lose_memories(&mut rng);
@@ -214,7 +206,7 @@ impl Swarm {
     fn draw_sizes(&mut self, rng: &mut Rng) {
         if rng.chance(LONG_PER_MILLE) {
             self.workload.fields = rng.between(2, 12) as usize;
-            self.workload.padding = *rng.pick(&[0, 100, 10_000]).expect("a choice");
+            self.workload.padding = rng.one_of([0, 100, 10_000]);
         }
     }
 
@@ -264,6 +256,16 @@ impl Swarm {
     /// Returns the replicas that are correct until the end of the run.
     pub fn lasting(&self) -> Vec<ReplicaId> {
         fault_parameters::lasting(self.hosts(), &self.replica_faults)
+    }
+
+    /// Returns all replicas that are correct until the end with a probability of `per_mille` in 1000, and otherwise one of them.
+    pub(super) fn all_or_one(&self, per_mille: u64, rng: &mut Rng) -> Vec<ReplicaId> {
+        let mut ids = self.lasting();
+        if !rng.chance(per_mille) {
+            rng.shuffle(&mut ids);
+            ids.truncate(1);
+        }
+        ids
     }
 
     /// Returns the number of replicas, including those that begin on standby.
@@ -411,21 +413,13 @@ fn draw_weather(rng: &mut Rng) -> NetworkConditions {
 }
 
 fn draw_rates(clients: usize, rng: &mut Rng) -> Rates {
-    let mut sometimes = |most: u64| {
-        if rng.chance(400) {
-            1 + rng.below(most)
-        } else {
-            0
-        }
-    };
+    let mut sometimes = |most| rng.sometimes(400, 1, most);
     Rates {
         resets: sometimes(20),
         cuts: sometimes(20),
         pauses: sometimes(10),
         crashes: if clients > 1 { sometimes(2) } else { 0 },
-        restarts: 0,
-        full_disks: 0,
-        holes: 0,
+        ..Rates::default()
     }
 }
 

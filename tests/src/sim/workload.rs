@@ -82,12 +82,8 @@ impl Workload {
             },
             operations: rng.between(2, 10),
             at_once: 1 + rng.index(3),
-            think_us: *rng.pick(&[100, 5_000, 100_000]).expect("a choice"),
-            cancelled_per_mille: if rng.chance(300) {
-                rng.between(50, 400)
-            } else {
-                0
-            },
+            think_us: rng.one_of([100, 5_000, 100_000]),
+            cancelled_per_mille: rng.sometimes(300, 50, 400),
             equal_tuples: rng.chance(100),
             trusted,
             shared: !trusted || rng.chance(300),

@@ -28,7 +28,7 @@ use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
-use super::schedule::{Event, Notice, Schedule};
+use super::schedule::{Event, EventQueue, Notice};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
@@ -110,7 +110,7 @@ pub struct World {
     steps: u64,
     /// How many of the steps concerned malicious clients.
     spam: u64,
-    schedule: Schedule<Self>,
+    schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
 }
@@ -136,7 +136,7 @@ impl World {
             now_us: 0,
             steps: 0,
             spam: 0,
-            schedule: Schedule::default(),
+            schedule: EventQueue::new(),
             violations: Vec::new(),
             healing: false,
             first: Arc::clone(&configuration),
@@ -307,18 +307,18 @@ impl World {
 
     /// Handles the next event.
     pub fn step(&mut self) {
-        let Some(next) = self.schedule.pop() else {
+        let Some((slot, event)) = self.schedule.pop() else {
             return;
         };
-        self.now_us = self.now_us.max(next.at_us);
-        if let Some(later) = self.postponed(&next.event) {
-            return self.schedule.postpone(next, later);
+        self.now_us = self.now_us.max(slot.0);
+        if let Some(later) = self.postponed(&event) {
+            return self.schedule.postpone(slot, event, later);
         }
         self.steps += 1;
-        if let Some(Node::Client(number)) = next.event.node() {
+        if let Some(Node::Client(number)) = event.node() {
             self.spam += u64::from(!self.clients[number].correct);
         }
-        match next.event {
+        match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
             Event::Connect(link) => self.on_connect(link),
             Event::Notice(node, notice) => self.on_notice(node, notice),
@@ -326,9 +326,7 @@ impl World {
             Event::Tick(node) => self.on_tick(node),
             Event::Act(act) => act(self),
         }
-        if self.observer.objects() {
-            self.object();
-        }
+        self.object();
     }
 
     pub(super) fn plan(&mut self, at_us: u64, event: Event<Self>) {

@@ -14,6 +14,7 @@ use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_test_signing::Keys;
+use bts_tests::kit::messages::client_request;
 use bts_tests::sim::setup::client_ref;
 
 use crate::signatures::{self, Shown};
@@ -108,7 +109,7 @@ pub(crate) struct Counted {
     done: BTreeMap<Handle, Outcome>,
     handles: u64,
     counts: Counts,
-    signatures: BTreeSet<String>,
+    signatures: BTreeSet<[u8; 64]>,
     /// The signed messages that each client has received.
     shown: Vec<Vec<Shown>>,
 }
@@ -342,11 +343,7 @@ impl Counted {
 
     /// Returns how many signatures a replica has checked, according to its status report.
     fn checked_by(&mut self, index: usize) -> u64 {
-        let inspect = ClientRequest {
-            request: RequestId(u64::MAX),
-            settled_below: TakeNumber(0),
-            body: ClientBody::Inspect,
-        };
+        let inspect = client_request(u64::MAX, ClientBody::Inspect);
         let mut out = replica::Outputs::default();
         let input = replica::Input::Client(self.clients[0].0, inspect);
         self.replicas[index].handle(self.now, input, &mut out);

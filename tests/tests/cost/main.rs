@@ -76,10 +76,14 @@ fn swapp(number: u64) -> Op {
 }
 
 fn write_all(cluster: &mut Counted) {
-    for number in 0..OPERATIONS {
-        let written = cluster.run(0, out(number));
-        assert!(matches!(written, Outcome::Written(..)), "{written:?}");
-    }
+    one_by_one(cluster, 0, out, is_written);
+}
+
+/// Creates a cluster that holds [`OPERATIONS`] tuples.
+fn filled() -> Counted {
+    let mut cluster = cluster();
+    write_all(&mut cluster);
+    cluster
 }
 
 /// Creates four replicas, one of which may be faulty, and two clients.
@@ -87,17 +91,31 @@ fn cluster() -> Counted {
     Counted::new(4, 1, 2)
 }
 
-/// Fails if a count is above its bound, or more than 20% below a bound of 1 or more. The bounds are in the order of
-/// [`Counts::NAMES`].
-fn demand(what: &str, found: PerOp, bounds: [f64; 10]) {
+/// Counts what `work` costs per operation. Fails if a count is above its bound, or more than 20% below a bound of 1 or more. The
+/// bounds are in the order of [`Counts::NAMES`].
+fn check(what: &str, mut cluster: Counted, bounds: [f64; 10], work: impl FnOnce(&mut Counted)) {
+    let found = cluster.per_op(OPERATIONS, work);
     println!("{what}: {found}");
     for ((name, found), bound) in Counts::NAMES.iter().zip(found.0).zip(bounds) {
         let found_it = format!("{what}: {found:.2} {name} per operation");
         assert!(found <= bound, "{found_it}, at most {bound}");
         assert!(
             found >= 0.8 * bound || bound < 1.0,
-            "{found_it}: the bound {bound} has to follow, here and in docs/performance.md"
+            "{found_it}: lower the bound {bound}, here and in docs/performance.md"
         );
+    }
+}
+
+/// Runs [`OPERATIONS`] operations of a client, one after the other.
+fn one_by_one(
+    cluster: &mut Counted,
+    client: usize,
+    operation: impl Fn(u64) -> Op,
+    is_right: impl Fn(&Outcome) -> bool,
+) {
+    for number in 0..OPERATIONS {
+        let outcome = cluster.run(client, operation(number));
+        assert!(is_right(&outcome), "{outcome:?}");
     }
 }
 
@@ -117,167 +135,107 @@ fn all_at_once(
     }
 }
 
+fn is_written(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Written(..))
+}
+
 fn is_found(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Found(_) | Outcome::Taken(..))
+    matches!(outcome, Outcome::Found(_))
+}
+
+fn is_taken(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Taken(..))
 }
 
 #[test]
 fn cost_of_out() {
-    let found = cluster().per_op(OPERATIONS, write_all);
-    demand(
-        "out",
-        found,
-        [2.0, 4.0, 4.0, 0.0, 840.0, 1.0, 4.0, 0.0, 4.0, 4.0],
-    );
+    let bounds = [2.0, 4.0, 4.0, 0.0, 840.0, 1.0, 4.0, 0.0, 4.0, 4.0];
+    check("out", cluster(), bounds, write_all);
 }
 
 #[test]
 fn cost_of_rdp_that_finds() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        for number in 0..OPERATIONS {
-            let read = cluster.run(1, rdp(the_one(number)));
-            assert!(matches!(read, Outcome::Found(_)), "{read:?}");
-        }
+    let bounds = [2.0, 4.4, 4.4, 0.0, 930.0, 0.0, 0.0, 0.4, 0.0, 0.0];
+    check("rdp that finds", filled(), bounds, |cluster| {
+        one_by_one(cluster, 1, |number| rdp(the_one(number)), is_found);
     });
-    demand(
-        "rdp that finds",
-        found,
-        [2.0, 4.4, 4.4, 0.0, 930.0, 0.0, 0.0, 0.4, 0.0, 0.0],
-    );
 }
 
 #[test]
 fn cost_of_rdp_that_finds_nothing() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        for number in 0..OPERATIONS {
-            let read = cluster.run(1, rdp(the_one(1_000_000 + number)));
-            assert_eq!(read, Outcome::None);
-        }
+    let bounds = [4.0, 7.0, 7.0, 0.0, 210.0, 0.0, 0.0, 0.0, 0.0, 0.0];
+    check("rdp that finds nothing", filled(), bounds, |cluster| {
+        let absent = |number| rdp(the_one(1_000_000 + number));
+        one_by_one(cluster, 1, absent, |outcome| *outcome == Outcome::None);
     });
-    demand(
-        "rdp that finds nothing",
-        found,
-        [4.0, 7.0, 7.0, 0.0, 210.0, 0.0, 0.0, 0.0, 0.0, 0.0],
-    );
 }
 
 #[test]
 fn cost_of_many_outs_at_once() {
-    let found = cluster().per_op(OPERATIONS, |cluster| {
-        let written = |outcome: &Outcome| matches!(outcome, Outcome::Written(..));
-        all_at_once(cluster, 0, out, written);
+    let bounds = [0.1, 4.0, 4.0, 0.0, 840.0, 1.0, 4.0, 0.0, 4.0, 0.1];
+    check("many outs at once", cluster(), bounds, |cluster| {
+        all_at_once(cluster, 0, out, is_written);
     });
-    demand(
-        "many outs at once",
-        found,
-        [0.1, 4.0, 4.0, 0.0, 840.0, 1.0, 4.0, 0.0, 4.0, 0.1],
-    );
 }
 
 /// R-4.2e: all reads but the first few go to a quorum only.
 #[test]
 fn cost_of_many_rdps_at_once() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
+    let bounds = [0.1, 3.1, 3.1, 0.0, 680.0, 0.0, 0.0, 0.1, 0.0, 0.0];
+    check("many rdps at once", filled(), bounds, |cluster| {
         all_at_once(cluster, 1, |number| rdp(the_one(number)), is_found);
     });
-    demand(
-        "many rdps at once",
-        found,
-        [0.1, 3.1, 3.1, 0.0, 680.0, 0.0, 0.0, 0.1, 0.0, 0.0],
-    );
 }
 
 #[test]
 fn cost_of_many_inps_at_once() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        let inp = |number| take(the_one(number), false);
-        all_at_once(cluster, 1, inp, is_found);
+    let bounds = [0.1, 8.3, 8.3, 0.4, 3750.0, 1.1, 4.2, 1.0, 8.0, 0.2];
+    check("many inps at once", filled(), bounds, |cluster| {
+        all_at_once(cluster, 1, |number| take(the_one(number), false), is_taken);
     });
-    demand(
-        "many inps at once",
-        found,
-        [0.1, 8.3, 8.3, 0.4, 3750.0, 1.1, 4.2, 1.0, 8.0, 0.2],
-    );
 }
 
 /// Each take has its own template, so the client cannot prefetch candidates.
 #[test]
 fn cost_of_inp_of_a_known_tuple() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        for number in 0..OPERATIONS {
-            let taken = cluster.run(1, take(the_one(number), false));
-            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
-        }
+    let bounds = [4.0, 8.4, 8.4, 0.8, 3800.0, 1.2, 4.6, 1.0, 8.1, 4.3];
+    check("inp of a known tuple", filled(), bounds, |cluster| {
+        one_by_one(cluster, 1, |number| take(the_one(number), false), is_taken);
     });
-    demand(
-        "inp of a known tuple",
-        found,
-        [4.0, 8.4, 8.4, 0.8, 3800.0, 1.2, 4.6, 1.0, 8.1, 4.3],
-    );
 }
 
 /// R-4.3c: the client asks for the next entry during each take.
 #[test]
 fn cost_of_inp_in_a_loop() {
-    let mut cluster = cluster();
-    write_all(&mut cluster);
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        for _ in 0..OPERATIONS {
-            let taken = cluster.run(1, take(any(), false));
-            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
-        }
+    let bounds = [2.1, 4.7, 4.7, 0.8, 3600.0, 1.2, 4.6, 0.2, 8.1, 4.3];
+    check("inp in a loop", filled(), bounds, |cluster| {
+        one_by_one(cluster, 1, |_| take(any(), false), is_taken);
     });
-    demand(
-        "inp in a loop",
-        found,
-        [2.1, 4.7, 4.7, 0.8, 3600.0, 1.2, 4.6, 0.2, 8.1, 4.3],
-    );
 }
 
 #[test]
 fn cost_of_swap_in_a_loop() {
+    let bounds = [3.1, 4.1, 4.1, 12.4, 3800.0, 5.0, 16.0, 0.1, 8.0, 4.1];
     let mut cluster = cluster();
     cluster.run(0, out(0));
-    let found = cluster.per_op(OPERATIONS, |cluster| {
-        for number in 0..OPERATIONS {
-            let swapped = cluster.run(1, swapp(number));
-            assert!(matches!(swapped, Outcome::Swapped { .. }), "{swapped:?}");
-        }
+    check("swap in a loop", cluster, bounds, |cluster| {
+        one_by_one(cluster, 1, swapp, |it| matches!(it, Outcome::Swapped(_)));
     });
-    demand(
-        "swap in a loop",
-        found,
-        [3.1, 4.1, 4.1, 12.4, 3800.0, 5.0, 16.0, 0.1, 8.0, 4.1],
-    );
 }
 
 /// An `in` waits, and an `out` writes a match.
 #[test]
 fn cost_of_hand_off() {
-    let found = cluster().per_op(OPERATIONS, |cluster| {
+    let bounds = [4.0, 16.4, 16.4, 3.8, 4800.0, 3.0, 11.0, 1.0, 12.1, 9.1];
+    check("hand-off", cluster(), bounds, |cluster| {
         for number in 0..OPERATIONS {
             let waiting = cluster.begin(1, take(any(), true));
             // Let the `in` reach all replicas before the tuple is written.
             cluster.pass(bts_core::time::Span::from_millis(1));
             let written = cluster.run(0, out(number));
-            assert!(matches!(written, Outcome::Written(..)), "{written:?}");
+            assert!(is_written(&written), "{written:?}");
             let taken = cluster.end(waiting);
-            assert!(matches!(taken, Outcome::Taken(..)), "{taken:?}");
+            assert!(is_taken(&taken), "{taken:?}");
         }
     });
-    demand(
-        "hand-off",
-        found,
-        [4.0, 16.4, 16.4, 3.8, 4800.0, 3.0, 11.0, 1.0, 12.1, 9.1],
-    );
 }

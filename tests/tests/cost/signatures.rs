@@ -8,8 +8,8 @@ use bts_core::verified::Verifier;
 use bts_tests::kit::parts::{self, HasParts, Part};
 
 /// Adds all signatures in a message.
-pub(crate) fn collect(message: &(impl HasParts + Clone), into: &mut BTreeSet<String>) {
-    let mut add = |signature: [u8; 64]| into.extend([format!("{signature:?}")]);
+pub(crate) fn collect(message: &(impl HasParts + Clone), into: &mut BTreeSet<[u8; 64]>) {
+    let mut add = |signature| _ = into.insert(signature);
     parts::visit(message, &mut |part| match part {
         Part::Entry(signed) | Part::Take(signed) | Part::Promise(signed) | Part::End(signed) => {
             add(signed.signature.of_root)

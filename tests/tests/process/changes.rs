@@ -30,9 +30,10 @@ fn deployment() -> Deployment {
 
 /// Returns the settings of a client. They always name the first configuration.
 fn config(cluster: &Cluster, number: usize) -> Config {
-    let deployment = cluster.deployment();
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    config.expect("a client").with_connect_timeout(TIMEOUT)
+    cluster
+        .deployment()
+        .config(number)
+        .with_connect_timeout(TIMEOUT)
 }
 
 async fn space(cluster: &Cluster, number: usize, name: &str) -> Space {
@@ -96,14 +97,7 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
         assert!(cluster.node(replica.0).stop());
         cluster.node(replica.0).clear_log();
         cluster.restart(replica.0);
-        let has_started = async || {
-            cluster
-                .node(replica.0)
-                .log()
-                .contains("a quorum (")
-                .then_some(())
-        };
-        until("the replica has rejoined", has_started).await;
+        cluster.wait_for_log(replica.0, "a quorum (").await;
         workers.operations(10).await;
     }
 
@@ -273,8 +267,7 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     let data = cluster.deployment().data_of(ReplicaId(2));
     fs::remove_dir_all(&data).expect("our folder");
     cluster.restart(2);
-    let is_rejected = async || cluster.node(2).log().contains("lost records").then_some(());
-    until("the peers reject the replica without data", is_rejected).await;
+    cluster.wait_for_log(2, "lost records").await;
     change(&cluster, |_| {}).await;
     cluster.node(0).kill();
     workers.operations(20).await;

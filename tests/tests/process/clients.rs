@@ -53,7 +53,7 @@ async fn die_after(
     recorder: &Arc<HistoryRecorder>,
 ) -> bool {
     let mut scripted = cluster.scripted_client().await;
-    let tuple = || Tuple(vec![key.into(), recorder.number().into()]);
+    let tuple = || recorder.new_tuple(key);
     let (taken, replacement) = (tuple(), swaps.then(tuple));
     let began = recorder.moment();
     let target = scripted.write(taken.clone()).await;
@@ -136,10 +136,7 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
         let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
             .connect_to(&[replica])
             .await;
-        let tuple = Tuple(vec![
-            key.as_str().into(),
-            workers.recorder().number().into(),
-        ]);
+        let tuple = workers.recorder().new_tuple(&key);
         let entry = scripted.new_entry(&space_name(), tuple);
         let request = scripted.send(&[replica], ClientBody::Out { entry });
         scripted.answers(request, 1, Some).await;
@@ -153,10 +150,7 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
             .await
             .expect("three replicas answer");
         cluster.node(replica.0).resume();
-        assert!(
-            second.is_some(),
-            "what was read at {replica} is there no more"
-        );
+        assert!(second.is_some(), "the entry of {replica} is gone");
     }
     workers.finish().await;
 }
@@ -165,13 +159,12 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
 #[tokio::test]
 async fn clients_r69_end_their_session_when_they_close() {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
-    let connect = |number| {
-        let deployment = cluster.deployment();
-        let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-        Client::connect(config.expect("a client"))
-    };
     for (number, takes, ended) in [(1, false, 0), (1, true, 3)] {
-        let client = connect(number).await.expect("the cluster is there");
+        let client = cluster
+            .deployment()
+            .connect(number)
+            .await
+            .expect("a quorum");
         let space = client.space("jobs").expect("a good name");
         space.out(("job", 1u64)).await.expect("written");
         if takes {
@@ -189,7 +182,7 @@ async fn clients_r69_end_their_session_when_they_close() {
         }
         assert!(
             knowing >= ended && (ended > 0 || knowing == 0),
-            "{knowing} know of it"
+            "{knowing} replicas know of the end"
         );
     }
 }

@@ -15,10 +15,7 @@ async fn crash_of_one_replica_is_survived() {
     workers.operations(25).await;
     cluster.node(2).kill();
     workers.finish().await;
-    assert!(
-        cluster.node(0).stop(),
-        "a correct replica ends well when it is told to"
-    );
+    assert!(cluster.node(0).stop(), "unclean exit");
 }
 
 #[tokio::test]
@@ -29,15 +26,11 @@ async fn crash_with_loss_of_the_log_excludes_the_replica() {
     workers.operations(25).await;
     cluster.node(3).kill();
     cluster.restart(3);
-    let refused = async || cluster.node(3).log().contains("lost records").then_some(());
-    until("its peers tell it why they refuse it", refused).await;
+    cluster.wait_for_log(3, "lost records").await;
     workers.finish().await;
     let mut scripted = ScriptedClient::new(cluster.deployment(), 0);
     let welcome = scripted.connect(ReplicaId(3)).await;
-    assert!(
-        welcome.is_err(),
-        "it serves clients though it has forgotten its promises"
-    );
+    assert!(welcome.is_err(), "a replica without its log serves clients");
 }
 
 #[tokio::test]

@@ -1,7 +1,7 @@
 //! Replicas that store their logs, and are killed, restarted, or lose their disks.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use bts_core::ids::ReplicaId;
@@ -23,12 +23,31 @@ async fn working(rounds: usize) -> (Cluster, Workers) {
     (cluster, workers)
 }
 
-async fn logged(cluster: &mut Cluster, replica: u16, what: &str) {
-    let told = format!("replica {replica} says {what:?}");
-    until(&told, async || {
-        cluster.node(replica).log().contains(what).then_some(())
-    })
-    .await;
+/// Stops a replica cleanly, and starts it again.
+async fn stop_and_start(cluster: &mut Cluster, replica: u16) {
+    assert!(cluster.node(replica).stop(), "unclean exit");
+    cluster.restart(replica);
+    cluster.wait_ready(replica).await;
+}
+
+/// Stops replica 3, copies its store, and starts it again. Returns the folders of the store and of the copy.
+async fn copy_store(cluster: &mut Cluster) -> (PathBuf, PathBuf) {
+    let data = cluster.deployment().data_of(ReplicaId(3));
+    let copy = data.with_extension("copy");
+    assert!(cluster.node(3).stop(), "unclean exit");
+    copy_dir(&data, &copy);
+    cluster.restart(3);
+    cluster.wait_ready(3).await;
+    (data, copy)
+}
+
+/// Asserts that the peers reject replica 3, because its log is shorter than it was.
+async fn assert_old_copy_is_rejected(cluster: &mut Cluster) {
+    cluster.wait_for_log(3, "but was durable up to").await;
+    cluster
+        .wait_for_log(3, "THIS REPLICA HAS LOST RECORDS")
+        .await;
+    serves_nobody(cluster, 3).await;
 }
 
 async fn serves_nobody(cluster: &Cluster, replica: u16) -> String {
@@ -79,9 +98,7 @@ async fn durable_replicas_restarted_in_turn_fail_no_operation() {
     let (mut cluster, workers) = working(60).await;
     for replica in 0..4 {
         workers.operations(12).await;
-        assert!(cluster.node(replica).stop(), "it ends well");
-        cluster.restart(replica);
-        cluster.wait_ready(replica).await;
+        stop_and_start(&mut cluster, replica).await;
     }
     workers.finish().await;
     for replica in 0..4 {
@@ -98,14 +115,14 @@ async fn durable_a8_replica_with_a_wiped_disk_is_excluded() {
     let data = cluster.deployment().data_of(ReplicaId(3));
     fs::remove_dir_all(&data).expect("it is there");
     cluster.restart(3);
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
+    cluster
+        .wait_for_log(3, "THIS REPLICA HAS LOST RECORDS")
+        .await;
     let why = serves_nobody(&cluster, 3).await;
     assert!(why.contains("lost records"), "{why}");
     // The peers still know this after their own restarts.
     for replica in 0..3 {
-        assert!(cluster.node(replica).stop(), "it ends well");
-        cluster.restart(replica);
-        cluster.wait_ready(replica).await;
+        stop_and_start(&mut cluster, replica).await;
     }
     let before = cluster.node(3).log().len();
     cluster.restart(3);
@@ -126,12 +143,7 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     workers = workers.resting(Duration::from_millis(50));
     workers.start(120);
     workers.operations(12).await;
-    let data = cluster.deployment().data_of(ReplicaId(3));
-    let copy = data.with_extension("copy");
-    assert!(cluster.node(3).stop(), "it ends well");
-    copy_dir(&data, &copy);
-    cluster.restart(3);
-    cluster.wait_ready(3).await;
+    let (data, copy) = copy_store(&mut cluster).await;
     workers.operations(25).await;
     // The peers store each second how far the log of the replica is durable.
     sleep(Duration::from_millis(2_500)).await;
@@ -139,9 +151,7 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     fs::remove_dir_all(&data).expect("it is there");
     copy_dir(&copy, &data);
     cluster.restart(3);
-    logged(&mut cluster, 3, "but was durable up to").await;
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
-    serves_nobody(&cluster, 3).await;
+    assert_old_copy_is_rejected(&mut cluster).await;
     workers.finish().await;
 }
 
@@ -151,12 +161,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     let mut cluster = cluster().await;
     let mut scripted = cluster.scripted_client().await;
     scripted.write(Tuple(vec!["before the copy".into()])).await;
-    let data = cluster.deployment().data_of(ReplicaId(3));
-    let copy = data.with_extension("copy");
-    assert!(cluster.node(3).stop(), "it ends well");
-    copy_dir(&data, &copy);
-    cluster.restart(3);
-    cluster.wait_ready(3).await;
+    let (data, copy) = copy_store(&mut cluster).await;
     let mut scripted = cluster.scripted_client().await;
     scripted.write(Tuple(vec!["after the copy".into()])).await;
     // The replica announces the length of its log after half a second, and the peers store it within a second.
@@ -167,9 +172,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     for replica in 0..4 {
         cluster.restart(replica);
     }
-    logged(&mut cluster, 3, "but was durable up to").await;
-    logged(&mut cluster, 3, "THIS REPLICA HAS LOST RECORDS").await;
-    serves_nobody(&cluster, 3).await;
+    assert_old_copy_is_rejected(&mut cluster).await;
 }
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -250,7 +253,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     }
     let filled = fs::metadata(&hog).expect("it is there").len();
     assert!(filled > 1 << 20, "{filled}");
-    logged(&mut cluster, 2, "Until there is room").await;
+    cluster.wait_for_log(2, "Until there is room").await;
     workers.operations(20).await;
     let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
         .connect_to(&[ReplicaId(2)])
@@ -259,9 +262,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     let trouble = report.trouble.expect("it says so");
     assert!(trouble.contains(" is full"), "{trouble}");
     fs::remove_file(&hog).expect("it is there");
-    logged(&mut cluster, 2, "the disk has room again").await;
+    cluster.wait_for_log(2, "the disk has room again").await;
     workers.finish().await;
-    assert!(cluster.node(2).stop(), "it ends well");
-    cluster.restart(2);
-    cluster.wait_ready(2).await;
+    stop_and_start(&mut cluster, 2).await;
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bts_client::{Client, Config, Error, Event, Lease, Space, WatchOptions, template};
 use bts_tests::faulty::Behavior;
-use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxy, until};
+use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, until};
 use tokio::task::JoinSet;
 
 use crate::NODE;
@@ -222,15 +222,8 @@ async fn dead_holders_are_replaced_and_cut_off_holders_notice() -> Result<(), Er
 #[tokio::test]
 async fn lease_that_expires_on_its_way_is_not_returned() {
     let cluster = start(&[]).await;
-    let (deployment, mut proxies) = (cluster.deployment(), BTreeMap::new());
-    for replica in cluster.correct() {
-        proxies.insert(replica, Proxy::before(deployment.address_of(replica)).await);
-    }
-    let addresses = proxies
-        .iter()
-        .map(|(replica, proxy)| (*replica, proxy.address()))
-        .collect();
-    let config = Config::new(deployment.cluster_through(&addresses), deployment.client(0));
+    let proxies = Proxies::start(cluster.deployment()).await;
+    let config = Config::new(proxies.cluster.clone(), cluster.deployment().client(0));
     let client = Client::connect(config.expect("a client"))
         .await
         .expect("a quorum runs");
@@ -239,7 +232,7 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
         latency_ms: 910,
         ..NetworkConditions::default()
     };
-    proxies.values().for_each(|proxy| proxy.set(slow));
+    proxies.set(0..4, slow);
     let space = client
         .space("tools")
         .expect("a good name")
@@ -269,20 +262,17 @@ async fn start(faulty: &[(u16, Behavior)]) -> Cluster {
 
 fn restart_all(cluster: &mut Cluster) {
     cluster.kill(&[0, 2, 3]);
-    [0, 2, 3]
-        .into_iter()
-        .for_each(|replica| cluster.restart(replica));
+    for replica in [0, 2, 3] {
+        cluster.restart(replica);
+    }
 }
 
 async fn connect(cluster: &Cluster, number: u64) -> (Client, Space) {
-    let deployment = cluster.deployment();
-    let config = Config::new(
-        deployment.cluster().clone(),
-        deployment.client(number as usize),
-    );
-    let client = Client::connect(config.expect("a client"))
+    let client = cluster
+        .deployment()
+        .connect(number as usize)
         .await
-        .expect("a quorum runs");
+        .expect("a quorum");
     let space = client.space("tools").expect("a good name");
     (client, space.with_timeout(Duration::from_secs(120)))
 }

@@ -12,6 +12,7 @@ use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeMessa
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
+use bts_tests::kit::messages::client_request;
 use bts_tests::process::{
     ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, of_key,
     space_name,
@@ -30,7 +31,7 @@ async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         let one = take_request(&mut scripted, &target, None);
         let other = take_request(&mut scripted, &target, Some(replacement.clone()));
         suspect(workers.recorder(), &taken, None);
@@ -109,7 +110,7 @@ async fn malicious_client_with_forged_decisions_is_reported() {
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
         let (target, _) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         let take = scripted.take_of(&target, Some(replacement));
         for (kind, ballot) in [
             (VoteKind::First, 0),
@@ -153,7 +154,7 @@ async fn malicious_client_that_replays_old_messages_changes_nothing() {
     let mut old = Vec::new();
     for _ in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         suspect(workers.recorder(), &taken, Some(replacement.clone()));
         let take = scripted.take_of(&target, Some(replacement));
         scripted.ask_for_votes(&replicas, &target, &take).await;
@@ -192,7 +193,7 @@ async fn malicious_client_that_never_finishes_does_not_block_others() {
     workers.finish().await;
     assert!(
         scripted.ended(replicas[0]).is_none(),
-        "it is still there, and does nothing"
+        "the malicious client was disconnected"
     );
 }
 
@@ -210,7 +211,7 @@ async fn malicious_client_that_floods_does_not_block_others() {
         .await;
     let report = calm.report(replicas[0]).await;
     let checked = report.signatures_checked;
-    assert!(checked > 500, "the flood came through: {report:?}");
+    assert!(checked > 500, "the flood did not arrive: {report:?}");
 }
 
 /// A client in its own thread. It sends each replica invalid signatures without pause, which are cheap to make and expensive to
@@ -234,11 +235,7 @@ impl Flood {
                 scripted = scripted.connect_to(&replicas).await;
                 let mut entry = scripted.new_entry(&space_name(), Tuple(vec!["spam".into()]));
                 entry.signature.of_root[0] ^= 1;
-                let frame = codec::encode(&ClientRequest {
-                    request: RequestId(1),
-                    settled_below: TakeNumber(0),
-                    body: ClientBody::Out { entry },
-                });
+                let frame = codec::encode(&client_request(1, ClientBody::Out { entry }));
                 for replica in replicas {
                     tokio::spawn(scripted.flood(replica, frame.clone()));
                 }
@@ -275,7 +272,7 @@ async fn write(
     recorder: &HistoryRecorder,
     key: &str,
 ) -> (Target, Tuple) {
-    let tuple = new_tuple(recorder, key);
+    let tuple = recorder.new_tuple(key);
     let began = recorder.moment();
     let target = scripted.write(tuple.clone()).await;
     recorder.note(
@@ -290,10 +287,6 @@ async fn write(
 fn suspect(recorder: &HistoryRecorder, taken: &Tuple, replacement: Option<Tuple>) {
     let told = ClientResult::MaybeTaken(taken.clone(), replacement);
     recorder.suspect("malicious", recorder.moment(), told);
-}
-
-fn new_tuple(recorder: &HistoryRecorder, key: &str) -> Tuple {
-    Tuple(vec![key.into(), recorder.number().into()])
 }
 
 /// Returns a certificate with enough votes, all of them signed by the malicious client.

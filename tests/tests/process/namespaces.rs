@@ -134,8 +134,7 @@ fn at_work(
     recorder: &Arc<HistoryRecorder>,
 ) -> Vec<NamespaceThread<()>> {
     let client = |number: usize| {
-        let identity = deployment.client(1 + number);
-        let config = Config::new(deployment.cluster().clone(), identity).expect("a client");
+        let config = deployment.config(1 + number);
         let recorder = Arc::clone(recorder);
         lab.within(REPLICAS + number, async move || {
             let mut workers = Workers::writing(recorder, number).resting(REST);
@@ -180,8 +179,7 @@ where
             client.join();
         }
         let mut last = Workers::writing(Arc::clone(&stage.recorder), CLIENTS);
-        let deployment = stage.cluster.deployment();
-        last.add(deployment, 0, deployment.cluster().clone()).await;
+        last.join(stage.cluster.deployment().config(0)).await;
         last.finish().await;
         assert!(stage.cluster.node(1).stop(), "a correct replica ends well");
     };

@@ -22,9 +22,7 @@ async fn small_cluster(limits: &str) -> Cluster {
 }
 
 async fn space_of(cluster: &Cluster, number: usize) -> Space {
-    let deployment = cluster.deployment();
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    let client = Client::connect(config.expect("a client")).await;
+    let client = cluster.deployment().connect(number).await;
     client.expect("connected").space("jobs").expect("a name")
 }
 

@@ -203,7 +203,7 @@ impl RandomMessages<'_> {
 
     fn vote_kind(&mut self) -> VoteKind {
         let kinds = [VoteKind::First, VoteKind::Prepare, VoteKind::Commit];
-        *self.rng.pick(&kinds).expect("three")
+        self.rng.one_of(kinds)
     }
 
     /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another entry are
@@ -418,7 +418,7 @@ impl RandomMessages<'_> {
         ReadRequest {
             space: self.space_or(500, trusted(), shared()),
             template: self.template(),
-            mode: *self.rng.pick(&modes).expect("there are modes"),
+            mode: self.rng.one_of(modes),
             start: self.rng.number(),
             candidates: self.rng.below(300) as u8,
             full: ReplicaId(self.kind(replicas, replicas + 1) as u16),

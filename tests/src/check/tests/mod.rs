@@ -10,7 +10,7 @@ use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use super::linearize::{self, Verdict};
 use crate::kit::rng::Rng;
 use planted::{FAULTS, shake};
-use right::{HistoryShape, all, found, only, op, replacement, right, show};
+use right::{HistoryShape, all, found, only, op, out, read, replacement, right, show};
 use twin::any_order;
 
 /// Numbers of short histories, for which all orders are tried, and of long ones, for which the two checkers are compared.
@@ -35,7 +35,7 @@ fn check_agrees_with_every_order_tried() {
     for seed in 0..SHORT {
         let mut rng = Rng::new(seed);
         let style = HistoryShape {
-            spread: *rng.pick(&[90, 250, 600]).expect("three"),
+            spread: rng.one_of([90, 250, 600]),
             unknown_per_mille: 200,
             lists: rng.chance(200),
             ..HistoryShape::of(3 + rng.below(4))
@@ -54,14 +54,10 @@ fn check_agrees_with_every_order_tried() {
         bad += usize::from(!possible);
         fast_found += usize::from(!objections.is_empty());
     }
+    assert!(bad * 12 > SHORT as usize, "only {bad} are wrong");
     assert!(
-        bad * 12 > SHORT as usize,
-        "shaken ones that are wrong: {bad}"
-    );
-    let share = fast_found * 100 / bad;
-    assert!(
-        share >= 90,
-        "the fast checker sees most of them: {fast_found} of {bad}"
+        fast_found * 100 / bad >= 90,
+        "the fast checker finds only {fast_found} of {bad}"
     );
 }
 
@@ -81,10 +77,9 @@ fn check_fast_rejects_only_histories_that_exact_rejects() {
         bad += usize::from(matches!(exact, Verdict::Violation(_)));
         fast_found += usize::from(!objections.is_empty());
     }
-    let share = fast_found * 100 / bad;
     assert!(
-        share >= 90,
-        "the fast checker sees most of them: {fast_found} of {bad}"
+        fast_found * 100 / bad >= 90,
+        "the fast checker finds only {fast_found} of {bad}"
     );
 }
 
@@ -123,12 +118,7 @@ fn check_planted_faults_are_seen_by_both() {
 fn check_a_tuple_taken_twice_is_a_violation() {
     let taken = found(1, "a");
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(taken.tuple.clone()),
-            Answer::Written(taken.id.clone()),
-        ),
+        out(1, &taken),
         op(3, Some(6), Call::Take(all()), Answer::Found(taken.clone())),
         op(4, Some(5), Call::Take(all()), Answer::Found(taken)),
     ];
@@ -138,25 +128,16 @@ fn check_a_tuple_taken_twice_is_a_violation() {
 #[test]
 fn check_none_beside_a_present_entry_is_a_violation() {
     let there = found(1, "a");
-    let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(there.tuple.clone()),
-            Answer::Written(there.id),
-        ),
-        op(3, Some(4), Call::Read(all()), Answer::None),
-    ];
+    let history = [out(1, &there), read(3, Answer::None)];
     demand_violation(&history, "overlooked");
 }
 
 #[test]
 fn check_none_beside_a_hidden_entry_is_right() {
     let there = found(1, "a");
-    let out = Answer::Written(there.id.clone());
-    let none = op(3, Some(4), Call::Read(all()), Answer::None);
+    let none = read(3, Answer::None);
     let history = [
-        op(1, Some(2), Call::Out(there.tuple.clone()), out),
+        out(1, &there),
         Operation {
             hidden: vec![there],
             ..none
@@ -168,12 +149,7 @@ fn check_none_beside_a_hidden_entry_is_right() {
 
 #[test]
 fn check_an_entry_nobody_wrote_is_a_violation() {
-    let history = [op(
-        3,
-        Some(4),
-        Call::Read(all()),
-        Answer::Found(found(1, "a")),
-    )];
+    let history = [read(3, Answer::Found(found(1, "a")))];
     demand_violation(&history, "never written");
 }
 
@@ -182,12 +158,7 @@ fn check_a1_both_halves_of_a_swap_missing_is_a_violation() {
     let (old, new) = (found(1, "old"), replacement(1, "new"));
     let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new])]);
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(old.tuple.clone()),
-            Answer::Written(old.id),
-        ),
+        out(1, &old),
         op(3, None, Call::Swap(only("old")), swapped),
         op(4, Some(5), Call::Read(only("old")), Answer::None),
         op(6, Some(7), Call::Read(only("new")), Answer::None),
@@ -206,7 +177,6 @@ fn check_unanswered_operations_may_or_may_not_take_effect() {
     let new = found(1, "a");
     let write = Answer::Open(vec![Effect::Write(new.clone())]);
     let out = op(1, None, Call::Out(new.tuple.clone()), write);
-    let read = |at, answer| op(at, Some(at + 1), Call::Read(all()), answer);
     let none_then_found = [
         out.clone(),
         read(3, Answer::None),
@@ -222,12 +192,7 @@ fn check_half_a_swap_is_a_violation() {
     let (old, new) = (found(1, "old"), replacement(1, "new"));
     let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new.clone()])]);
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(old.tuple.clone()),
-            Answer::Written(old.id.clone()),
-        ),
+        out(1, &old),
         op(3, None, Call::Swap(only("old")), swapped),
         op(4, Some(5), Call::Read(only("new")), Answer::Found(new)),
         op(6, Some(7), Call::Read(only("old")), Answer::Found(old)),
@@ -239,18 +204,14 @@ fn check_half_a_swap_is_a_violation() {
 fn check_contents_of_one_id_are_removed_together() {
     let (one, other) = (found(1, "a"), found(1, "b"));
     let ghost = |content: &TupleVersion| {
-        op(
-            0,
-            None,
-            Call::Ghost,
-            Answer::Open(vec![Effect::Write(content.clone())]),
-        )
+        let write = Answer::Open(vec![Effect::Write(content.clone())]);
+        op(0, None, Call::Ghost, write)
     };
     let history = [
         ghost(&one),
         ghost(&other),
         op(1, Some(2), Call::Take(all()), Answer::Found(one.clone())),
-        op(3, Some(4), Call::Read(all()), Answer::Found(other.clone())),
+        read(3, Answer::Found(other.clone())),
     ];
     demand_violation(&history, "");
 }

@@ -4,7 +4,7 @@
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
 
 use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
-use super::right::{all, found, op, tuple};
+use super::right::{all, found, op, out, read, tuple};
 use crate::kit::rng::Rng;
 
 /// A kind of fault, and the name that the fast checker gives it.
@@ -54,10 +54,6 @@ fn end_of(history: &[Operation]) -> u64 {
     let ended = history.iter().filter_map(|operation| operation.ended);
     let started = history.iter().map(|operation| operation.started);
     ended.chain(started).max().unwrap_or(0) + 10
-}
-
-fn read(at: u64, answer: Answer) -> Operation {
-    op(at, Some(at + 1), Call::Read(all()), answer)
 }
 
 /// Returns a random operation for which `pick` returns something, with this result.
@@ -211,8 +207,7 @@ fn see_both_effects(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
         Answer::Open(swap.collect()),
     );
     for one in &pairs {
-        let out = Answer::Written(one.id.clone());
-        history.push(op(end, Some(end + 1), Call::Out(one.tuple.clone()), out));
+        history.push(out(end, one));
         let wait = rng.below(9);
         history.push(read(end + 4 + wait, Answer::Found(child(one))));
     }
@@ -222,7 +217,7 @@ fn see_both_effects(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
 
 fn miss_what_is_there(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, new) = some(rng, history, written)?;
-    history.retain(|o| takes(o, &new).is_none());
+    history.retain(|o| !may_take(o, &new));
     history.push(read(end_of(history), Answer::None));
     Some(())
 }
@@ -231,12 +226,8 @@ fn miss_what_is_there(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()>
 fn miss_what_hands_over(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let end = end_of(history) + rng.below(9);
     let [first, second] = [found(901, "a"), found(902, "b")];
-    let write = |at, new: &TupleVersion| {
-        let out = Answer::Written(new.id.clone());
-        op(at, Some(at + 1), Call::Out(new.tuple.clone()), out)
-    };
-    history.push(write(end, &first));
-    history.push(write(end + 20, &second));
+    history.push(out(end, &first));
+    history.push(out(end + 20, &second));
     history.push(op(
         end + 30,
         Some(end + 31),
@@ -260,8 +251,7 @@ fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Op
         tuple: tuple("new"),
         ..child(&old)
     };
-    let out = Answer::Written(old.id.clone());
-    history.push(op(end, Some(end + 1), Call::Out(old.tuple.clone()), out));
+    history.push(out(end, &old));
     let swap = Answer::Open(vec![Effect::Replace(old, vec![new])]);
     history.push(op(end + 2, None, Call::Swap(all()), swap));
     for (at, key) in [(3, "old"), (5, "new")] {
@@ -273,15 +263,15 @@ fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Op
 
 fn leave_out_of_a_listing(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, new) = some(rng, history, written)?;
-    history.retain(|o| takes(o, &new).is_none());
+    history.retain(|o| !may_take(o, &new));
     let end = end_of(history);
     let list = Answer::Listed(Vec::new());
     history.push(op(end, Some(end + 1), Call::List(all()), list));
     Some(())
 }
 
-/// Returns the operation if it took this entry, or may have.
-fn takes<'a>(operation: &'a Operation, content: &TupleVersion) -> Option<&'a Operation> {
+/// Returns whether the operation took this entry, or may have.
+fn may_take(operation: &Operation, content: &TupleVersion) -> bool {
     let sure = operation
         .taken()
         .is_some_and(|taken| taken.id == content.id);
@@ -289,15 +279,12 @@ fn takes<'a>(operation: &'a Operation, content: &TupleVersion) -> Option<&'a Ope
         Effect::Replace(taken, _) => taken.id == content.id,
         Effect::Write(_) => false,
     };
-    (sure || operation.possible().iter().any(may)).then_some(operation)
+    sure || operation.possible().iter().any(may)
 }
 
 /// Returns the replacement of a swap of this entry. No other entry in these histories has its tuple.
 fn child(origin: &TupleVersion) -> TupleVersion {
-    TupleVersion {
-        id: origin.id.at(origin.id.version() + 7),
-        tuple: tuple("child"),
-    }
+    TupleVersion::new(origin.id.at(origin.id.version() + 7), tuple("child"))
 }
 
 fn text_of(found: &TupleVersion) -> String {
@@ -334,7 +321,7 @@ pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
             let again = history[one].clone();
             history.push(again);
         }
-        3 if history[one].template().is_some() && history[one].ended.is_some() => {
+        3 if history[one].call.template().is_some() && history[one].ended.is_some() => {
             history[one].answer = Answer::None;
         }
         4 => {
@@ -347,7 +334,7 @@ pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
             history[one].ended = None;
         }
         5 => {
-            let template = history[one].template().is_some();
+            let template = history[one].call.template().is_some();
             let seen = history[other].seen().first().cloned();
             if let (true, Some(seen)) = (template && history[one].ended.is_some(), seen) {
                 history[one].call = Call::Read(all());

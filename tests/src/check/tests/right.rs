@@ -64,13 +64,12 @@ impl Action {
     fn may(&self, rng: &mut Rng) -> Vec<Effect> {
         let mut may: Vec<_> = self.effect.iter().cloned().collect();
         if let (Some(Effect::Replace(taken, puts)), true) = (&self.effect, rng.chance(300)) {
-            let other = TupleVersion {
-                id: found(rng.below(9), "a").id,
-                tuple: taken.tuple.clone(),
-            };
-            let moved = |replacement: &TupleVersion| TupleVersion {
-                id: other.id.at(replacement.id.version()),
-                tuple: replacement.tuple.clone(),
+            let other = TupleVersion::new(found(rng.below(9), "a").id, taken.tuple.clone());
+            let moved = |replacement: &TupleVersion| {
+                TupleVersion::new(
+                    other.id.at(replacement.id.version()),
+                    replacement.tuple.clone(),
+                )
             };
             may.push(Effect::Replace(
                 other.clone(),
@@ -152,9 +151,11 @@ fn take(
         };
     }
     let puts: Vec<_> = (0..rng.below(3))
-        .map(|index| TupleVersion {
-            id: taken.id.at(4 * taken.id.version() + 1 + index),
-            tuple: tuple(key(rng)),
+        .map(|index| {
+            TupleVersion::new(
+                taken.id.at(4 * taken.id.version() + 1 + index),
+                tuple(key(rng)),
+            )
         })
         .collect();
     bag.extend(puts.iter().cloned());
@@ -179,6 +180,20 @@ pub(super) fn op(started: u64, ended: Option<u64>, call: Call, answer: Answer) -
     }
 }
 
+/// Returns an `out` that runs from `at` to `at + 1`.
+pub(super) fn out(at: u64, entry: &TupleVersion) -> Operation {
+    let (call, written) = (
+        Call::Out(entry.tuple.clone()),
+        Answer::Written(entry.id.clone()),
+    );
+    op(at, Some(at + 1), call, written)
+}
+
+/// Returns a read of anything that runs from `at` to `at + 1`.
+pub(super) fn read(at: u64, answer: Answer) -> Operation {
+    op(at, Some(at + 1), Call::Read(all()), answer)
+}
+
 pub(super) fn space() -> SpaceName {
     SpaceName::new("s").expect("a good name")
 }
@@ -188,17 +203,14 @@ pub(super) fn tuple(key: &str) -> Tuple {
 }
 
 pub(super) fn found(seq: u64, key: &str) -> TupleVersion {
-    TupleVersion {
-        id: VersionId::written(space(), PublicKey([7; 32]), Session(1), Seq(seq)),
-        tuple: tuple(key),
-    }
+    TupleVersion::new(
+        VersionId::written(space(), PublicKey([7; 32]), Session(1), Seq(seq)),
+        tuple(key),
+    )
 }
 
 pub(super) fn replacement(seq: u64, key: &str) -> TupleVersion {
-    TupleVersion {
-        id: found(seq, key).id.next(),
-        tuple: tuple(key),
-    }
+    TupleVersion::new(found(seq, key).id.next(), tuple(key))
 }
 
 fn key(rng: &mut Rng) -> &'static str {

@@ -90,12 +90,12 @@ fn outcomes(item: Item<'_>, bag: &SpaceState) -> Vec<SpaceState> {
     let operation = match item {
         Item::All(operation) => operation,
         Item::Listed(operation, content, listed) => {
-            let template = operation.template().expect("listings have one");
+            let template = operation.call.template().expect("listings have one");
             let fits = !listed || template.matches(&content.tuple);
             return same(fits && bag.there.contains(content) == listed);
         }
     };
-    let template = operation.template();
+    let template = operation.call.template();
     let matches = |content: &TupleVersion| template.is_none_or(|t| t.matches(&content.tuple));
     match (&operation.call, &operation.answer) {
         (_, Answer::Written(_)) => bag.write(&operation.written()[0]),

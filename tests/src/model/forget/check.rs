@@ -41,7 +41,7 @@ impl World {
         }
         self.check_readers(state, &facts)?;
         self.finish(state)?;
-        match self.bounds.finish && self.finished.insert((facts, state.environment)) {
+        match self.finished.insert((facts, state.environment)) {
             true => self.finish_for_real(state),
             false => Ok(()),
         }

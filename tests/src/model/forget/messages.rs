@@ -11,14 +11,16 @@ use bts_core::ids::{
     ClientRef, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
-    ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest, TakeMessage,
+    ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest,
 };
 use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Options, Record};
 use bts_core::time::Span;
 
 use crate::adversary::forge::{self, write_back};
-use crate::model::cluster::{Cluster, request, session_of, tuple};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
+use crate::model::cluster::{Cluster, session_of, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -312,7 +314,7 @@ impl Messages {
                 let waiter = RequestId(0);
                 let request = ClientRequest {
                     settled_below: TakeNumber(NUMBER + 1),
-                    ..request(20, ClientBody::Cancel { waiter })
+                    ..client_request(20, ClientBody::Cancel { waiter })
                 };
                 vec![Input::Client(self.won[entry as usize].winner, request)]
             }
@@ -343,18 +345,15 @@ impl Messages {
                 vec![self.ask(50, ClientBody::RemovalHint { id })]
             }
             Action::TakenAgain => {
-                let take = TakeMessage {
-                    take: self.rival.clone(),
-                    content: Some(Content::Signed(entry)),
-                };
-                vec![self.ask(40, ClientBody::Take(take))]
+                let take = take_message(self.rival.clone(), Some(Content::Signed(entry)));
+                vec![self.ask(40, take)]
             }
             Action::Time | Action::Restarted { .. } | Action::Forgets => Vec::new(),
         }
     }
 
     fn ask(&self, number: u64, body: ClientBody) -> Input {
-        Input::Client(self.stranger, request(number, body))
+        Input::Client(self.stranger, client_request(number, body))
     }
 
     /// Returns the request with which x is written.

@@ -41,8 +41,6 @@ pub struct ForgetBounds {
     /// Whether two replicas have applied the decision at the beginning, instead of one. They also know that the other one has,
     /// and that the winner has settled its take request. If the replacement may be taken, both have applied that decision too.
     pub ahead: bool,
-    /// Whether the faulty replica claims at the beginning that it has applied everything, instead of at any time.
-    pub liar_at_once: bool,
     /// Whether the faulty replica claims that a replacement was taken, although there is no replacement. The others then ask
     /// their peers for the decision.
     pub invented: bool,
@@ -54,8 +52,6 @@ pub struct ForgetBounds {
     pub broken: Option<BrokenForgetRule>,
     /// Whether it is a violation to forget a decision against the rules. Otherwise only the consequences count.
     pub strict: bool,
-    /// Whether real replicas continue without clients from one state of each kind, and must then agree (see `check.rs`).
-    pub finish: bool,
     /// The search stops after this many states.
     pub states_max: usize,
 }
@@ -66,13 +62,11 @@ impl Default for ForgetBounds {
             in_place: Replacement::Nothing,
             late_holds: true,
             ahead: false,
-            liar_at_once: true,
             invented: false,
             dropped: true,
             restarts: 0,
             broken: None,
             strict: true,
-            finish: true,
             states_max: 200_000_000,
         }
     }

@@ -118,14 +118,13 @@ impl Model for World {
                 }
             }
         }
-        if self.bounds.liar_at_once {
-            let batch = match self.bounds.in_place {
-                Replacement::Nothing if self.bounds.invented => Batch::Both,
-                Replacement::Nothing | Replacement::Replacement => Batch::X,
-                Replacement::Taken => Batch::Both,
-            };
-            acts.extend((0..LIAR).map(|to| (to, Action::Told(LIAR, batch))));
-        }
+        // The faulty replica claims at once that it has applied everything.
+        let batch = match self.bounds.in_place {
+            Replacement::Nothing if self.bounds.invented => Batch::Both,
+            Replacement::Nothing | Replacement::Replacement => Batch::X,
+            Replacement::Taken => Batch::Both,
+        };
+        acts.extend((0..LIAR).map(|to| (to, Action::Told(LIAR, batch))));
         for (to, act) in acts {
             let number = self.number(act);
             state = self.next(&state, Step::At(to, number));
@@ -309,7 +308,8 @@ impl World {
             Action::DecisionFrom(..) => false,
             Action::Restarted { .. } => state.environment.restarts < self.restarts(),
             Action::Forgets => self.may_forget(state, facts, to),
-            Action::Told(..) => !self.bounds.liar_at_once,
+            // The faulty replica has made its announcements in the first state.
+            Action::Told(..) => false,
             Action::Decided(Entry::X)
             | Action::Forgotten(..)
             | Action::ForgottenX(_)

@@ -12,7 +12,7 @@ use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::ids::{Ballot, Lsn, ReplicaId};
 use bts_core::message::{
-    ClientBody, FetchReply, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody, TakeMessage,
+    ClientBody, FetchReply, PeerMessage, Proposal, ReadMode, ReadRequest, ReplyBody,
 };
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Span;
@@ -20,7 +20,9 @@ use bts_core::time::Span;
 use super::material::{Material, ReportedVotes};
 use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick};
-use crate::model::cluster::{BEGIN, handle, request, tuple};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
+use crate::model::cluster::{BEGIN, handle, tuple};
 
 pub(super) struct Restarts {
     takes: u8,
@@ -148,11 +150,7 @@ impl Restarted<'_> {
     }
 
     fn votes_first(&self, pick: Pick) -> bool {
-        let request = TakeMessage {
-            take: self.material.take(pick),
-            content: None,
-        };
-        let replies = self.ask(pick, ClientBody::Take(request));
+        let replies = self.ask(pick, take_message(self.material.take(pick), None));
         replies.contains(&ReplyBody::Voted)
     }
 
@@ -213,7 +211,7 @@ impl Restarted<'_> {
     /// Returns the replies to a request of the client of a take request.
     fn ask(&self, pick: Pick, body: ClientBody) -> Vec<ReplyBody> {
         let client = self.material.taker(pick);
-        let request = Input::Client(client, request(1, body));
+        let request = Input::Client(client, client_request(1, body));
         let sent = self.restart(vec![Input::ClientConnected(client), request]);
         let replies = sent.into_iter().filter_map(|message| match message {
             Outgoing::Client(_, reply) => Some(reply.body),

@@ -9,16 +9,17 @@ use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody,
-    Since, TakeMessage,
+    Candidate, ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody, Since,
 };
 use bts_core::replica::{self, Outgoing, Record, Replica};
-use bts_core::time::{Span, Time};
+use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 
 use crate::adversary::forge;
+use crate::kit::messages::client_request;
+use crate::kit::messages::{take_message, uncontested};
 use crate::model::automaton::Machine;
-use crate::model::cluster::{BEGIN, Cluster, READER, handle, request, session_of, tuple};
+use crate::model::cluster::{BEGIN, Cluster, READER, handle, session_of, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -121,18 +122,16 @@ impl Messages {
     /// Returns the request for a first vote: for the swap, or for a take request without a replacement.
     pub(super) fn take(&self, is_swap: bool) -> ToReplica {
         let take = if is_swap { &self.take } else { &self.rival };
-        let take = TakeMessage {
-            take: take.clone(),
-            content: None,
-        };
-        ToReplica::Client(self.swapper, request(1, ClientBody::Take(take)))
+        ToReplica::Client(
+            self.swapper,
+            client_request(1, take_message(take.clone(), None)),
+        )
     }
 
     /// Returns the client that reads.
     pub(super) fn client(&self) -> RealClient {
         RealClient {
             client: self.cluster.reader(),
-            now: BEGIN,
             space: self.cluster.space.clone(),
         }
     }
@@ -183,17 +182,7 @@ impl Messages {
                 Content::Replacement(Box::new(self.decision.clone())),
             ),
         };
-        let contents = vec![hash];
-        let status = EntryStatus {
-            contents,
-            ..EntryStatus::default()
-        };
-        Candidate {
-            id: id.clone(),
-            hash,
-            full: Some(Disclosed(content)),
-            status,
-        }
+        uncontested(id.clone(), hash, Some(content))
     }
 }
 
@@ -212,10 +201,7 @@ pub(super) enum ToReplica {
 }
 
 /// An output of a replica.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "replies and requests are most of them; boxing each would cost more than it saves"
-)]
+#[expect(clippy::large_enum_variant, reason = "most values are large")]
 #[derive(Clone, Debug)]
 pub(super) enum FromReplica {
     Reply(Reply),
@@ -258,28 +244,19 @@ impl Machine for RealReplica {
 #[derive(Debug)]
 pub(super) struct RealClient {
     client: Client,
-    now: Time,
     space: SpaceName,
 }
 
 /// An input of the client.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "replies and requests are most of them; boxing each would cost more than it saves"
-)]
+#[expect(clippy::large_enum_variant, reason = "most values are large")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ToClient {
     Begin(u64, Read),
     Reply(u16, Reply),
-    /// Time passes until its deadline.
-    Wake,
 }
 
 /// An output of the client.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "replies and requests are most of them; boxing each would cost more than it saves"
-)]
+#[expect(clippy::large_enum_variant, reason = "most values are large")]
 #[derive(Clone, Debug)]
 pub(super) enum FromClient {
     Request(u16, ClientRequest),
@@ -303,13 +280,8 @@ impl Machine for RealClient {
                 client::Input::Invoke(Handle(number), op)
             }
             ToClient::Reply(from, reply) => client::Input::Reply(ReplicaId(from), reply),
-            ToClient::Wake => {
-                let deadline = self.client.deadline().map(|(time, _)| time);
-                self.now = deadline.map_or(self.now, |deadline| self.now.max(deadline));
-                client::Input::Tick
-            }
         };
-        self.client.handle(self.now, input, &mut out);
+        self.client.handle(BEGIN, input, &mut out);
         let sent = out
             .send
             .into_iter()

@@ -5,8 +5,7 @@
 //! A read must not return the old state if an earlier read returned the new one (y was found, or x was not), or if the client of
 //! the swap could have its result before the read began. [`rules`] breaks each rule that is necessary for that.
 //!
-//! The model leaves out messages between replicas, except decisions. Messages arrive at most once, and requests in order. The
-//! client's timer fires a limited number of times.
+//! The model leaves out messages between replicas, except decisions. Messages arrive at most once, and requests in order. The client's timer never fires.
 
 mod messages;
 pub mod rules;
@@ -37,23 +36,21 @@ pub enum Decided {
     AfterOtherVote,
 }
 
+impl Decided {
+    pub const ALL: [Self; 3] = [Self::ByFirstVotes, Self::WithoutX, Self::AfterOtherVote];
+}
+
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct SwapBounds {
     /// The reads, one after the other.
     pub reads: [Read; 2],
     pub decided: Decided,
-    /// Correct replicas that have voted before the reads, by bit. Only used with [`Decided::ByFirstVotes`].
-    pub voted: u8,
-    /// Correct replicas that may learn the decision at any time, by bit; the others learn it from the reader alone, if at all.
-    pub free: u8,
     /// Whether the faulty replica names what the client looks for, instead of claiming that nothing matches. It replies at once.
     pub liar_finds: bool,
     /// Whether replicas vote for a take request without a replacement, so that they defer reads of x but not of y. The search
     /// must then find a violation.
     pub hides_replacement: bool,
-    /// How often the client is woken by its timer.
-    pub awakenings: u8,
     /// The search stops after this many states.
     pub states_max: usize,
 }
@@ -65,7 +62,6 @@ enum Step {
     Reply(u16),
     Votes(u8),
     Decided(u8),
-    Wake,
     Begin,
 }
 
@@ -95,7 +91,6 @@ struct State {
     voted: u8,
     /// Replicas that have received the decision, by bit.
     decided: u8,
-    awakenings: u8,
     begun: u8,
     /// Whether the client of the swap had its result before the present read began.
     was_complete: bool,
@@ -158,12 +153,7 @@ impl Model for Swap {
     type Step = Step;
 
     fn starts(&mut self) -> Vec<State> {
-        let mut start = State::default();
-        let voted = self.bounds.voted;
-        for replica in (0..CORRECT as u8).filter(|it| voted >> it & 1 == 1) {
-            start = self.next(&start, Step::Votes(replica));
-        }
-        vec![start]
+        vec![State::default()]
     }
 
     fn key(&mut self, state: &State) -> u128 {
@@ -177,7 +167,7 @@ impl Model for Swap {
         let queues = || (0..).zip(&state.requests);
         let heads = queues().filter_map(|(to, queue)| Some(Step::Request(to, *queue.first()?)));
         // If nothing else can happen to a replica, the order does not matter, and it handles its next request at once.
-        let decisions = self.bounds.free & !state.decided;
+        let decisions = !state.decided;
         let votes = match self.bounds.decided {
             Decided::ByFirstVotes => !state.voted,
             Decided::WithoutX | Decided::AfterOtherVote => 0,
@@ -197,8 +187,6 @@ impl Model for Swap {
         steps.extend(replies);
         if usize::from(state.begun) == state.done.len() {
             steps.push(Step::Begin);
-        } else if state.awakenings < self.bounds.awakenings {
-            steps.push(Step::Wake);
         }
         for one in 0..CORRECT as u8 {
             if votes >> one & 1 == 1 {
@@ -233,7 +221,6 @@ impl Model for Swap {
             Step::Reply(input) => format!("the client gets {:?}", self.client.input(*input)),
             Step::Decided(to) => format!("s{to} gets the decision"),
             Step::Votes(to) => format!("s{to} gets the Take and gives its first vote"),
-            Step::Wake => "the client's timer".to_owned(),
             Step::Begin => "the client begins its next read".to_owned(),
         }
     }
@@ -287,11 +274,6 @@ impl Swap {
                 let take = self.messages.take(!self.bounds.hides_replacement);
                 let input = self.replicas[usize::from(replica)].number(take);
                 self.replica(&mut next, replica, input);
-            }
-            Step::Wake => {
-                next.awakenings += 1;
-                let input = self.client.number(ToClient::Wake);
-                self.client(&mut next, input);
             }
             Step::Begin => {
                 let read = self.bounds.reads[usize::from(next.begun)];
@@ -394,11 +376,8 @@ impl Default for SwapBounds {
         Self {
             reads: [Read::X, Read::Y],
             decided: Decided::ByFirstVotes,
-            voted: 0,
-            free: ALL,
             liar_finds: false,
             hides_replacement: false,
-            awakenings: 0,
             states_max: 10_000_000,
         }
     }

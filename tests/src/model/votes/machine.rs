@@ -8,14 +8,16 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId};
-use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody, TakeMessage};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::{codec, key};
 
 use crate::adversary::forge;
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::model::automaton::{Machine, strip};
-use crate::model::cluster::{BEGIN, Cluster, handle, request, session_of, tuple};
+use crate::model::cluster::{BEGIN, Cluster, handle, session_of, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -197,7 +199,10 @@ impl Voter {
             new.feed(Input::ClientConnected(client));
         }
         if let Some(entry) = signed.entry.clone() {
-            new.feed(Input::Client(writer, request(1, ClientBody::Out { entry })));
+            new.feed(Input::Client(
+                writer,
+                client_request(1, ClientBody::Out { entry }),
+            ));
         }
         if is_connected {
             new.connect(LIAR);
@@ -273,16 +278,15 @@ impl Voter {
     }
 }
 
-/// Returns whether a message is about votes. The others only help replicas that missed something.
-pub(super) fn is_of_votes(message: &PeerMessage, ballots: bool) -> bool {
-    match message {
+/// Returns whether a message belongs to ballot 0. The search delivers only these.
+pub(super) fn is_of_votes(message: &PeerMessage) -> bool {
+    matches!(
+        message,
         PeerMessage::Votes(_)
-        | PeerMessage::Decide(_)
-        | PeerMessage::Fetch(FetchTarget::Take(..))
-        | PeerMessage::FetchReply(FetchReply::Take(_)) => true,
-        PeerMessage::Promise { .. } | PeerMessage::Propose(_) => ballots,
-        _ => false,
-    }
+            | PeerMessage::Decide(_)
+            | PeerMessage::Fetch(FetchTarget::Take(..))
+            | PeerMessage::FetchReply(FetchReply::Take(_))
+    )
 }
 
 impl Machine for Voter {
@@ -293,18 +297,17 @@ impl Machine for Voter {
         let mut done = match event {
             Event::Take(number) => {
                 let (take, client) = self.signed.takes[*number].clone();
-                let take = TakeMessage {
-                    take,
-                    content: None,
-                };
-                let request = request(*number as u64, ClientBody::Take(take));
+                let request = client_request(*number as u64, take_message(take, None));
                 self.feed(Input::Client(client, request))
             }
             Event::Message(from, message) => self.feed(Input::Peer(*from, (**message).clone())),
             Event::Get => {
                 let cluster = &self.signed.cluster;
                 let (reader, id) = (session_of(&cluster.writer), cluster.id.clone());
-                self.feed(Input::Client(reader, request(1, ClientBody::Get { id })))
+                self.feed(Input::Client(
+                    reader,
+                    client_request(1, ClientBody::Get { id }),
+                ))
             }
             Event::Wait => self.wait_until(self.now + WAIT),
         };

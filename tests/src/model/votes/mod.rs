@@ -6,8 +6,7 @@
 //! correct replicas must be able to finish without clients and the faulty replica. All must reach the same decision, which fits
 //! what clients were told.
 //!
-//! Ballots that begin by a timeout occur only in `Votes::finish`. [`super::instance`] checks them.
-//! Ballots that begin because votes are split occur here too.
+//! Promises and proposals arrive only in `Votes::finish`. The model [`instance`](super::instance) checks ballots.
 //!
 //! If the entry is a key, the module `reader` also checks reads.
 
@@ -54,9 +53,7 @@ pub struct VoteBounds {
     pub waits: u8,
     /// To how many correct replicas the faulty one sends votes. It may send any to each of them.
     pub deceived: usize,
-    /// Whether promises and proposals arrive.
-    pub ballots: bool,
-    /// Only from one in this many states, correct replicas must finish alone.
+    /// The check that correct replicas can finish alone runs for one in this many states.
     pub finish_every: usize,
     /// The search stops after this many states.
     pub states_max: usize,
@@ -73,7 +70,6 @@ impl Default for VoteBounds {
             connected: true,
             waits: 0,
             deceived: CORRECT,
-            ballots: false,
             finish_every: 1,
             states_max: 10_000_000,
         }
@@ -129,7 +125,7 @@ struct State {
     waits: [u8; CORRECT],
     /// Whether a read of the key waits at each replica.
     is_reading: [bool; CORRECT],
-    /// The messages that correct replicas have sent. Any replica may receive it at any time.
+    /// The messages that correct replicas have sent. Any replica may receive them at any time.
     sent: Sent,
     outcome: Outcome,
 }
@@ -291,10 +287,10 @@ impl Votes {
     /// Returns the state of a replica after an event, and its outputs.
     fn step(&mut self, who: usize, machine: u32, event: &Event) -> (u32, Vec<Effect>) {
         let input = self.replicas[who].number(event.clone());
-        let (messages, ballots) = (&mut self.messages, self.bounds.ballots);
+        let messages = &mut self.messages;
 
         self.replicas[who].step(machine, input, |done| match done {
-            ReplicaOutput::Sent(message) if is_of_votes(&message, ballots) => {
+            ReplicaOutput::Sent(message) if is_of_votes(&message) => {
                 let message = Event::Message(ReplicaId(who as u16), message);
                 let known = messages.iter().position(|known| *known == message);
                 let number = known.unwrap_or(messages.len());
