@@ -4,14 +4,14 @@
 //! * [`sim`]: a deterministic simulator, with the state machines of the real programs
 //! * [`adversary`]: malicious replicas and clients
 //! * [`check`]: checks whether histories are linearizable
-//! * [`directed`]: attacks, step by step
+//! * [`directed`]: directed tests, which execute attacks step by step
 //! * [`model`]: a model check of all states of a small system
 //! * [`mutants`]: rules that are broken on purpose, to show that some check notices it
 //! * [`fuzz`]: fuzz targets
 //! * [`process`], [`faulty`]: clusters of real processes, and their malicious replicas
 //! * [`crash`], [`farm`]: replicas and workers that are killed while clients work
 //! * [`soak`], [`live`], [`away`]: replicas under constant load, with many entries, or after a long absence
-//! * [`attacks`]: how much malicious clients slow down correct ones
+//! * [`attacks`]: measures how much malicious clients slow down correct ones
 
 pub mod adversary;
 pub mod attacks;

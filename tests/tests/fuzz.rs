@@ -26,7 +26,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 const CORPORA_BYTES_MAX: usize = 300_000;
-/// Memory that decoding may use besides the decoded value. A list that claims to be long gets room for 1 MB at once, and three
+/// Memory that decoding may use besides the decoded value. A list that claims to be long gets a capacity of 1 MB at once, and three
 /// lists can be nested.
 const ALLOCATED_AT_ONCE_MAX: u64 = 3 << 20;
 /// Maximum ratio between the memory and the encoded bytes of a value. A counter without a name takes 2 encoded bytes and 32 bytes
@@ -203,7 +203,7 @@ proptest! {
             prop_assert!(!decodes(&encoded[..end]));
         }
         let longer = [encoded.as_slice(), &[0]].concat();
-        prop_assert!(!decodes(&longer), "what follows a message is an error");
+        prop_assert!(!decodes(&longer), "trailing bytes are an error");
     }
 }
 

@@ -144,7 +144,7 @@ fn swap_rules(broken: Option<BrokenSwapRule>) -> impl Iterator<Item = Verdict> {
     pairs.map(move |reads| rules::run(&bounds(reads)))
 }
 
-/// Checks reads during a swap with a transcription of the rules. One read may also look for a tuple that is taken after the swap.
+/// Checks reads during a swap with a reimplementation of the rules. One read may also look for a tuple that is taken after the swap.
 #[test]
 fn model_a1_transcribed_rules_of_swaps_hold() {
     let verdicts = swap_rules(None).inspect(|verdict| assert!(verdict.holds(), "{verdict}"));
@@ -297,7 +297,7 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
     }
 }
 
-///
+/// a merge of snapshots keeps all decisions, and brings back no removed entry.
 #[test]
 fn model_merge_keeps_decisions_and_revives_nothing() {
     for replicas in [4, 5] {

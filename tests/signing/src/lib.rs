@@ -1,4 +1,4 @@
-//! Keys and signed messages for tests. [`Keys`] signs for all members of a cluster, and [`forge`] for a single one.
+//! Keys and signed messages for tests. [`Keys`] signs for all replicas and clients of a cluster, and [`forge`] for a single one.
 
 pub mod forge;
 

@@ -22,14 +22,14 @@ use crate::kit::constants::shared;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::rng::Rng;
 
-/// Maximum number of further snapshots that a replica signs in one configuration.
+/// Maximum number of additional snapshots that a faulty replica signs in one configuration.
 const SNAPSHOTS_MAX: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lie {
     /// Keeps serving the first configuration.
     Stay,
-    /// Claims to know nothing.
+    /// Replies `Waiting` to every request.
     Withhold,
     /// Changes or cuts the parts of files.
     Garble,
@@ -51,7 +51,7 @@ pub struct ChangeLiar {
     key: SigningKey,
     /// The stolen key of one operator.
     stolen: SigningKey,
-    /// The lies, and on how many of 1000 occasions the replica tells each.
+    /// The lies, each with its probability in 1000.
     lies: Vec<(Lie, u64)>,
     logs: StoppedWals,
     snapshots: Vec<FileId>,

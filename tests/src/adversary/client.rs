@@ -1,5 +1,5 @@
 //! A malicious client. It makes a limited number of random attacks. For example, it sends each replica a different take request,
-//! abandons Take requests, signs two contents for one id, forges decisions, and repeats old messages.
+//! abandons take requests, signs two contents for one id, forges decisions, and repeats old messages.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -195,7 +195,7 @@ impl MaliciousClient {
         self.show_replacement(said.id, Decision { certificate, take })
     }
 
-    /// Claims that this decision put an entry in the place of another one. Then writes the replacement back, or takes it.
+    /// Presents a decision as the proof of a replacement: writes the replacement back, or takes it.
     fn show_replacement(&mut self, taken: VersionId, decision: Decision) -> Sent {
         let id = taken.next();
         let hash = forge::take_hash_of(self.adversaries.configuration(), &decision.take);
@@ -270,7 +270,7 @@ impl MaliciousClient {
         std::iter::repeat_n(said, MANY).flatten().collect()
     }
 
-    /// Ends its own session and continues, ends many sessions that never existed, or tries to end that of another client.
+    /// Ends the client's own session, many sessions that never existed, or the session of another client.
     fn end_sessions(&mut self) -> Sent {
         let (own, session) = (self.forge.public(), self.forge.session());
         if self.rng.chance(300) {

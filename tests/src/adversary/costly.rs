@@ -39,7 +39,7 @@ pub struct Costly {
 }
 
 impl Costly {
-    /// Creates a client that acts `left` times.
+    /// Creates a client that sends `left` bursts of requests.
     pub fn new(forge: ClientForge, fields: usize, left: u64, rng: Rng) -> Self {
         Self {
             forge,

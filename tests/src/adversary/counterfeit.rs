@@ -75,7 +75,7 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
     sent
 }
 
-/// Falsifies the certificates in a message, or their take requests.
+/// Corrupts the certificates in a message, or replaces their take requests.
 pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
     let other = {
         let knowledge = context.adversaries.knowledge();

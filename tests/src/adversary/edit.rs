@@ -15,7 +15,7 @@ use super::votes::{equivocate, only_first};
 use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
 
-/// Returns what a misbehavior makes of a message, or `None` if it drops the message.
+/// Applies a misbehavior to a message. Returns `None` if the misbehavior drops the message.
 pub fn edit(
     misbehavior: &Misbehavior,
     context: &mut LiarContext,
@@ -61,7 +61,7 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
     }
     match (misbehavior, &mut reply.body) {
         (Misbehavior::FalseJournal, ReplyBody::Journal(page)) => falsify_page(context, page),
-        // The version serves as a stale answer later.
+        // Remembers the version, to send it later when it is stale.
         (Misbehavior::FalseVersion, ReplyBody::Current(_)) => {
             context.adversaries.learn(&Message::Reply(reply.clone()))
         }

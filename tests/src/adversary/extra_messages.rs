@@ -141,7 +141,7 @@ fn find_nothing(
     vec![answer(to, request, body)]
 }
 
-/// Names an entry that may be gone or contested, as if it were neither.
+/// Reports a known entry as present and uncontested, even if it is not.
 fn find_something(
     context: &mut LiarContext,
     to: ClientRef,
@@ -158,7 +158,7 @@ fn find_something(
     body.map(|body| answer(to, request, body)).collect()
 }
 
-/// Answers round 2 of the proof of None (R-4.2c). Returns `None` for other requests.
+/// Answers round 2 of an absence check (R-4.2c). Returns `None` for other requests.
 fn empty_since(asked: &ClientBody, since: Since) -> Option<ReplyBody> {
     let ClientBody::StillEmpty { check, nonce } = asked else {
         return None;

@@ -68,7 +68,7 @@ impl Lie {
 }
 
 impl StoppedWals {
-    /// Returns the file of a false snapshot. The replica with this key may add an entry of its own, without the right to do so.
+    /// Returns the file of a false snapshot. It may contain an entry that the policy forbids, signed with `key`.
     pub fn lie(&self, ending: &Configuration, key: &SigningKey, rng: &mut Rng) -> Vec<u8> {
         let mut records = rng.pick(&self.correct).cloned().unwrap_or_default();
         for _ in 0..rng.below(4) {
@@ -145,6 +145,7 @@ impl StoppedWals {
     }
 }
 
+/// Returns whether a record is a vote or a promise.
 fn binds(record: &Record) -> bool {
     matches!(
         record,

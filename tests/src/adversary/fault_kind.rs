@@ -13,11 +13,11 @@ use crate::kit::rng::Rng;
 /// A kind of faulty replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FaultKind {
-    /// It sends nothing.
+    /// Sends nothing.
     Mute,
-    /// It is [two replicas](super::two_faced). Both receive this many of 1000 messages.
+    /// Runs [two replicas with one key](super::two_faced). This many of 1000 messages reach both.
     TwoFaced(u64),
-    /// It misbehaves in these ways, in each of them on the given number of 1000 occasions.
+    /// Shows these misbehaviors, each with its probability in 1000.
     Liar(Vec<(Misbehavior, u64)>),
 }
 

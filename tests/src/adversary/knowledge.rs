@@ -1,5 +1,5 @@
 //! The shared knowledge of all faulty replicas and malicious clients: their keys, and all signed messages that any of them
-//! received. It lets them use real signatures in wrong places.
+//! received. With these messages, attackers can use real signatures in the wrong places.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -95,7 +95,7 @@ impl Adversaries {
         }
     }
 
-    /// Stores a message of a replica. If the message contains votes, this replica gave them.
+    /// Stores a message of a replica. Any votes in the message count as votes of `from`.
     pub fn learn_from(&self, from: ReplicaId, message: &PeerMessage) {
         if let PeerMessage::Votes(batch) = message {
             let votes = forge::votes_of(&self.configuration, from, batch);
@@ -174,6 +174,7 @@ impl Knowledge {
         }
     }
 
+    /// Shrinks the collections that have grown too large.
     fn forget(&mut self) {
         halve(&mut self.contents);
         halve(&mut self.takes);

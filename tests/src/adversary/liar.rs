@@ -51,7 +51,7 @@ impl Core {
 pub struct Liar {
     core: Core,
     context: LiarContext,
-    /// The misbehaviors, and on how many of 1000 occasions each of them acts.
+    /// The misbehaviors, each with its probability in 1000.
     misbehaviors: Vec<(Misbehavior, u64)>,
     rate_limit: RateLimit,
 }
@@ -83,7 +83,7 @@ const RATE_INTERVAL: Span = Span::from_millis(5);
 const LIES_PER_INTERVAL: usize = 40;
 
 impl Liar {
-    /// Creates a liar with these misbehaviors. Each of them acts on the given number of 1000 occasions.
+    /// Creates a liar with these misbehaviors, each with its probability in 1000.
     pub fn new(
         options: Options,
         adversaries: Adversaries,

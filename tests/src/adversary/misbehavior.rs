@@ -15,9 +15,9 @@ pub enum Misbehavior {
     Agree,
     /// Sends random messages.
     Random,
-    /// Claims to have stored all entries, and that all take requests have won. It does neither.
+    /// Acknowledges entries without storing them, and claims that all take requests have won.
     Boast,
-    /// Ignores messages of some kinds, so its state is stale.
+    /// Ignores messages of some kinds, so its state is stale. The number is a salt that selects the kinds.
     Deaf(u64),
     /// Repeats messages many times, and votes for entries that nobody wrote.
     Flood,
@@ -31,7 +31,7 @@ pub enum Misbehavior {
     FalseJournal,
     /// Answers reads of keys with stale or forged versions.
     FalseVersion,
-    /// Hides its votes and decisions from all replicas but one, from one replica, from all replicas, or from half of all nodes.
+    /// Hides its votes and decisions from some nodes. The number is a salt that selects the nodes.
     Favor(u64),
     /// Misinforms clients about entries: whether they are contested, present or won.
     FalseStatus,
@@ -55,7 +55,7 @@ pub enum Misbehavior {
     Replay,
     /// Proposes nothing in its ballots, and gives first votes only.
     Stall,
-    /// Sends no messages of some kinds, and none at all to some nodes.
+    /// Sends no messages of some kinds, and none at all to some nodes. The number is a salt that selects both.
     Withhold(u64),
 }
 

@@ -2,8 +2,9 @@
 //! hashes, votes and certificates come from real messages and are combined at random. Some are new, or belong to another ballot,
 //! space or cluster.
 //!
-//! The simulator and the fuzz targets share this generator. The wide mode of the fuzz targets adds message kinds and values.
-//! Outside that mode, the additions draw no random numbers, so they do not change what a seed of the simulator means.
+//! The simulator and the fuzz targets share this generator. The fuzz targets use its *wide mode*, which creates more kinds of
+//! messages and more extreme values. The code for that mode draws no random numbers in the simulator, so it does not change the
+//! run of a seed.
 
 mod parts;
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Two correct replicas with one key. Each of them communicates with its own part of the nodes. This is the strongest general
-//! attack, because all messages of both are plausible.
+//! Two correct replicas with one key. Each of them communicates with a different subset of the nodes. Each message of either
+//! *face* is plausible, but together they equivocate (the "Twins" method of Bano et al. 2020).
 
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};

@@ -12,7 +12,7 @@ use bts_core::replica::Outgoing;
 use super::forge;
 use super::liar_context::{LiarContext, answer};
 
-/// Votes for entries that nobody wrote, in one batch.
+/// Number of votes in a batch for entries that nobody wrote.
 const UNKNOWN: usize = 40;
 
 type Votes = Vec<(VoteKind, Statement)>;

@@ -49,11 +49,11 @@ pub(super) async fn watchmem(attacker: &Attacker) {
         bytes[..8].copy_from_slice(&number.to_le_bytes());
         Template(vec![Pattern::Exact(bytes.into())])
     };
-    let _hand = begin_checks(attacker, SPACE, template).await;
+    let _session = begin_checks(attacker, SPACE, template).await;
     std::future::pending().await
 }
 
-/// Each tuple that a correct client hands over ends thousands of absence checks.
+/// Begins thousands of absence checks, all of which end when a correct client hands over a tuple.
 pub(super) async fn absences(attacker: &Attacker) {
     loop {
         begin_checks(attacker, correct_client::SPACE, |_| {

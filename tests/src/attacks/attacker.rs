@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::process::{ScriptedClient, load};
 
-/// Number of the client of the deployment whose certificate the attacker has.
+/// The attacker's client number in the deployment.
 pub(super) const NUMBER: usize = 3;
 /// The attacker's own space.
 pub(super) const SPACE: &str = "attack";
@@ -81,8 +81,8 @@ impl Attacker {
         scripted
     }
 
-    /// Runs `attack` against all replicas at once, each in a session of its own. When it returns, it starts
-    /// again in a new session.
+    /// Runs `attack` against all replicas at once, each in a session of its own. Whenever `attack` returns, starts it again in a
+    /// new session.
     pub(super) async fn at_each<W>(
         &self,
         attack: impl Fn(ScriptedClient, ReplicaId) -> W + Clone + Send + 'static,

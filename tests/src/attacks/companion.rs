@@ -14,7 +14,7 @@ use super::attacker::{Attacker, READY};
 use crate::process::usage::cpu_time;
 use crate::process::{ProcessRole, end_with_stdin};
 
-/// Time limit for the preparation. An attack that needs longer is measured as far as it has come.
+/// Time limit for the preparation. After it, the measurement begins even if the attack is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the busy loop computes or sleeps at a time.
 const SLICE: Duration = Duration::from_millis(1);

@@ -28,8 +28,8 @@ enum Load {
     Busy(f64),
 }
 
-/// Measures the effect of an attack with `program`, which must be able to run in each [`Role`](super::Role). Each run takes `duration` and has a
-/// new cluster, so that runs do not influence each other.
+/// Measures the effect of an attack with `program`, which must be able to run in each [`Role`](super::Role). Each run takes
+/// `duration` and has a new cluster, so that runs do not influence each other.
 pub async fn measure(program: &Path, attack: Attack, duration: Duration) -> Result<Row, Failure> {
     let trial = run(program, attack, Load::Attack, TRIAL).await?;
     let before = run(program, attack, Load::Busy(trial.cpu), duration).await?;

@@ -1,9 +1,8 @@
 //! Measures what malicious clients with valid certificates do to correct ones.
 //!
-//! For each [`Attack`] the measurement starts a throw-away cluster of real processes and runs a
-//! correct client beside the attack. It compares the results with those of the same client beside a
-//! busy loop that uses as much CPU, since attacker and victim share the machine. `bin/attacks.rs`
-//! explains how to read the table.
+//! For each [`Attack`] the measurement starts a temporary cluster of real processes and runs a correct client beside the attack.
+//! It compares the results with those of the same client beside a busy loop that uses as much CPU, since attacker and victim share
+//! the machine. `bin/attacks.rs` explains how to read the table.
 
 mod absence_checks;
 mod attacker;
@@ -33,15 +32,15 @@ pub use report::{Row, TABLE_HEAD};
 /// An attack. The names are those that the command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Attack {
-    /// No attack, but a correct client that works as fast as it can, to compare with.
+    /// No attack, but a correct client that works as fast as it can, as a baseline.
     Neighbour,
     /// Writes 1500 tuples that match the template of correct readers, and that only the attacker may read.
     Hide,
-    /// Blocks 4096 `rd`, and writes one tuple of 65 kB that matches all of them.
+    /// Blocks 4096 `rd`s, and writes one tuple of 65 kB that matches all of them.
     Push,
     /// Begins absence checks for 4096 templates of different shapes, and writes long tuples.
     Shapes,
-    /// Blocks 8192 `in` that match the tuples of correct workers, and ignores every offer.
+    /// Blocks 8192 `in`s that match the tuples of correct workers, and ignores every offer.
     Takers,
     /// Reads with templates of all shapes, so that replicas build an index for each.
     Indices,

@@ -169,7 +169,7 @@ impl fmt::Display for Row {
         let result = match self.misses().is_empty() {
             _ if self.attack == Attack::Neighbour => "",
             true => "ok",
-            false => "**missed**",
+            false => "**harmful**",
         };
         write!(
             f,

@@ -37,7 +37,7 @@ async fn write_until_refused(space: Space, number: u64) {
     while space.out((number, vec![7_u8; LONG_BYTES])).await.is_ok() {}
 }
 
-/// Writes back new entries. A replica relays them to the others, for which they are messages of a replica, not of the client.
+/// Writes back new entries. A replica relays them to its peers, which charge the work to that replica instead of the client.
 pub(super) async fn relays(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;

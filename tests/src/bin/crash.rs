@@ -1,6 +1,5 @@
-//! Kills replicas again and again while clients work, and counts lost and duplicated tuples:
-//! `cargo run --release -p bts-tests --bin crash -- --cycles 100`. The last line is
-//! `N cycles, acknowledged A, lost L, doubled D`.
+//! Kills replicas again and again while clients work, and counts lost and duplicated tuples: `cargo run --release -p bts-tests
+//! --bin crash -- --cycles 100`. The last line is `N cycles, acknowledged A, lost L, doubled D`.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -2,7 +2,7 @@
 //! suits long histories. Each violation that it reports is real, but it can miss some.
 //!
 //! Each entry is written once and taken once, and every operation is one step between its start and its end. So the answers
-//! prove, for each entry, the earliest and the latest moment at which it can have been written, and the same for its take.
+//! prove, for each entry, the earliest and the latest moment at which it can have been written, and likewise when it was taken.
 //! `evidence` collects these moments. Each violation is a contradiction between two of them:
 //!
 //! | violation | meaning |
@@ -100,8 +100,8 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     impossible.map(|(id, _)| tell(id)).collect()
 }
 
-/// Reports an operation without answer that must have had two effects. It had one at most. An effect is proven if an entry was
-/// seen that only this operation can have written, or if an entry is gone that only this operation can have taken.
+/// Reports an unanswered operation that must have had two effects, although it can have only one. An effect is proven if an entry
+/// was seen that only this operation can have written, or if an entry is gone that only this operation can have taken.
 fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
@@ -152,10 +152,10 @@ fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> 
     Some(format!("overlooked {}: {operation}", names.join(" ")))
 }
 
-/// A content, with the moment after which it is present, and the moment until which it is.
+/// The interval in which a content is certainly present, and the content.
 type Presence<'c, 'a> = (Moment, Moment, &'c Content<'a>);
 
-/// Returns contents of which one is present at each moment from start to end. `there` is sorted by the first moment.
+/// Returns contents whose intervals together cover `started..=ended`, if there are any. The intervals are sorted by start.
 fn covering<'c, 'a>(
     there: &[Presence<'c, 'a>],
     started: Moment,

@@ -1,5 +1,5 @@
-//! Histories: the operations of correct clients, with times and answers. *Ghosts* in them stand for what malicious clients may
-//! have done meanwhile.
+//! Histories: the operations of correct clients, with times and answers. A *ghost* is an operation that stands for a change which
+//! no correct client requested, for example one by a malicious client.
 
 use std::fmt;
 
@@ -41,11 +41,10 @@ pub struct Operation {
     /// Whether it waits for a match, so that it never finds nothing.
     pub waits: bool,
     pub started: Moment,
-    /// When the answer arrived. `None` if there was no answer, or one that does not tell the effect. Then the effect may happen
-    /// at any later time.
+    /// When the answer arrived. `None` if the effect of the operation is unknown, and may happen at any later time.
     pub ended: Option<Moment>,
     pub answer: Answer,
-    /// Matching entries that the client may not read or, for a take or a swap, not take. "Nothing matches" does not concern them.
+    /// Matching entries that the client lacks the right to read or take. The answer "none" is correct although they are present.
     pub hidden: Vec<TupleVersion>,
 }
 
@@ -121,7 +120,7 @@ impl Operation {
         self.waits && self.answer == Answer::None || !self.seen().iter().all(fits)
     }
 
-    /// Returns whether the operation must find this content, or another one, while this one is present.
+    /// Returns whether this content matches and is not hidden. While it is present, the operation must not answer "none".
     pub fn finds(&self, content: &TupleVersion) -> bool {
         let matches = self
             .call

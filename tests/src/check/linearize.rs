@@ -4,7 +4,7 @@
 //! It checks unrelated entries separately. A history is linearizable if and only if its part on each object is (Herlihy and Wing
 //! 1990, theorem 1). An object here is a set of entries such that each operation concerns only entries of one set.
 //!
-//! The search gives up if it needs too much memory. Then the result is neither yes nor no.
+//! If the search needs too much memory, it gives up with [`Verdict::Undecided`].
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -45,7 +45,7 @@ impl fmt::Display for Explanation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "no order explains these answers; the longest that does for a while:"
+            "no order explains these answers; the longest valid prefix:"
         )?;
         self.order
             .iter()
@@ -243,8 +243,8 @@ impl<'a> Search<'a> {
         Some(false)
     }
 
-    /// Returns a step that need not be postponed, because it hinders no other: it changes nothing, or it only adds entries that
-    /// no operation found absent.
+    /// Returns a step that the search can take without branching, because the step disables no other. Such a step changes nothing,
+    /// or only adds entries that no operation found absent.
     fn harmless(&self, done: &Bits, state: &Bits) -> Option<(usize, usize)> {
         let is_harmless = |step: &Step| {
             let adds_safely = step.gone.is_empty() && !step.new.meets(&self.dangerous);
@@ -273,6 +273,7 @@ impl<'a> Search<'a> {
             .all(|(i, _)| done.has(i))
     }
 
+    /// Remembers the longest order so far, for the explanation.
     fn note(&mut self, done: &Bits, state: &Bits) {
         if self.order.len() > self.longest.len() {
             self.longest = self.order.clone();

@@ -201,7 +201,7 @@ fn possible(effect: &PossibleEffect) -> Result<history::Effect, String> {
     match (&effect.takes, puts.as_slice()) {
         (Some(taken), _) => Ok(history::Effect::Replace(content(taken), puts)),
         (None, [written]) => Ok(history::Effect::Write(written.clone())),
-        (None, _) => Err("what takes nothing puts one entry".to_owned()),
+        (None, _) => Err("an effect without a take must put exactly one entry".to_owned()),
     }
 }
 

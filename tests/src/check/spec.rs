@@ -1,7 +1,7 @@
 //! The specification: a tuple space is a set of entries, and each operation is one atomic step. It knows nothing of replicas. It
 //! shares types with the code under test, but no logic except the matching of templates.
 //!
-//! A `Step` says which entries must be present and which absent, and which it removes and adds. An operation without answer has
+//! A `Step` says which entries must be present and which absent, and which it removes and adds. An unanswered operation has
 //! several possible steps, and need not take any.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,9 +52,9 @@ pub(super) struct AllowedSteps {
     pub(super) required: bool,
 }
 
-/// All contents of a history, numbered. An id can have several contents: a faulty writer signed them, or two operations without
-/// answer may each have written one. For such an id, `taken_marks` has one more number. A state contains it if the id was taken.
-/// Then none of the contents can be written any more.
+/// All contents of a history, numbered. An id can have several contents: a faulty writer signed them, or two unanswered operations
+/// may each have written one. Such an id gets an additional number in `taken_marks`. A state contains this number once the id is
+/// taken, which prevents further writes of the id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     all: Vec<TupleVersion>,

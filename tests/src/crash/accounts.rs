@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// The numbers of lost and duplicated tuples.
+/// The lost and the duplicated tuples, each identified by its number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Accounts {
     /// Tuples that were acknowledged and not taken, but are absent.
@@ -46,7 +46,7 @@ impl Accounts {
     }
 
     /// Compares the numbers if `open` operations have no answer. Each of them may have taken one tuple and written others, so
-    /// what they can explain is no error.
+    /// differences that they can explain are not errors.
     pub fn with_open(written: &[u64], taken: &[u64], listed: &[u64], open: usize) -> Self {
         let known = |number: &u64| written.contains(number) || taken.contains(number);
         let listed: Vec<u64> = listed.iter().copied().filter(known).collect();

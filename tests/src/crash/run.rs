@@ -21,7 +21,7 @@ use crate::process::{CheckedBy, Cluster, Deployment, number_of, positive};
 const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
-/// Part of the message of a replica if its peers know more of its log than its store contains.
+/// A replica logs this text if its peers remember a longer log than its store contains.
 const LOST_MEMORY: &str = "LOST RECORDS";
 
 /// The size of a run.
@@ -228,7 +228,7 @@ impl Run {
             let node = self.cluster.node(replica);
             if !node.is_alive() {
                 let words = node.last_words();
-                return Err(format!("replica {replica} ended by itself:\n{words}"));
+                return Err(format!("replica {replica} exited by itself:\n{words}"));
             }
         }
         Ok(())

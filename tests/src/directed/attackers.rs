@@ -104,7 +104,7 @@ impl MaliciousClient {
     }
 }
 
-/// Creates four replicas. The faulty one always misbehaves in these ways.
+/// Creates a cluster of four replicas, of which s3 always misbehaves in these ways.
 pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
     let setup = Setup {
         // Longer than replicas wait for missing votes, as it is by default.

@@ -24,14 +24,14 @@ use crate::sim::setup::Setup;
 /// The number of this replica.
 pub const COLLUDER: u16 = 3;
 
-/// Returns a cluster of four replicas, the last of which is the colluder. Once the switch is on, it names no more entries.
+/// Returns a cluster of four replicas, the last of which is the colluder. While the flag is set, the colluder reports no entries.
 pub fn cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();
     (with_switches(Arc::clone(&switch), never), switch)
 }
 
-/// Returns a cluster like [`cluster`]. Once the switch is on, the colluder tells every client that another one took the entry.
+/// Returns a cluster like [`cluster`]. While the flag is set, the colluder tells every client that another one took the entry.
 pub fn forgetful_cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();

@@ -1,4 +1,4 @@
-//! Attacks on one instance that try to get two decisions. Most of them follow the shortest path
+//! Attacks on one consensus instance that try to get two decisions. Most of them follow the shortest path
 //! that the model check found with one rule broken. With all rules in force, a correct replica refuses a step, and the attack
 //! ends there.
 
@@ -69,7 +69,8 @@ fn fast(s: &mut Stage) -> Fast {
 }
 
 /// All replicas vote for A. Then the faulty replica proposes B. `choose` gets the promises of s0, s1 and the faulty replica, and
-/// returns those that the proposal contains. The promise of the faulty replica tells of a vote for B, or of none.
+/// returns those that the proposal contains. The promise of the faulty replica reports a vote for B if `tells_of_b`, and otherwise
+/// no vote.
 fn fast_then<const N: usize>(
     tells_of_b: bool,
     choose: impl Fn([SignedBytes; 3]) -> [SignedBytes; N],
@@ -137,8 +138,8 @@ fn prepared_below_promise() {
     });
 }
 
-/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises tell of this certificate, and of
-/// more votes for B.
+/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report this certificate, and more
+/// votes for B.
 fn prepared_hidden_by_votes() {
     play(|s| {
         let item = s.item();

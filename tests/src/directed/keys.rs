@@ -79,7 +79,8 @@ fn r84_too_few_to_agree() {
     );
 }
 
-/// Only s0 agrees and votes. Then s1 and s2 restart. They must not measure the TTL again, because the vote blocks reads.
+/// Only s0 hears enough peers report the expiry, and votes. Then s1 and s2 restart. They must not measure the TTL again, because
+/// the vote blocks reads.
 fn r84_restart_after_expired() {
     let (mut c, client) = expiring_tuple();
     let lost = c.world.lose(|it| it.is("expired") && it.to != replica(0));

@@ -1,6 +1,6 @@
-//! Directed schedules. Each of them executes one attack or accident, step by step. They belong to the library because two
-//! programs run them: the tests, and the command `mutants`, which breaks the rules. If a schedule repeats an attack of
-//! docs/attacks.md, its name contains the mark of the attack.
+//! Directed tests. Each is a *schedule*: a fixed order of messages and faults that executes one attack or accident. They are in
+//! the library because both `cargo test` and the command `mutants` run them. If a schedule repeats an attack of docs/attacks.md,
+//! its name contains the mark of the attack.
 
 /// Lists schedules under the names of their functions.
 macro_rules! schedules {

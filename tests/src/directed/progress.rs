@@ -127,7 +127,7 @@ fn votes_lost_without_recovery() {
     c.check_history();
 }
 
-/// A client that waits for what a swap puts is told of it.
+/// The replacement of a swap wakes a blocked `in`.
 fn replacement_wakes() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, waiter, swapper] = c.clients();
@@ -230,7 +230,7 @@ fn removal_nobody_tells_of() {
     c.check_history();
 }
 
-/// The faulty replica answers comparisons with an entry that its writer never signed.
+/// The faulty replica answers anti-entropy with an entry that its writer never signed.
 fn fetch_reply_with_a_forged_entry() {
     let mut c = Cluster::new(4, 1, &[3]);
     let reader = c.client();
@@ -279,7 +279,7 @@ fn a5_disconnected_winner_learns_that_it_won() {
         c.cut(replica(number), Node::Client(swapper));
     }
     c.run_ms(2_000);
-    assert!(c.is_open(handle), "it hears nothing");
+    assert!(c.is_open(handle), "the client is cut off");
     let found = c.rdp(writer, template("count *")).expect("one of them");
     assert_eq!(found.tuple, tuple("count 2"), "decided without it");
     c.world.discard(unheard);

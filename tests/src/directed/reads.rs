@@ -1,5 +1,5 @@
-//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced, must not prove
-//! an absence from several moments, and must not return an entry that was taken. A [`colluder`] helps the attacker.
+//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced, must not conclude "none" from
+//! replicas that were empty at different moments, and must not return an entry that was taken. A [`colluder`] helps the attacker.
 
 use std::sync::atomic::Ordering;
 
@@ -35,7 +35,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     a7_replacement_is_written_back_with_its_decision
 ];
 
-/// Delays what correct replicas send each other, except votes.
+/// Delays all messages between correct replicas, except votes.
 fn let_only_votes_pass(c: &mut Cluster) -> Interception {
     c.world.hold(|f| {
         is_between_correct(f) && !matches!(f.message, Message::Peer(PeerMessage::Votes(_)))
@@ -154,8 +154,8 @@ fn none_before_a_take() {
     recover(&mut c, [apart]);
 }
 
-/// Something matches all the time, but each replica is empty at some moment. A reader hears of two of these moments before it
-/// asks again, and of the third one late (B3).
+/// Something matches all the time, but each replica is empty at some moment. Two replicas report "empty" before round 2 of the
+/// absence check, and the report of the third arrives late (B3).
 fn b3_late_empty() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, reader, first, second] = c.clients();
@@ -321,7 +321,7 @@ fn a7_replacement_is_written_back_with_its_decision() {
     assert!(c.rdp(reader, template("y *")).is_some());
     c.isolate(0);
     c.world.release(unheard);
-    assert_eq!(c.rdp(reader, template("x *")), None, "what was taken");
+    assert_eq!(c.rdp(reader, template("x *")), None, "x was taken");
     c.check_history();
 }
 

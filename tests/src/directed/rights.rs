@@ -79,7 +79,7 @@ fn a3_take_by_nobody() {
 }
 
 /// A take request of the entry that a correct client will write next, with an invented content (A4). The proposer of ballot 1 is
-/// the faulty replica or to a correct one. The correct client can still write and take this entry.
+/// the faulty replica in one run, and a correct one in the other. The correct client can still write and take this entry.
 fn a4_entry_not_held() {
     for ballot_of in [FAULTY, 0] {
         play(|s| {
@@ -158,7 +158,7 @@ fn e6_inp_without_the_right_to_take_ends() {
     c.out(entitled, tuple("x 1"));
     let handle = c.start(other, take(template("x *"), false));
     c.run_ms(SOON_MS);
-    assert!(!c.is_open(handle), "it waits for a right");
+    assert!(!c.is_open(handle), "the operation does not end");
     assert!(!matches!(c.finish(handle), Outcome::Taken(..)));
     assert!(c.inp(entitled, template("x *")).is_some());
     c.check_history();
@@ -172,7 +172,7 @@ fn e6_swap_without_the_right_to_write_ends() {
     c.out(entitled, tuple("x 1"));
     let handle = c.start_swap(other, template("x *"), tuple("y 1"));
     c.run_ms(SOON_MS);
-    assert!(!c.is_open(handle), "it waits for a right");
+    assert!(!c.is_open(handle), "the operation does not end");
     assert!(matches!(c.finish(handle), Outcome::Refused(_)));
     assert!(c.inp(other, template("x *")).is_some(), "it may take");
     c.check_history();

@@ -24,8 +24,8 @@ fn cluster() -> Cluster {
     Cluster::of(setup, &[])
 }
 
-/// Two replicas lose their connections to a process. Another process with its key ends the sessions of crashed ones. It must not
-/// end this session.
+/// Two replicas lose their connections to a process. Another process with the same key then ends all sessions of crashed
+/// processes. The session of the first process must survive.
 fn f1_living_sibling() {
     let mut c = cluster();
     let [living, writer] = c.clients();
@@ -44,7 +44,7 @@ fn f1_living_sibling() {
     c.heal();
     c.run_ms(100);
     let found = c.inp(living, template("doing *"));
-    assert!(found.is_some(), "it was seen by two, and is ended");
+    assert!(found.is_some(), "a running session was ended");
     c.check_history();
 }
 

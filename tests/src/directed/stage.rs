@@ -1,6 +1,6 @@
-//! A stage for attacks on one instance: four replicas, one of which is faulty and the proposer of ballot 1, and two malicious
-//! clients. The faulty replica receives every vote and promise of the correct replicas. The correct replicas receive nothing from
-//! each other unless the schedule lets it pass.
+//! The scenario of attacks on one consensus instance: four replicas and two malicious clients. The faulty replica s3 is the
+//! proposer of ballot 1. The faulty replica receives every vote and promise of the correct replicas. The correct replicas receive
+//! nothing from each other unless the test delivers it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl Stage {
         self.connected.store(bits(of), Ordering::Relaxed);
     }
 
-    /// Writes an entry to all correct replicas. The faulty replica is the proposer of its ballot 1.
+    /// Writes an entry to all correct replicas. Its id is chosen so that the faulty replica is the proposer of ballot 1.
     pub fn item(&mut self) -> Item {
         let size = self.c.world.configuration.size();
         let item = loop {
@@ -174,8 +174,8 @@ impl Stage {
         send_promise(&mut self.c, promise, takes, to);
     }
 
-    /// Waits until these replicas have entered a ballot, which may take several timeouts. They receive promises of each other and of the faulty replica. Returns
-    /// their promises.
+    /// Waits until these replicas have entered a ballot, which may take several timeouts. They receive promises of each other and
+    /// of the faulty replica. Returns their promises.
     pub fn climb(
         &mut self,
         item: &Item,
@@ -252,7 +252,7 @@ impl Stage {
         self.votes(VoteKind::Prepare, said)
     }
 
-    /// Delivers the votes that make this prepared certificate to these replicas. Returns the commit votes for it.
+    /// Delivers the votes that form a prepared certificate for the statement to these replicas. Returns the resulting commit votes.
     pub fn commit_votes(&mut self, said: &Statement, to: &[u16]) -> Vec<SignedVote> {
         let kind = match said.ballot {
             Ballot::ZERO => VoteKind::First,
@@ -341,7 +341,7 @@ impl Stage {
     }
 }
 
-/// Lets a correct client take all pairs. Checks that it finishes, and that the history is linearizable.
+/// Lets a correct client take all tuples with two fields. Checks that it finishes, and that the history is linearizable.
 pub fn take_all(c: &mut Cluster) {
     let reader = c.client();
     c.rdp(reader, template("* *"));

@@ -7,14 +7,14 @@ use super::attackers::Item;
 use super::stage::{BALLOT_TIMEOUT_MS, Stage};
 use crate::sim::setup::Setup;
 
-/// Plays an attack until a correct replica refuses, and checks that the replicas still agree.
+/// Runs an attack, which returns `None` as soon as a correct replica refuses a step. Then checks that the replicas still agree.
 pub(super) fn play(attack: impl FnOnce(&mut Stage) -> Option<()>) {
     let mut stage = Stage::of(Setup::calm(4, 1));
     attack(&mut stage);
     stage.end();
 }
 
-/// An attack in which s0 and s1 have voted for `a`, and s0 and s2 have entered ballot 1.
+/// The state in which s0 and s1 have voted for `a`, and s0 and s2 have entered ballot 1.
 pub(super) struct HalfVoted {
     pub(super) item: Item,
     pub(super) a: SignedBytes,

@@ -1,4 +1,4 @@
-//! Attacks after which an operation could wait for a long time (marks A9, B, D and E). It must end within [`SOON_MS`].
+//! Attacks after which an operation could wait for a long time (marks A9, B, D and E). The operation must end within [`SOON_MS`].
 
 use bts_core::client::Outcome;
 use bts_core::ids::{ReplicaId, TakeNumber};
@@ -57,7 +57,7 @@ fn a9_entry_lost_by_replicas_can_still_be_taken() {
         c.world.restart_replica(ReplicaId(number));
     }
     c.run_ms(SOON_MS);
-    assert!(!c.is_open(handle), "it waits for what nobody else has");
+    assert!(!c.is_open(handle), "the client does not resend the entry");
     assert!(matches!(c.finish(handle), Outcome::Taken(..)));
     c.check_history();
 }
@@ -177,7 +177,7 @@ fn b4_blocked_ins_that_never_take_do_not_starve_others() {
         c.run_ms(50);
         c.out(writer, tuple(&format!("x {number}")));
         c.run_ms(SOON_MS);
-        assert!(!c.is_open(waiting), "the mute ones have it all");
+        assert!(!c.is_open(waiting), "the attacker starves the worker");
     }
     c.check_history();
 }
@@ -201,7 +201,7 @@ fn d1_climbing_alone() {
         c.run_ms(pause_ms);
         let taking = c.start(taker, take(template("x *"), false));
         c.run_ms(SOON_MS);
-        assert!(!c.is_open(taking), "the others climb after s{alone}");
+        assert!(!c.is_open(taking), "s{alone} is too many ballots ahead");
         c.check_history();
     }
 }
@@ -226,14 +226,14 @@ fn e3_joined_by_propose() {
             let reader = s.c.client();
             let reading = s.c.start(reader, read(template("prize *"), false));
             s.c.run_ms(SOON_MS);
-            assert!(!s.c.is_open(reading), "nobody can go on");
+            assert!(!s.c.is_open(reading), "the instance is stuck");
             Some(())
         });
     }
 }
 
-/// E4: one `in` waits for a long time, while its session continues to take tuples. A blocked `in` has no number, so all earlier
-/// take requests can be settled.
+/// E4: one `in` waits for a long time, while its session continues to take tuples. A blocked `in` has no take number yet, so all
+/// earlier take requests can be settled.
 fn e4_blocked_in_does_not_delay_settling() {
     let mut c = Cluster::new(4, 1, &[]);
     let client = c.client();

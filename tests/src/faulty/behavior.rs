@@ -35,7 +35,7 @@ pub enum Behavior {
     WrongCertificates,
 }
 
-/// On how many of 1000 occasions each misbehavior of [`Behavior::Liar`] acts.
+/// The probability in 1000 of each misbehavior of [`Behavior::Liar`].
 const LIAR_PER_MILLE: u64 = 120;
 
 /// The misbehaviors of [`Behavior::Liar`].

@@ -30,7 +30,7 @@ pub(super) struct FaultyReplica {
     ignored_records: u64,
 }
 
-/// The treatment of the messages.
+/// How the replica delivers its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Delivery {
     Normal,

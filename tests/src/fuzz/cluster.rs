@@ -45,7 +45,7 @@ pub fn cluster(bytes: &[u8]) {
     stage.end();
 }
 
-/// The cluster and its malicious members.
+/// The cluster and its malicious processes.
 struct Stage {
     cluster: Cluster,
     faulty: Faulty,
@@ -160,7 +160,7 @@ impl Stage {
         }
     }
 
-    /// Tells the malicious members what the malicious replica has received.
+    /// Tells the malicious processes what the malicious replica has received.
     fn listen(&mut self) {
         for heard in self.cluster.heard(FAULTY) {
             match heard {
@@ -180,7 +180,7 @@ impl Stage {
         let violations = self.cluster.world.violations();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
         let events = self.cluster.world.steps();
-        assert!(events < EVENTS_MAX, "a storm of {events} events");
+        assert!(events < EVENTS_MAX, "too many events: {events}");
     }
 
     /// Ends all faults. Operations that need no tuple must finish, and the others are cancelled. Then a client takes all

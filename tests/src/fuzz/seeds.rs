@@ -94,7 +94,7 @@ fn length(message: &Message) -> usize {
     encode(message).1.len()
 }
 
-/// Returns all messages of a short run with the keys of [`super::verify::Keys`]. Clients write, read, swap and take tuples. One
+/// Returns all messages of a short run with the keys that the target `verify` uses. Clients write, read, swap and take tuples. One
 /// of them crashes before it knows that it won, so the replicas have to decide its take request.
 fn rehearsal() -> Vec<Message> {
     let mut cluster = Cluster::new(4, 1, &[]);

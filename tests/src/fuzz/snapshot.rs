@@ -152,7 +152,7 @@ impl Fixture {
             assert!(!merged.is_present(id), "{id} is back");
             let mut known = merged.takes().filter(|(taken, _)| *taken == id);
             let is_same = known.all(|(_, take)| take.hash() == decided.hash());
-            assert!(is_same, "{id} went to somebody else");
+            assert!(is_same, "{id} has another winner");
         }
         for (session, ranges) in &self.truth.removed {
             assert!(merged.removed.contains_key(session), "{ranges:?}");

@@ -1,5 +1,5 @@
 //! Fuzzes the verification of signatures. Random bytes never have a valid signature. So the fuzzer may have them signed with the
-//! keys of a cluster, as a malicious member can.
+//! keys of a cluster, as a malicious process can.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

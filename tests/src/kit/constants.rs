@@ -1,4 +1,4 @@
-//! The spaces, key numbers and times on which several parts of a random run agree.
+//! The spaces, key numbers and times that several parts of a random run share.
 
 use bts_core::ids::SpaceName;
 
@@ -12,7 +12,7 @@ pub const RESTART_US: u64 = 25_000;
 
 /// Returns the space in which malicious clients have all rights.
 pub fn shared() -> SpaceName {
-    // All ids contain the name of their space. So another name would change what old seeds mean.
+    // All ids contain the name of their space. Another name would therefore change the run of each seed.
     SpaceName::new("wild").expect("a good name")
 }
 

@@ -67,7 +67,7 @@ impl Flight {
 
 impl Message {
     /// Names the kind of message. A request and a peer message with the same purpose, such as `fetch`, share a name.
-    /// Faulty replicas hash these names, so another name would change what old seeds mean.
+    /// Faulty replicas hash these names, so another name would change the run of each seed.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Request(request) => kind_of_request(&request.body),

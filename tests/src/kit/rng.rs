@@ -1,4 +1,4 @@
-//! The random numbers of simulated runs. They do not come from a library, because an update could change what a seed means.
+//! The random numbers of simulated runs. They do not come from a library, because an update could change the run of each seed.
 //! Fuzz targets take the same choices from the bytes of a fuzzer, so that the fuzzer can learn which choices reach new code.
 
 /// A source of choices: SplitMix64 (Steele, Lea and Flood 2014), or the input of a fuzzer.
@@ -35,7 +35,7 @@ impl Rng {
         self.input.iter_mut().flatten().collect()
     }
 
-    /// Returns an independent sequence. So changes to what one part of a run draws do not affect the other parts.
+    /// Returns an independent sequence. If one part of a run draws more numbers from it, the other parts are not affected.
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }

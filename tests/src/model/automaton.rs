@@ -1,5 +1,5 @@
-//! All states of a real replica or client, by number. A state is stored as a sequence of inputs that leads to it. Each input is
-//! tried once in each state.
+//! Memoizes a real replica or client as a finite automaton with numbered states. A state is stored as a sequence of inputs that
+//! leads to it. Each input is tried once in each state.
 
 use std::collections::HashMap;
 
@@ -13,7 +13,7 @@ pub(super) trait Machine {
     /// Handles an input, and returns the outputs.
     fn take(&mut self, input: &Self::Input) -> Vec<Self::Output>;
 
-    /// Returns a text that is the same for states that do not differ.
+    /// Returns a text that is the same for equivalent states.
     fn print(&self) -> String;
 }
 

@@ -211,7 +211,7 @@ impl Material {
                         let lacks_one = subset & all_correct != all_correct;
                         (
                             "in doubt",
-                            require(lacks_one, "all correct snapshots leave a doubt"),
+                            require(lacks_one, "the correct snapshots do not suffice"),
                         )
                     }
                     Err(_) => ("failed", Err("the merge fails")),

@@ -2,7 +2,7 @@
 //!
 //! * [`instance`]: agreement on one entry
 //! * [`votes`]: replicas decide without a client; also the first write of a key, and reads of it
-//! * [`swap`]: reads during a swap; [`swap::rules`] checks a transcription of its rules
+//! * [`swap`]: reads during a swap; [`swap::rules`] checks a reimplementation of the rules
 //! * [`forget`]: garbage collection
 //! * [`merge`]: the merge of snapshots when the configuration changes
 //!

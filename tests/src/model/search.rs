@@ -1,5 +1,4 @@
-//! The search that all models share. It visits the states in the order of their distance from the first ones. So no path to a
-//! violation is shorter than the one it returns.
+//! The breadth-first search that all models share. It returns a shortest path to a violation.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -46,7 +45,7 @@ pub(super) trait Model {
         None
     }
 
-    /// Returns how often the search met certain situations. If it never met them, it proves nothing.
+    /// Returns how often the search reached certain situations. A search that never reaches them proves nothing.
     fn met(&self) -> BTreeMap<&'static str, usize>;
 }
 

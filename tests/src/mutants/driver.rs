@@ -28,13 +28,13 @@ const COPIED: [&str; 9] = [
 /// Marks the folder as a cache, so that backup programs skip it.
 const CACHE_MARK: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
 
-/// Time between two looks at a child process.
+/// Time between two polls of a child process.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// Time that a child process may take beyond its time limit, before it is killed.
 const GRACE: Duration = Duration::from_secs(30);
 
-/// The program in which every rule can be broken.
+/// A build of `mutants` in which an environment variable selects the broken rule.
 #[derive(Clone, Debug)]
 pub struct Mutated {
     program: PathBuf,
@@ -157,7 +157,8 @@ fn copy_workspace() -> Result<PathBuf, Failure> {
     Ok(target)
 }
 
-/// Copies a file or a folder, with the texts of `changed` in place of the originals. Does not write files that are already the same, so that cargo does not build them again.
+/// Copies a file or a folder, with the texts of `changed` in place of the originals. Does not write files that are already the
+/// same, so that cargo does not build them again.
 fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result<()> {
     if let Some(text) = changed.get(from) {
         return write_if_new(to, text.as_bytes());

@@ -90,7 +90,7 @@ fn objection(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
     }
 }
 
-/// Returns the run of a seed, changed so that it meets the broken rule.
+/// Returns the run of a seed, changed so that it exercises the broken rule.
 fn draw(seed: u64, mutant: Option<&Mutant>) -> Swarm {
     let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
     let mut swarm = Swarm::draw(seed);

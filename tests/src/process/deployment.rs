@@ -14,8 +14,8 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, LocalIdentity, replica_name};
 use tempfile::TempDir;
 
-/// The deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. Replicas store nothing, unless it is
-/// [`Deployment::durable`]. Its files are removed with it, unless it is [`Deployment::left_behind`].
+/// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. By default, replicas store
+/// nothing, and the files are removed when the deployment is dropped.
 #[derive(Debug)]
 pub struct Deployment {
     folder: TempDir,

@@ -15,7 +15,7 @@ use std::thread;
 const NAMES: &str = "/run/netns";
 /// The first part of the names of all namespaces. The process id and a number follow.
 const PREFIX: &str = "bts";
-/// The address of the namespace in the middle. It ends in 1, and those of the members begin with 10.
+/// The address of the namespace in the middle. The last byte of a host's address is 10 plus its number.
 const MIDDLE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 
 /// The namespaces. They are removed when the handle is dropped.

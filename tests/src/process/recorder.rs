@@ -100,7 +100,7 @@ impl HistoryRecorder {
         self.write(who, call, began, ended, told);
     }
 
-    /// Notes what a malicious or crashed client may have done since this time.
+    /// Records an effect that a malicious or crashed client may have had, at any time after `began`.
     pub fn suspect(&self, who: &str, began: Moment, told: ClientResult) {
         self.write(who, Call::Ghost, began, None, told);
     }
@@ -236,7 +236,7 @@ fn accept(history: &[Operation], result: &CheckResult) -> Result<CheckedBy, Stri
         false => CheckedBy::Exact,
         true => {
             let count = history.len();
-            eprintln!("{count} operations, too much for the exact checker, pass the fast one");
+            eprintln!("{count} operations, too many for the exact checker, pass the fast one");
             CheckedBy::Fast
         }
     })

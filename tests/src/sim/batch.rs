@@ -11,7 +11,7 @@ use super::coverage::Coverage;
 use super::run::{Report, Run};
 use crate::check::lines;
 
-/// A batch of at least this many runs must meet every demanded coverage mark.
+/// A batch of at least this many runs must reach every required coverage mark.
 const DEMANDING_RUNS: u64 = 2_000;
 
 /// The results of many runs.
@@ -41,7 +41,7 @@ impl Batch {
         }
     }
 
-    /// Returns the demanded marks that no run met. Small batches need not meet any.
+    /// Returns the required marks that no run reached. Small batches need not reach any.
     pub fn missing(&self) -> Vec<&'static str> {
         match self.runs >= DEMANDING_RUNS {
             true => self.coverage.missing(),
@@ -59,7 +59,7 @@ impl Batch {
         self.operations += other.operations;
     }
 
-    /// Returns whether no run failed, and all demanded marks were met.
+    /// Returns whether no run failed, and all required marks were reached.
     pub fn is_good(&self) -> bool {
         self.violations == 0 && self.missing().is_empty()
     }
@@ -201,7 +201,7 @@ mod tests {
             assert_eq!(batch.missing(), [*unmet]);
             assert!(!batch.is_good(), "without {unmet:?}");
             batch.runs -= 1;
-            assert!(batch.is_good(), "too few to demand {unmet:?}");
+            assert!(batch.is_good(), "too few runs to require {unmet:?}");
         }
     }
 }

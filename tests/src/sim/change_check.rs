@@ -1,11 +1,11 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved change, and then for good.
+//! * Correct replicas stop only for an approved change, and never serve the old configuration again.
 //! * An initial state has all acknowledged entries, and none that was removed or is forbidden.
 //! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
 //! * `f+1` correct replicas can supply the decided state.
 //! * All processes accept the same transition for each configuration, and its change was approved.
-//! * A write needs a quorum of one configuration, and exactly the excluded clients are refused as such.
+//! * A write needs a quorum of one configuration, and only excluded clients get the refusal `Excluded`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

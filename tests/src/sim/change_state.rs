@@ -16,7 +16,7 @@ pub(super) struct Changes {
     pub(super) check: ChangeCheck,
     /// How many more times a process may crash while it writes the files of a change.
     pub(super) crashes_left: u64,
-    /// Commit votes of lower ballots get lost. So later ballots must continue with a value that may have been decided.
+    /// Commit votes of ballots below this one are lost. Later ballots must then continue with a value that may have been decided.
     pub(super) commits_from: Ballot,
 }
 

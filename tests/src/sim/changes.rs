@@ -1,4 +1,4 @@
-//! The stage of a run in which operators change the configuration several times, while clients work and faults go on.
+//! The stage of a run in which operators change the configuration several times, while clients work and faults continue.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Run {
             return;
         }
         let mut rng = self.fork();
-        // No configuration contains more than `f` of these.
+        // No configuration contains more than `f` unreliable replicas.
         let faults = self.swarm.replica_faults.iter();
         let mut unreliable: Vec<_> = faults.map(|(number, _)| ReplicaId(*number)).collect();
         let mut absent = Vec::new();
@@ -190,8 +190,8 @@ impl World {
         self.node(ReplicaId(number)).host.liar = Some(liar);
     }
 
-    /// Plans that each operator of a group shows its approval to all replicas. Or one of them shows both approvals to a single
-    /// replica, and then crashes.
+    /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or one of them sends both
+    /// approvals to a single replica, and then crashes.
     fn plan_approvals(
         &mut self,
         group: [u16; 2],

@@ -1,4 +1,4 @@
-//! Checks anti-entropy: after the faults of a run have ended, all correct replicas must come to hold the same entries,
+//! Checks anti-entropy: after the faults of a run have ended, all correct replicas must converge on the same entries,
 //! without help from clients.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,7 +41,7 @@ impl Run {
                 let differences = differences.join("\n    ");
                 let waited = TIMEOUT_US / 1_000_000;
                 return self.world.violation(format!(
-                    "holes: different entries after {waited} s\n    {differences}"
+                    "no convergence: different entries after {waited} s\n    {differences}"
                 ));
             }
             self.world.run_for(LOOK_EVERY_US);
@@ -50,7 +50,7 @@ impl Run {
         self.world.observer.coverage.mark(mark);
     }
 
-    /// Drops the `Out` requests of some entries on their way to one correct replica, at the rate `holes`.
+    /// Drops the `Out` requests of some entries on their way to one correct replica, so that only anti-entropy can deliver them.
     pub(super) fn punch_holes(&mut self) -> Option<Interception> {
         let share = u16::try_from(self.swarm.rates.holes).unwrap_or(1000);
         let mut rng = self.fork();

@@ -22,7 +22,7 @@ use crate::kit::node::Message;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
-/// Marks that a large batch must meet.
+/// The marks that a large batch must reach.
 pub const DEMANDED: &[&str] = &[
     "None proven",
     "converged at once",
@@ -151,7 +151,7 @@ impl Coverage {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// Returns the demanded marks that were not reached.
+    /// Returns the required marks that were not reached.
     pub fn missing(&self) -> Vec<&'static str> {
         DEMANDED
             .iter()
@@ -160,7 +160,7 @@ impl Coverage {
             .collect()
     }
 
-    /// Counts what any message shows.
+    /// Counts the marks of any message.
     pub(super) fn note(&mut self, message: &Message) {
         self.mark(message.kind());
         match message {
@@ -169,7 +169,7 @@ impl Coverage {
         }
     }
 
-    /// Counts what a message of a correct sender shows.
+    /// Counts the marks that only a message of a correct sender can reach.
     pub(super) fn note_correct(&mut self, size: ClusterSize, message: &Message) {
         match message {
             Message::Request(request) => {

@@ -33,7 +33,7 @@ impl Disk {
         }
     }
 
-    /// Creates the disk of a replica that knows these peers, and that enough of them remember.
+    /// Creates an empty disk whose WAL the peers have already accepted.
     pub fn settled(incarnation: Incarnation, peers: Peers) -> Self {
         Self {
             is_accepted: true,

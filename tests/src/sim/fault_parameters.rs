@@ -9,15 +9,15 @@ use crate::kit::rng::Rng;
 /// The fault of a replica that may be faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaFault {
-    /// It crashes at this time, in microseconds.
+    /// Crashes at this time, in microseconds.
     Crash(u64),
-    /// It is correct, but stays cut off after the other faults have ended.
+    /// Is correct, but stays cut off after the other faults have ended.
     Away,
-    /// It is correct all the time.
+    /// Has no fault.
     Fine,
-    /// It lies.
+    /// Is Byzantine.
     Faulty(FaultKind),
-    /// It is correct until it loses its disk, or restarts with an older copy.
+    /// Is correct until it loses its disk, or restarts with an older copy.
     Forgets(Loss),
 }
 
@@ -62,7 +62,7 @@ pub struct Rates {
     pub cuts: u64,
     /// Machines that stop for a while.
     pub pauses: u64,
-    /// Clients that end for good.
+    /// Clients that crash and never return.
     pub crashes: u64,
     /// Restarts of one correct replica, or of all at once.
     pub restarts: u64,
@@ -72,7 +72,7 @@ pub struct Rates {
     pub holes: u64,
 }
 
-/// The parameters of the phases.
+/// The parameters of a run that consists of phases, each with another network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
     /// Number of phases. One operation begins in each.

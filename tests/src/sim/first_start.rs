@@ -13,13 +13,13 @@ use crate::kit::rng::Rng;
 
 /// Maximum time until all replicas have started, in microseconds.
 const BIRTHS_US: u64 = 200_000;
-/// Time after its start in which a replica may crash or lose its disk, in microseconds.
+/// Time after the start of a replica in which it may crash or lose its disk, in microseconds.
 const MOMENTS_US: u64 = 60_000;
 
-/// Time after its start in which hardly any peer has met a replica, in microseconds.
+/// Time after the start of a replica in which hardly any peer has connected to it, in microseconds.
 const AT_ONCE_US: u64 = 2_000;
 
-/// How a cluster comes up. Times are in microseconds.
+/// The start of a new cluster. Times are in microseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FirstStart {
     starts: Vec<u64>,
@@ -28,8 +28,8 @@ pub struct FirstStart {
 }
 
 impl FirstStart {
-    /// Draws how `replicas` new replicas start within the first `trouble_us` microseconds. Some of those that may be faulty lose
-    /// their disks instead of their previous fault.
+    /// Draws how `replicas` new replicas start within the first `trouble_us` microseconds. Replaces some of the `replica_faults`
+    /// by the loss of a disk.
     pub fn draw(
         replicas: u16,
         trouble_us: u64,
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Returns the correct replicas that remember another store of this replica than its present one.
+    /// Returns the correct replicas that remember a different incarnation of this replica's log.
     pub(super) fn who_know_another<'a>(
         &'a self,
         id: ReplicaId,

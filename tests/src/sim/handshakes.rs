@@ -1,4 +1,4 @@
-//! The handshakes of new connections. They decide which replicas connect to each other, and when a replica takes part (R-1.2,
+//! The handshakes of new connections. They decide which replicas connect to each other, and when a replica begins to serve (R-1.2,
 //! A8).
 
 use bts_core::ids::ReplicaId;
@@ -35,6 +35,7 @@ impl World {
         }
     }
 
+    /// Lets both replicas check each other's log. Returns whether both accept.
     fn greet(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
         if let Err(loss) = self.check_wal(to, from) {
             self.on_refused(to, from, &loss);
@@ -74,8 +75,8 @@ impl World {
         }
     }
 
-    /// Checks that enough peers durably remember the log of a replica that takes part. If the replica loses this log, they reject
-    /// the next one (A8). Faulty peers count as if they remembered it.
+    /// Checks that enough peers durably remember the log of a replica that begins to serve. If the replica loses this log, they
+    /// reject the next one (A8). Faulty peers count as if they remembered it.
     fn check_remembered(&mut self, id: ReplicaId) {
         let Some(configuration) = self.configuration_of(Node::Replica(id)) else {
             return;
@@ -91,12 +92,12 @@ impl World {
         let count = self.replicas.iter().filter(remembers).count();
         let needed = configuration.size().all_but_f();
         if count + 1 < needed {
-            let what = format!("{id} takes part, and {count} peers remember it");
+            let what = format!("{id} serves, but only {count} peers remember its log");
             self.violation(what);
         }
     }
 
-    /// Lets clients connect to a replica that begins to take part.
+    /// Lets clients connect to a replica that begins to serve.
     pub(super) fn on_wal_accepted(&mut self, id: ReplicaId) {
         self.trace.line(self.now_us(), || format!("{id}: Accepted"));
         self.check_remembered(id);

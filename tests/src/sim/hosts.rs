@@ -50,8 +50,8 @@ impl World {
         }
     }
 
-    /// Returns whether both ends of a new connection serve the same configuration. If that of the dialer has ended, the listener
-    /// shows the transition.
+    /// Returns whether both ends of a new connection serve the same configuration. If the configuration of the dialer has ended,
+    /// the listener shows the transition.
     pub(super) fn share_configuration(&mut self, (dialer, listener): Link) -> bool {
         let (Node::Replica(to), Some(own)) = (listener, self.configuration_of(dialer)) else {
             return false;
@@ -312,7 +312,8 @@ impl World {
         let accepted_by = std::mem::take(&mut node.accepted_by);
         node.was_admitted |= accepted_by.len() >= node.configuration.size().weak_quorum();
         node.configuration = Arc::clone(&next);
-        // The state machine cannot tell such a client from one that a later change adds. Its application gives up.
+        // A client that was never admitted cannot tell whether it is excluded or not yet added. Assume that its application gives
+        // up.
         if !node.was_admitted && !next.policy().admits(&node.identity.key) {
             return self.crash_client(number);
         }

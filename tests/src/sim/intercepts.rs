@@ -21,7 +21,7 @@ struct Intercept {
     held: Vec<Flight>,
 }
 
-/// The treatment of the messages that the filter of a test picks.
+/// What happens to the messages that a filter picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Hold,

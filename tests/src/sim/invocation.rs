@@ -57,7 +57,8 @@ impl KeyCall {
 pub(super) type Offers = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
 
 impl Invocation {
-    /// Derives the taken entry from what the swap put. The observer may never have seen the entry of a malicious client.
+    /// Derives the taken entry from the replacement in a take request. This is necessary because the observer may never have seen
+    /// the entry of a malicious client.
     pub(super) fn offered(&self, take: &TakePayload) -> Option<TupleVersion> {
         let offers = self.offers.lock().expect("nobody panics while holding it");
         let mut tuples = offers
@@ -120,8 +121,8 @@ impl fmt::Display for Invocation {
     }
 }
 
-/// Returns the space and the call of an operation, whether it waits, and the operation for the client. The function of a swap then
-/// also stores its results in `offers`.
+/// Returns the space of an operation, its call, whether it blocks, and the operation itself. In the returned operation, the
+/// function of a swap also stores its results in `offers`.
 pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
     match op {
         Op::Out {

@@ -35,7 +35,7 @@ impl World {
     fn check_write(&self, take: &TakePayload) -> Result<(), &'static str> {
         let (id, Seq(index)) = (&take.id, take.id.seq());
         let new = take.replacement.as_ref().ok_or("removes the key")?;
-        let (name, value) = key::parse(&new.tuple).ok_or("is not that of a key")?;
+        let (name, value) = key::parse(&new.tuple).ok_or("is not the tuple of a key")?;
         let old = self.version(id).ok_or("skips a version")?;
         ensure(old.hash == take.content, "replaces another content")?;
         match take.is_expiry() {
@@ -83,7 +83,10 @@ impl World {
                 let is_next = self
                     .version(&call.id.next())
                     .is_some_and(|it| it.hash == *hash);
-                ensure(is_next && winner.is_some_and(is_own), "has not won")?;
+                ensure(
+                    is_next && winner.is_some_and(is_own),
+                    "succeeds although it has not won",
+                )?;
                 &call.id
             }
             Outcome::None => {
@@ -93,17 +96,20 @@ impl World {
                     .iter()
                     .filter(|it| it.key == invocation.key);
                 let winner = winner.ok_or("fails although the version is present")?;
-                return ensure(!is_own(winner) || twins.count() > 1, "has won");
+                return ensure(
+                    !is_own(winner) || twins.count() > 1,
+                    "fails although it has won",
+                );
             }
             Outcome::Refused(Refused::Forbidden(_)) => {
                 let old = self.version(&call.id);
                 let list = old.as_ref().and_then(takers);
                 return ensure(
                     list.is_some_and(|it| !it.contains(&me.key)),
-                    "has the right",
+                    "is refused despite its right",
                 );
             }
-            Outcome::Malformed(_) => return Err("is well-formed"),
+            Outcome::Malformed(_) => return Err("is refused although it is well-formed"),
             _ => return Ok(()),
         };
         let mut known = self.invocations.iter().filter_map(proven_version);

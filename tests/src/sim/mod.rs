@@ -1,11 +1,11 @@
 //! The deterministic simulator. It runs the state machines of the real programs with a simulated clock, network and disk, and
 //! causes faults.
 //!
-//! * [`cluster`]: directed tests. Start there.
+//! * [`cluster`]: the API for directed tests. Start there.
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.
-//! * [`network`], [`disk`], [`clock`]: what the state machines depend on.
+//! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
 //! * [`run`], [`swarm`], [`workload`]: random runs, each determined by a seed.
-//! * [`observer`], [`coverage`]: checks and counts of all messages.
+//! * [`observer`], [`coverage`]: check and count all messages.
 
 pub mod batch;
 pub mod batching_client;

@@ -27,7 +27,7 @@ use crate::check::history::{Moment, Operation, TupleVersion};
 use crate::kit::node::{Flight, Node};
 use crate::kit::parts::{self, Mark, Part};
 
-/// A take request that somebody sent.
+/// A take request that any node has sent.
 #[derive(Clone, Debug)]
 pub struct SeenTake {
     pub payload: TakePayload,
@@ -224,7 +224,7 @@ impl Observer {
             };
             if has_left {
                 self.objections.push(format!(
-                    "{id} said what record {lsn} says before that was stored: {record:?}"
+                    "{id} sent the vote or promise of record {lsn} before it was durable: {record:?}"
                 ));
             }
         }
@@ -257,7 +257,7 @@ impl Observer {
             };
             if accused {
                 self.objections
-                    .push(format!("{replica} accuses somebody correct: {event:?}"));
+                    .push(format!("{replica} accuses a correct node: {event:?}"));
             }
         }
     }
@@ -345,7 +345,7 @@ impl Observer {
         let earlier = *self.decided.entry(said.id.clone()).or_insert(said.hash);
         if earlier != said.hash {
             self.objections
-                .push(format!("{from} says {said}, but {earlier} took it"));
+                .push(format!("{from} decides {said}, but {earlier} took it"));
         }
         let Some(SeenTake { payload: take, .. }) = self.takes.get(&said.hash) else {
             return;
@@ -355,7 +355,7 @@ impl Observer {
             .note_winner(take, attributes.as_ref(), said.ballot);
         if !self.policy.allows(take, attributes.as_ref()) {
             self.objections
-                .push(format!("{from} says {said}, which the policy forbids"));
+                .push(format!("{from} decides {said}, which the policy forbids"));
         }
     }
 

@@ -205,8 +205,7 @@ impl World {
         }
     }
 
-    /// Returns what an operation without an answer may have done: written the entry, or won one of the take requests, that its
-    /// client sent.
+    /// Returns the possible effects of an unanswered operation: the write of its entry, or the win of one of its take requests.
     fn possible(&self, invocation: &Invocation) -> Vec<Effect> {
         let client = self.clients[invocation.client].identity;
         let written = self.observer.sent_entries().iter().filter(|entry| {
@@ -238,7 +237,7 @@ impl World {
             .any(|(_, outcome)| matches!(outcome, Outcome::Written(written, _) if written == id))
     }
 
-    /// Returns the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
+    /// Returns ghosts for the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
     fn put_back(&self, history: &[Operation]) -> Vec<Operation> {
         let known: Vec<_> = history.iter().flat_map(all_written).collect();
         let own = self.observer.sent_entries().iter();
@@ -255,7 +254,7 @@ impl World {
             .collect()
     }
 
-    /// Returns the writes that only malicious clients can have done.
+    /// Returns ghosts for the writes that only malicious clients can have done.
     fn foreign_entries(&self, history: &[Operation]) -> Vec<Operation> {
         let taken = history.iter().flat_map(Operation::possible);
         let taken = taken.filter_map(|effect| match effect {
@@ -275,7 +274,7 @@ impl World {
         foreign.into_iter().map(write).collect()
     }
 
-    /// Returns the tuples that malicious clients took, or that expired.
+    /// Returns ghosts for the tuples that malicious clients took, or that expired.
     fn foreign_takes(&self) -> Vec<Operation> {
         let decided = self.observer.decided();
         let foreign = decided.filter(|(id, take)| {

@@ -1,6 +1,6 @@
 //! Runs in phases. In each phase an operation begins, while its client reaches only some replicas, and few replicas reach each
-//! other. So an operation meets what earlier ones left unfinished. Other runs rarely produce such schedules: one replica applies
-//! a swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
+//! other. Operations therefore run into the unfinished work of earlier ones. Other runs rarely produce such schedules: one replica
+//! applies a swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
 
 use bts_core::ids::ReplicaId;
 

@@ -163,8 +163,8 @@ impl World {
         others.map(|(other, _)| *other)
     }
 
-    /// Returns whether all replicas that lost records have learned of it. Losses that fewer than `f + 1` of the `reached`
-    /// replicas remember do not count.
+    /// Returns whether each replica that lost records knows that its peers reject its log. Ignores losses that fewer than `f + 1`
+    /// of the `reached` replicas can notice.
     pub(super) fn has_told_the_lost(&self, reached: &[ReplicaId]) -> bool {
         let mut lost = self
             .replicas
@@ -181,7 +181,7 @@ impl World {
         })
     }
 
-    /// Returns the empty disk of a replica that knows all others, and that all others remember.
+    /// Returns an empty disk whose log all peers have already accepted.
     pub(super) fn settled_disk(&self, id: ReplicaId) -> Disk {
         let known = |peer| KnownWal {
             incarnation: incarnation(peer),
@@ -195,7 +195,7 @@ impl World {
     }
 
     /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that. All replicas must take part, and no commit may be running.
+    /// that. All replicas must be serving, and no commit may be running.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {
@@ -217,7 +217,7 @@ impl World {
         self.crash_replica(id);
     }
 
-    /// Ends a client for good, as kill -9 does.
+    /// Crashes a client, as `kill -9` does. The client never returns.
     pub fn crash_client(&mut self, number: usize) {
         self.trace
             .line(self.now_us(), || format!("c{number} crashes"));
@@ -225,7 +225,7 @@ impl World {
         self.end_links_of(Node::Client(number));
     }
 
-    /// Stops a machine for a while, as SIGSTOP does; what arrives meanwhile waits.
+    /// Stops a machine for a while, as SIGSTOP does. Its events are postponed.
     pub fn pause(&mut self, node: Node, span_us: u64) {
         if !self.is_alive(node) {
             return;

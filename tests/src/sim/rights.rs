@@ -16,7 +16,7 @@ const RIGHTS: u64 = 0x41c7;
 /// Runs in 1000 in which clients have different rights.
 const RIGHTS_PER_MILLE: u64 = 300;
 
-/// Draws the access lists of entries.
+/// The parameters from which the access lists of entries are drawn.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lists {
     /// How many of 1000 entries have access lists.
@@ -59,8 +59,8 @@ impl Lists {
     }
 }
 
-/// Draws the rights in the space [`restricted`](crate::kit::constants::restricted) and the access lists, or `None` if all clients have
-/// the same rights.
+/// Draws the rights in the space [`restricted`](crate::kit::constants::restricted) and the access lists, or `None` if all clients
+/// have the same rights.
 pub(super) fn draw_rights(
     setup: &Setup,
     clients: usize,

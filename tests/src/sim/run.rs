@@ -1,10 +1,10 @@
 //! A random run, in three stages:
 //!
-//! 1. *Trouble*: clients work, while connections break, machines stop or crash, and faulty replicas and clients attack. The
-//!    invariants must hold all the time. In some runs, operators then change the configuration while the trouble goes on.
+//! 1. *Faults*: clients work, while connections break, machines stop or crash, and faulty replicas and clients attack. The
+//!    invariants must hold all the time. In some runs, operators then change the configuration while the faults continue.
 //! 2. *Healing*: `n-f` correct replicas are connected to each other and to the clients. Faulty replicas and malicious clients go
 //!    on. All operations must end within a time limit. Those that wait for a tuple get one, or are cancelled.
-//! 3. *Final check*: all correct replicas must come to hold the same entries. A client takes the remaining tuples, and the
+//! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the remaining tuples, and the
 //!    history is checked.
 
 use std::fmt;
@@ -103,7 +103,7 @@ impl Run {
         self.end_operations();
         self.converge();
         let reached = self.core();
-        self.demand("who lost its memory is told", move |world| {
+        self.demand("lost logs are rejected", move |world| {
             world.has_told_the_lost(&reached)
         });
         let left = self.drain();
@@ -190,6 +190,7 @@ impl Run {
         }
     }
 
+    /// Ends all faults of the network, except for the replicas that stay cut off.
     fn heal(&mut self) {
         self.world.begin_healing();
         let lossy = self.world.network.conditions.loses();
@@ -248,11 +249,14 @@ impl Run {
                     false => self.feed(feeder, handle),
                 }
             }
-            self.demand("a fed or cancelled operation ends", move |world| {
-                let waiting = world.unfinished().filter(|i| i.waits).count();
-                let fed = waiting < before || self::stolen(world) > stolen;
-                fed && world.unfinished().all(|i| i.waits)
-            });
+            self.demand(
+                "an operation ends after a match or a cancellation",
+                move |world| {
+                    let waiting = world.unfinished().filter(|i| i.waits).count();
+                    let fed = waiting < before || self::stolen(world) > stolen;
+                    fed && world.unfinished().all(|i| i.waits)
+                },
+            );
         }
         self.demand("every operation ends", |world| {
             world.unfinished().next().is_none()
@@ -275,6 +279,7 @@ impl Run {
         self.numbers
     }
 
+    /// Lets a client write a tuple that matches a blocked operation.
     fn feed(&mut self, feeder: usize, hungry: Handle) {
         let invocation = self.world.invocation(hungry);
         let space = invocation.space.clone();
@@ -327,6 +332,7 @@ impl Run {
         client
     }
 
+    /// Runs until the condition holds. Reports a liveness violation if that takes too long.
     pub(super) fn demand(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         if !self.world.violations().is_empty() {
             return;
@@ -350,7 +356,7 @@ impl Run {
         let stopped = self.world.run_until(span_us, stop);
         if storms(&self.world) {
             let (all, matter) = (self.world.steps(), matter(&self.world));
-            let what = format!("a storm: {all} events, {matter} that matter");
+            let what = format!("too many events: {all}, or {matter} without malicious clients");
             self.world.violation(what);
         }
         stopped
@@ -407,6 +413,7 @@ impl ClientPlan {
     }
 }
 
+/// Creates a world with all replicas and clients of a run.
 fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
     let mut setup = swarm.setup.clone();
     if swarm.reconfigures {
@@ -435,7 +442,7 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
     for _ in 0..swarm.clients {
         world.add_client();
     }
-    // The key number between the two kinds belongs to the costly client.
+    // The costly client has the key number `malicious_clients`, so the attacker of keys gets the next one.
     let against_keys = (swarm.has_keys && rng.chance(500)).then_some(swarm.malicious_clients + 1);
     for number in (0..swarm.malicious_clients).chain(against_keys) {
         let key = world.setup.client_key(MALICIOUS + number);

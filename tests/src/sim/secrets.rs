@@ -1,6 +1,6 @@
-//! Checks that no client learns a tuple that it may not read. Records the access lists of all signed
-//! contents, and searches each reply of a correct replica for tuples that its client has no right to read. The final_clients
-//! learn which entries were hidden from each operation.
+//! Checks that no client learns a tuple that it may not read. Records the access lists of all signed contents, and
+//! searches each reply of a correct replica for tuples that its client has no right to read. Also tells the checkers of histories
+//! which entries were hidden from each operation.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +36,7 @@ impl Secrets {
         self.note(entry.id.clone(), &entry.tuple, entry.attributes.as_ref());
     }
 
-    /// Records the attributes of what a swap puts in place.
+    /// Records the attributes of the replacement in a take request.
     pub(super) fn note_take(&mut self, take: &TakePayload) {
         if let Some(replacement) = &take.replacement {
             self.note(
@@ -76,7 +76,7 @@ impl Secrets {
         hidden.filter(|content| operation.finds(content)).collect()
     }
 
-    /// Describes the tuples in a message that this client has no right to read. What it signed itself is no secret.
+    /// Describes the tuples in a message that this client has no right to read. Ignores tuples that the client has signed itself.
     pub(super) fn leaks(&self, client: &PublicKey, message: &Message) -> Vec<String> {
         let mut leaks = Vec::new();
         let mut look = |space: &SpaceName, tuple: &Tuple, attributes: Option<&Attributes>| {

@@ -25,7 +25,7 @@ const TIMEOUT_US: u64 = 120_000_000;
 /// Virtual time between two checks, in microseconds.
 const LOOK_EVERY_US: u64 = 500_000;
 
-/// A plan: the process of a client ends, and another one with its key succeeds it.
+/// The plan to end the process of a client, and to start a successor with the same key.
 #[derive(Debug)]
 struct Line {
     client: usize,
@@ -74,7 +74,8 @@ impl Run {
             }
             if self.world.now_us() > end_us {
                 let kept = kept.join("\n    ");
-                let what = format!("kept though its session has ended\n    {kept}");
+                let what =
+                    format!("decisions are kept although their sessions have ended\n    {kept}");
                 return self.world.violation(what);
             }
             self.world.run_for(LOOK_EVERY_US);
@@ -218,7 +219,7 @@ impl World {
             !entry.is_key() || self.observer.decided_on(&entry.next()).is_some()
         });
         let line = |(id, (entry, winner)): (&ReplicaId, (_, ClientRef))| {
-            format!("{id} keeps how {entry} was taken by {winner}")
+            format!("{id} keeps the decision that {winner} took {entry}")
         };
         of_keys.map(line).collect()
     }

@@ -64,7 +64,7 @@ pub struct Swarm {
 }
 
 // The hexadecimal constants are combined with the seed of a run. Each of them gives an independent random
-// sequence, so that a new kind of fault does not change what old seeds mean.
+// sequence, so that a new kind of fault changes only the runs that have it.
 const SUCCESSORS: u64 = 0x4e15;
 /// Runs in 1000 in which other processes succeed those of clients.
 const SUCCESSORS_PER_MILLE: u64 = 300;
@@ -140,7 +140,7 @@ impl Swarm {
         if swarm.phases.is_some() {
             swarm.make_phased(&mut rng);
         }
-        // An independent sequence, for the same reason.
+        // An independent sequence, so that these draws do not shift the others.
         let mut rng = Rng::new(!seed);
         swarm.rates.restarts = rng.sometimes(350, 1, 10);
         swarm.rates.holes = rng.sometimes(250, 100, 1000);
@@ -273,7 +273,8 @@ impl Swarm {
         self.setup.replicas + if self.reconfigures { SPARES } else { 0 }
     }
 
-    /// Makes most faulty replicas lose their disks instead. In some runs the configuration then changes, and they are replaced.
+    /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then changes, which replaces these
+    /// replicas.
     pub fn lose_memories(&mut self, rng: &mut Rng) {
         let trouble_us = match self.phases {
             Some(_) => 100_000,
@@ -372,7 +373,7 @@ impl fmt::Display for Swarm {
         }
         write!(
             f,
-            "  trouble for {} us: {:?}, {conditions:?}",
+            "  faults for {} us: {:?}, {conditions:?}",
             self.trouble_us, self.rates
         )
     }

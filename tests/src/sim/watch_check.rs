@@ -35,7 +35,7 @@ pub struct WatchCheck {
     gaps: BTreeSet<ReplicaId>,
     /// The changes that correct replicas have reported.
     reported: Vec<JournalEvent>,
-    /// Whether the watch owes the warning about a change of the configuration.
+    /// Whether the watch must still report `Missed` for a change of the configuration.
     is_interrupted: bool,
     /// When the watch last resumed after a change, and how many changes it had delivered by then.
     resumed: (u64, usize),

@@ -10,10 +10,10 @@ use bts_core::replica::{Input, Outputs};
 
 /// Messages that one input may cause.
 const MESSAGES_MAX: u64 = 256;
-/// Allocations that it may cause. A take request that removes some hundreds of contents of one entry needs the most.
+/// Allocations that one input may cause. A take request that removes some hundreds of contents of one entry needs the most.
 const ALLOCATIONS_MAX: u64 = 40_000;
 
-/// Watches one replica.
+/// Measures the work of one replica.
 #[derive(Debug, Default)]
 pub(super) struct WorkLimits {
     /// For each input whose messages may still wait for a sync: the record that they wait for.

@@ -103,7 +103,7 @@ pub struct World {
     pub(super) rng: Rng,
     /// Connections that nobody could dial because of a cut.
     pub(super) undialled: BTreeSet<Link>,
-    /// Clients that wait for a replica to take part.
+    /// Connections of clients that wait until a replica serves.
     pub(super) unserved: BTreeSet<Link>,
     pub(super) intercepts: Intercepts,
     now_us: u64,
@@ -361,7 +361,9 @@ impl World {
                 self.drive_client(to, client::Input::Reply(from, reply));
             }
             (from, to, message) => {
-                self.violation(format!("{from} sent {to} what cannot be sent: {message}"));
+                self.violation(format!(
+                    "{from} sent {to} the wrong type of message: {message}"
+                ));
             }
         }
     }

@@ -110,7 +110,7 @@ pub(crate) struct Counted {
     handles: u64,
     counts: Counts,
     signatures: BTreeSet<[u8; 64]>,
-    /// The signed messages that each client has received.
+    /// The signed entries that each client has received.
     shown: Vec<Vec<Shown>>,
 }
 

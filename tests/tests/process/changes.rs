@@ -225,7 +225,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     let [mut one, mut other] = [first.unchanged(), first.unchanged()];
     one.policy.remove(&key(&cluster, STOLEN));
     other.policy.remove(&key(&cluster, 2));
-    // One operator key cannot stop a replica, however often it approves. Neither can a client that is no operator.
+    // One operator key cannot stop a replica, however often it approves. Neither can a client that is not an operator.
     for _ in 0..2 {
         assert!(matches!(
             show(0, 0, &one).await,

@@ -57,7 +57,7 @@ fn take_request(
     })
 }
 
-/// Returns whether a take request has won, when all replicas know it. Asserts that they agree.
+/// Waits until all replicas know the outcome of a take request, and returns whether it has won. Asserts that they agree.
 async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
     let request = scripted.send(replicas, take);
     let outcome = |body| match body {

@@ -151,7 +151,7 @@ fn with_lab<F>(faults: F)
 where
     F: AsyncFnOnce(&mut Stage) + Send + 'static,
 {
-    // The last member is the test itself.
+    // The last host is the test itself.
     let lab = match Lab::new(REPLICAS + CLIENTS + 1) {
         Ok(lab) => lab,
         Err(why) => return eprintln!("skipped, no namespaces can be made here: {why}"),

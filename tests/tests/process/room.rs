@@ -1,4 +1,4 @@
-//! Full clusters. A client that stores as much as it can harms no others, and gets room again by taking its
+//! Full clusters. A client that stores as much as it can harms no others, and frees space by taking its
 //! tuples.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use crate::NODE;
 
 /// The smallest size that a store can have.
 const STORE_BYTES: u64 = 48 << 20;
-/// How long an operation waits for room before the client gives up.
+/// How long an operation waits for free space before the client gives up.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// Starts four replicas, each with a small store.
@@ -40,7 +40,7 @@ async fn fill(space: &Space) -> (u64, String) {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the store is full, and nobody says so");
+    panic!("a full store refused nothing");
 }
 
 async fn take_junk(space: &Space, count: u64) {
@@ -62,15 +62,15 @@ async fn room_r72_one_client_fills_its_account_and_empties_it() {
         other.out(junk(number)).await.expect("its own quota");
     }
     take_junk(&one, written / 2).await;
-    one.out(("task", 1_u64)).await.expect("there is room again");
+    one.out(("task", 1_u64)).await.expect("within the quota");
 }
 
-/// Two clients may use the whole space. The reserve lets them take tuples, which gives room to write again.
+/// Two clients may use the whole space. The reserve lets them take tuples, which frees space for new ones.
 #[tokio::test]
 async fn room_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
-    other.out(("task", 7_u64)).await.expect("there is room");
+    other.out(("task", 7_u64)).await.expect("it fits");
     let (written, refusal) = fill(&one).await;
     assert!(refusal.contains("the store is full"), "{refusal}");
     let done = other.swap(template!["task", ?u64], |(_, task)| ("done", task));
@@ -84,7 +84,7 @@ async fn room_r33_full_cluster_recovers_by_takes() {
     let trouble = report.trouble.expect("operators are told");
     assert!(trouble.contains("the store is full"), "{trouble}");
     take_junk(&one, written).await;
-    until("there is room for new entries", async || {
+    until("new entries fit", async || {
         let space = other.clone().with_timeout(SHORT);
         space.out(junk(0)).await.ok()
     })

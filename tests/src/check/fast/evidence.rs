@@ -88,8 +88,8 @@ impl<'a> Evidence<'a> {
             .collect()
     }
 
-    /// Returns the moment until which a content was surely present after it was written. An operation that started later saw it,
-    /// or all operations that can have taken it started later.
+    /// Returns the moment until which a content was certainly present: the latest start of an operation that saw it, or the
+    /// earliest start of an operation that can have taken it, whichever is later.
     pub(super) fn there_until(&self, content: &Content<'_>) -> Moment {
         let seen = content.observers.iter().map(|seen| seen.started).max();
         let takers = self.takings[&content.found.id].changes.iter();
@@ -144,8 +144,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Sets the moments before which contents were not written. A content was not written before the operation started that wrote
-    /// it, nor before the entry was written that this operation took.
+    /// Computes the earliest moment at which each content can have been written: after the start of the writing operation, and
+    /// after the write of the entry that this operation took.
     fn date_births(&mut self) {
         let mut born = BTreeMap::new();
         for (name, content) in &self.contents {
@@ -237,8 +237,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Concludes from "none" and from listings which entries were gone. Then the replacements that all possible takers of such an
-    /// entry write were written by that time. Starts with the earliest versions.
+    /// Concludes from "none" and from listings by when entries were gone. If all possible takers of such an entry write the same
+    /// replacement, the replacement was written by that time. Starts with the earliest versions.
     fn look_ahead(&mut self) {
         let names: Vec<_> = self.contents.keys().cloned().collect();
         let blind: Vec<_> = self.history.iter().filter(|o| is_blind(o)).collect();

@@ -1,5 +1,5 @@
-//! Tests of the checkers. They use histories that are correct by construction, the same with planted faults, and a simple checker
-//! that tries every order.
+//! Tests of the checkers. They use histories that are correct by construction, the same histories with injected faults, and a
+//! brute-force checker that tries every order.
 
 mod planted;
 mod right;

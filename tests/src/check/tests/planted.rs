@@ -1,4 +1,4 @@
-//! Plants faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
+//! Injects faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
 //! [`shake`] makes a random change, after which the history may still be correct.
 
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
@@ -41,7 +41,7 @@ const fn fault(
 }
 
 impl Fault {
-    /// Plants the fault, if the history has a place for it.
+    /// Injects the fault, if the history has a place for it.
     pub(super) fn plant(self, rng: &mut Rng, history: &[Operation]) -> Option<Vec<Operation>> {
         let mut wrong = history.to_vec();
         (self.plant)(rng, &mut wrong)?;
@@ -119,7 +119,7 @@ fn read_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// A replacement is seen before the entry was written that it replaced. Its swap may have begun long before.
+/// A replacement is seen before the entry that it replaced was written. Its swap may have begun long before.
 fn read_a_replacement_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, origin) = some(rng, history, |o| written(o).filter(|_| o.started > 10))?;
     let replacement = child(&origin);

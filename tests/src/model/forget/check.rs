@@ -1,11 +1,11 @@
 //! Checks the invariants of each state.
 //!
-//! Correct replicas must always be able to finish. Assume that in some state all messages are lost, clients and the faulty
-//! replica are silent from then on, and the correct replicas reach each other. Then these must come to hold the same entries. If
-//! the winner does not know that it won, one of them must be able to tell it.
+//! Correct replicas must always be able to finish. Assume that in some state all messages are lost, clients and the faulty replica
+//! are silent from then on, and the correct replicas reach each other. The correct replicas must then converge on the same
+//! entries. If the winner does not know that it won, one of them must be able to tell it.
 //!
-//! In each state, this is checked with the messages that replicas can send then. From one state of each kind, real replicas
-//! continue with their timers and questions.
+//! Each state is checked with the messages that replicas can send in it. From one state of each observable kind, real replicas
+//! also continue with their timers and fetches.
 
 use std::collections::VecDeque;
 
@@ -182,7 +182,7 @@ impl World {
         )
     }
 
-    /// Checks that real replicas finish, which ask each other and compare their contents.
+    /// Checks that real replicas converge, with fetches and anti-entropy.
     fn finish_for_real(&self, state: &State) -> Result<(), Violation> {
         let replica = |i: usize| self.replicas[i].machine(state.replicas[i]);
         let mut cluster: Vec<_> = (0..CORRECT).map(replica).collect();

@@ -267,7 +267,7 @@ impl RealReplica {
             .retain(|(lsn, _)| *lsn == last || !obsolete.contains(lsn));
     }
 
-    /// Finds out what others can observe. The questions change the replica.
+    /// Queries what others can observe. The queries change the state of the replica.
     pub(super) fn facts(&mut self) -> ObservedState {
         let mut facts = ObservedState {
             fetch_answer: [FetchAnswer::Unknown; 2],
@@ -318,7 +318,7 @@ impl RealReplica {
             .collect()
     }
 
-    /// Returns the event that a reply is for the peer.
+    /// Converts a reply into the event of the peer that receives it.
     fn as_act(&self, answer: &PeerMessage) -> Option<Action> {
         match answer {
             PeerMessage::Decide(decision) => {

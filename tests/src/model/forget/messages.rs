@@ -35,7 +35,7 @@ const NUMBER: u64 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Entry {
     X,
-    /// The replacement that replaced x.
+    /// The replacement of x.
     Y,
 }
 

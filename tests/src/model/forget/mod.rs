@@ -6,7 +6,7 @@
 //! The network holds every reply that a correct replica could have given. It delivers any of them to any replica, repeatedly or
 //! never. To find these replies, the model asks each replica in each of its states.
 //!
-//! The model leaves out ballots, and votes for the replacement. Comparisons and repeated questions only cause replies, so they
+//! The model leaves out ballots, and votes for the replacement. Anti-entropy and repeated fetches only cause replies, so they
 //! occur only when real replicas finish (`check.rs`).
 
 mod check;
@@ -34,7 +34,7 @@ const TAKEN_STATES_MAX: usize = 5_000_000;
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct ForgetBounds {
-    /// The replacement of the decision.
+    /// What the winning take request puts in place of the entry.
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,

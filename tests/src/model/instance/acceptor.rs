@@ -1,5 +1,4 @@
-//! All states of acceptors, by number. The code of bts-core creates each state once, and tells once what the acceptor may do in
-//! it.
+//! All states of acceptors, by number. The model runs the code of bts-core once for each state and step, and caches the results.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -19,7 +19,7 @@ mod world;
 
 use super::search::{Verdict, search};
 
-/// The number of a take request.
+/// The index of a take request.
 type Pick = u8;
 
 /// A set of take requests, by bit.

@@ -135,7 +135,7 @@ impl Packing {
         let number = self.locals.len() as u32;
         assert!(
             self.id_bits == u32::BITS || number < 1 << self.id_bits,
-            "more local states than a packed state has room for"
+            "more local states than fit into a packed state"
         );
         self.locals.push(*local);
         self.numbers.insert(*local, number);

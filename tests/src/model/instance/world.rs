@@ -5,7 +5,7 @@
 //! - promises for a ballot in which no further take request can be prepared, and what replicas may still do there;
 //! - votes that cannot become a certificate any more, or are part of one already.
 //!
-//! To find out what this is, the model counts the replicas that may still vote. It assumes only that an acceptor never does later
+//! To find these parts, the model counts the replicas that may still vote. It assumes only that an acceptor never does later
 //! what it refuses now.
 
 use std::collections::BTreeMap;
@@ -24,11 +24,11 @@ use crate::model::search::{Model, Violation, require};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     Action(Action),
-    /// It restarts.
+    /// The replica restarts.
     Restart,
-    /// It does this, and restarts after the record is durable, but before any message is sent. Restarts at other moments lead to
-    /// no further states. If the action is neither logged nor sent, nothing has happened. If it is sent late, it could as well
-    /// begin late, because no other replica can prevent it meanwhile.
+    /// The replica takes this step, and restarts after the record is durable, but before any message is sent. Restarts at other
+    /// moments lead to no further states. If the action is neither logged nor sent, nothing has happened. If it is sent late, it
+    /// could as well begin late, because no other replica can prevent it meanwhile.
     Kept(Action),
 }
 
@@ -141,7 +141,7 @@ impl Model for World {
         }
     }
 
-    /// The last four are the numbers of distinct questions to the code of bts-core.
+    /// The last four counts are the distinct calls of bts-core.
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
             ("fast", self.fast),
@@ -227,7 +227,7 @@ impl World {
     fn restart(&mut self, local: &mut ReplicaState) -> Result<(), Violation> {
         require(
             self.table.restart(local.acceptor),
-            "an acceptor is bound otherwise after a restart",
+            "an acceptor behaves differently after a restart",
         )
     }
 

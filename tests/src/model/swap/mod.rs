@@ -5,7 +5,8 @@
 //! A read must not return the old state if an earlier read returned the new one (y was found, or x was not), or if the client of
 //! the swap could have its result before the read began. [`rules`] breaks each rule that is necessary for that.
 //!
-//! The model leaves out messages between replicas, except decisions. Messages arrive at most once, and requests in order. The client's timer never fires.
+//! The model leaves out messages between replicas, except decisions. Messages arrive at most once, and requests in order. The
+//! client's timer never fires.
 
 mod messages;
 pub mod rules;

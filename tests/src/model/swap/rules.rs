@@ -51,7 +51,7 @@ pub enum BrokenSwapRule {
     ContestedNamed,
     /// A replica that has voted for all matching entries says that there is none.
     EntryNotHeldBack,
-    /// Round 1 of the proof of None ignores undecided swaps.
+    /// Round 1 of the absence check ignores undecided swaps.
     SwapIgnoredInRound1,
     /// Round 2 ignores them.
     SwapIgnoredInRound2,
@@ -65,7 +65,7 @@ pub enum BrokenSwapRule {
     ArrivalsIgnored,
     /// The client stops after round 1.
     OneRound,
-    /// Readers are content with `q-1` replies.
+    /// Readers need only `q-1` replies.
     FewerReplies,
 }
 
@@ -265,7 +265,7 @@ impl Rules {
         self.bounds.broken == Some(broken)
     }
 
-    /// Returns how many replicas can seem to fulfil a condition: the correct ones that do, and all faulty ones.
+    /// Counts the correct replicas that meet a condition, and all faulty ones, which can claim to meet it.
     fn count(&self, state: &State, is_so: impl Fn(&Replica) -> bool) -> usize {
         let correct = &state.replicas[..self.correct()];
         correct.iter().filter(|replica| is_so(replica)).count() + self.bounds.faults

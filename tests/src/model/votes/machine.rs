@@ -25,7 +25,7 @@ pub(super) const CORRECT: usize = 3;
 pub(super) const LIAR: u16 = CORRECT as u16;
 /// So long that no ballot times out, except in `finish`.
 const WINDOW: Span = Span::from_millis(10_000);
-/// The time that first votes wait for others that are sent with them.
+/// The time for which a replica batches first votes.
 const MOMENT: Span = Span::from_millis(5);
 /// Longer than replicas wait for missing votes, and much shorter than the ballot timeout.
 const WAIT: Span = Span::from_millis(300);
