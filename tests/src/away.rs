@@ -23,7 +23,7 @@ const PAYLOAD_BYTES: usize = 64;
 /// Of the tuples that are written while the replica is stopped, one in this many stays.
 const LEFT_ONE_OF: u64 = 10;
 /// Time between two status reports.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time limit for the replicas to hold the same entries.
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// How long the latency is measured before the replica starts again.
@@ -42,7 +42,7 @@ pub struct Plan {
 
 /// The measurements of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Return {
+pub struct Report {
     /// Operations while the replica was stopped, and how long they took.
     operations: u64,
     busy: Duration,
@@ -65,14 +65,14 @@ pub struct Return {
     meanwhile: [Duration; 3],
 }
 
-impl Return {
+impl Report {
     /// Returns whether the replica holds as many entries as another one, and fetched hardly more than it lacked.
-    pub fn is_well(&self) -> bool {
+    pub fn is_good(&self) -> bool {
         self.entries[0] == self.entries[1] && self.fetched <= self.lacked + self.lacked / 10 + 100
     }
 }
 
-impl fmt::Display for Return {
+impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ms = |all: [Duration; 3]| {
             let all = all.map(|one| format!("{:.1}", one.as_secs_f64() * 1e3));
@@ -106,12 +106,12 @@ impl fmt::Display for Return {
     }
 }
 
-/// Runs the measurement. `program` must be able to run as a replica, like `bts-node`. `told` receives the status reports.
+/// Runs the measurement. `program` must be able to run as a replica, like `bts-node`. `on_progress` receives the status reports.
 pub async fn run(
     program: &Path,
     plan: &Plan,
-    mut told: impl FnMut(Duration, &str),
-) -> Result<Return, Failure> {
+    mut on_progress: impl FnMut(Duration, &str),
+) -> Result<Report, Failure> {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, 2).durable();
     let mut cluster = Cluster::start(program, deployment, &[]).await;
     let worker = cluster.deployment().connect(0).await?;
@@ -126,7 +126,7 @@ pub async fn run(
         return Err("the replica did not exit cleanly".into());
     }
     let began = Instant::now();
-    let (operations, lacked) = go_on(&space, plan, old).await?;
+    let (operations, lacked) = churn(&space, plan, old).await?;
     let busy = began.elapsed();
     let mut probe = Probe::start(&cluster).await?;
     sleep(BEFORE).await;
@@ -134,15 +134,15 @@ pub async fn run(
     let began = Instant::now();
     cluster.restart(AWAY);
     let operator = cluster.deployment().connect(1).await?;
-    let mut back = Return {
+    let mut back = Report {
         operations,
         busy,
         gone: old,
         lacked,
         before,
-        ..Return::default()
+        ..Report::default()
     };
-    watch(&operator, began, &mut back, &mut told).await?;
+    watch(&operator, began, &mut back, &mut on_progress).await?;
     back.meanwhile = probe.latency();
     probe.stop().await?;
     // Wait until the last operations of the probe have reached all replicas.
@@ -200,7 +200,7 @@ async fn write_all(space: &Space, at_once: u64, all: u64) -> Result<(), Failure>
 
 /// Takes the old tuples, and writes new ones of which few are left. Returns the number of operations, and how many tuples are
 /// left.
-async fn go_on(space: &Space, plan: &Plan, old: u64) -> Result<(u64, u64), Failure> {
+async fn churn(space: &Space, plan: &Plan, old: u64) -> Result<(u64, u64), Failure> {
     let done = Arc::new(AtomicU64::new(0));
     let new = plan.operations.saturating_sub(old) * LEFT_ONE_OF / (2 * LEFT_ONE_OF - 1);
     let count = Arc::clone(&done);
@@ -247,7 +247,7 @@ async fn settle(client: &Client, is_so: impl Fn(&[StatusReport]) -> bool) -> Res
         if began.elapsed() > TIMEOUT {
             return Err("the replicas do not converge".into());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -261,14 +261,14 @@ async fn report_of(client: &Client, replica: u16) -> Result<Option<StatusReport>
 async fn watch(
     operator: &Client,
     began: Instant,
-    back: &mut Return,
-    told: &mut impl FnMut(Duration, &str),
+    back: &mut Report,
+    on_progress: &mut impl FnMut(Duration, &str),
 ) -> Result<(), Failure> {
     loop {
         if began.elapsed() > TIMEOUT {
             return Err("the replica does not catch up".into());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let Some(report) = report_of(operator, AWAY).await? else {
             continue;
         };
@@ -276,7 +276,7 @@ async fn watch(
         if back.served.is_zero() {
             back.served = after;
         }
-        told(after, &shown(&report));
+        on_progress(after, &shown(&report));
         let caught_up = report.anti_entropy.iter().filter(|with| with.is_caught_up);
         if caught_up.count() == usize::from(REPLICAS - 1) {
             back.caught_up = after;

@@ -72,8 +72,12 @@ impl Report {
     }
 }
 
-/// Runs a farm. `program` must be `bts-node`. `told` receives messages about the progress.
-pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<Report, Failure> {
+/// Runs a farm. `program` must be `bts-node`. `on_progress` receives messages about the progress.
+pub async fn run(
+    program: &Path,
+    plan: &Plan,
+    on_progress: impl Fn(String),
+) -> Result<Report, Failure> {
     let deployment = Deployment::new(REPLICAS, FAULTS, 1 + plan.workers);
     let mut cluster = Cluster::start(program, deployment, &[(LIES, Behavior::Liar)]).await;
     let folder = cluster.deployment().path().to_owned();
@@ -97,7 +101,7 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
     let began = Instant::now();
     queue.push_all(0..plan.tasks).await?;
     queue.close().await?;
-    told(format!(
+    on_progress(format!(
         "{} tasks pushed in {:.1} s",
         plan.tasks,
         began.elapsed().as_secs_f64()
@@ -124,7 +128,7 @@ pub async fn run(program: &Path, plan: &Plan, told: impl Fn(String)) -> Result<R
             if report.killed == 1 {
                 cluster.kill(&[DIES]);
             }
-            told(format!(
+            on_progress(format!(
                 "{} results, {} workers killed",
                 report.results.len(),
                 report.killed
@@ -143,7 +147,7 @@ async fn refused_results(space: &Space, paused: &Node) -> Result<u64, Failure> {
         Ok((_, refused)) => Ok(refused),
         Err(error) => Err(format!(
             "the paused worker did not report: {error}\n{}",
-            paused.last_words()
+            paused.end_of_log()
         )
         .into()),
     }

@@ -128,7 +128,7 @@ pub async fn run(program: &Path, entries: u64) -> Result<Figures, Failure> {
     };
     match was_well {
         true => Ok(figures),
-        false => Err(format!("the replica did not exit cleanly:\n{}", node.last_words()).into()),
+        false => Err(format!("the replica did not exit cleanly:\n{}", node.end_of_log()).into()),
     }
 }
 
@@ -155,7 +155,7 @@ async fn start(program: &Path, deployment: &Deployment) -> Result<(Node, Start),
             return Ok((node, Start { took, busy, memory }));
         }
         if !node.is_alive() || took > START_TIMEOUT {
-            return Err(format!("the replica does not serve:\n{}", node.last_words()).into());
+            return Err(format!("the replica does not serve:\n{}", node.end_of_log()).into());
         }
         sleep(Duration::from_millis(5)).await;
     }

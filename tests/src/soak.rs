@@ -74,12 +74,12 @@ impl fmt::Display for Sample {
 /// The duration of each operation, in the order in which they ended.
 type Latencies = Arc<Mutex<Vec<Duration>>>;
 
-/// Runs the measurement. `program` must be able to run as a replica, like `bts-node`. `told` receives each sample. Returns the
-/// last sample, with the latency of all operations.
+/// Runs the measurement. `program` must be able to run as a replica, like `bts-node`. `on_progress` receives each sample. Returns
+/// the last sample, with the latency of all operations.
 pub async fn run(
     program: &Path,
     plan: &Plan,
-    mut told: impl FnMut(&Sample),
+    mut on_progress: impl FnMut(&Sample),
 ) -> Result<Sample, Failure> {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients).durable();
     let mut cluster = Cluster::start(program, deployment, &[]).await;
@@ -109,7 +109,7 @@ pub async fn run(
         let mut new = std::mem::take(&mut *took.lock().unwrap_or_else(PoisonError::into_inner));
         last = sample(&mut cluster, began.elapsed(), last.operations, &mut new);
         all.append(&mut new);
-        told(&last);
+        on_progress(&last);
     }
     last.latency = latency(&mut all);
     Ok(last)

@@ -2,13 +2,13 @@
 
 use bts_tests::directed;
 use bts_tests::directed::restarts::DISK_LOST;
-use bts_tests::sim::batch::quietly;
+use bts_tests::sim::batch::catch_panic;
 
 #[test]
 fn directed_schedules_hold() {
     let mut failed = Vec::new();
     for schedule in directed::all() {
-        if let Err(why) = quietly(schedule.run) {
+        if let Err(why) = catch_panic(schedule.run) {
             failed.push(format!("{}: {why}", schedule.name));
         }
     }
@@ -19,6 +19,6 @@ fn directed_schedules_hold() {
 /// alone cannot prevent this. The driver must refuse such a replica.
 #[test]
 fn a8_replica_that_votes_after_losing_its_disk_votes_twice() {
-    let why = quietly(DISK_LOST.run).expect_err("nothing else keeps it from voting twice");
+    let why = catch_panic(DISK_LOST.run).expect_err("nothing else keeps it from voting twice");
     assert!(why.contains("s0 votes for"), "{why}");
 }

@@ -20,7 +20,6 @@ use bts_core::tuple::{Field, Tuple};
 use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::seeds::encode;
 use bts_tests::fuzz::{TARGETS, Target};
-use bts_tests::kit::node::Message;
 use bts_tests::sim::setup::{Setup, public};
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -54,7 +53,7 @@ fn fuzz_corpora_replay() {
 /// Each target needs a binary, or nobody fuzzes it.
 #[test]
 fn fuzz_targets_have_binaries() {
-    let manifest = fs::read_to_string(folder().join("Cargo.toml")).expect("it is there");
+    let manifest = fs::read_to_string(folder().join("Cargo.toml")).expect("it exists");
     let manifest: toml::Table = manifest.parse().expect("it is TOML");
     let binaries = manifest["bin"].as_array().expect("a list");
     let named: Vec<_> = binaries.iter().map(|bin| bin["name"].as_str()).collect();
@@ -98,7 +97,7 @@ fn fuzz_claims_of_length_take_no_memory() {
             for place in 0..bytes.len().min(400) {
                 for claim in claims {
                     let malicious = [&bytes[..place], claim, &bytes[place + 1..]].concat();
-                    demand_little_memory(target.name, &malicious);
+                    assert_little_memory(target.name, &malicious);
                 }
             }
         }
@@ -121,10 +120,10 @@ fn fuzz_long_messages_take_bounded_memory() {
             request,
             body: report(count),
         };
-        demand_little_memory("reply", &codec::encode(&reply));
+        assert_little_memory("reply", &codec::encode(&reply));
         let flags = Tuple(vec![Field::Bool(true); count]);
         let payload = codec::encode(&flags);
-        demand_little_memory("payload", &[&[5], payload.as_slice()].concat());
+        assert_little_memory("payload", &[&[5], payload.as_slice()].concat());
     }
 }
 
@@ -133,10 +132,10 @@ fn fuzz_long_messages_take_bounded_memory() {
 #[test]
 fn fuzz_time_to_verify_a_snapshot_is_linear() {
     const MANY: u16 = 30_000;
-    let setup = Setup::calm(4, 1);
+    let setup = Setup::fault_free(4, 1);
     let configuration = setup.configuration();
     let session = CreatorSession {
-        space: SpaceName::new("s").expect("a good name"),
+        space: SpaceName::new("s").expect("a valid name"),
         creator: public(&setup.client_key(0)),
         session: Session(1),
     };
@@ -168,7 +167,7 @@ proptest! {
     fn fuzz_any_bytes(bytes in vec(any::<u8>(), 0..600)) {
         for target in TARGETS {
             (target.run)(&bytes);
-            demand_little_memory(target.name, &bytes);
+            assert_little_memory(target.name, &bytes);
         }
     }
 
@@ -189,7 +188,7 @@ proptest! {
             }
             (target.run)(&bytes);
             (target.run)(&bytes[..cut.index(bytes.len() + 1)]);
-            demand_little_memory(target.name, &bytes);
+            assert_little_memory(target.name, &bytes);
         }
     }
 
@@ -230,7 +229,7 @@ fn decoder(target: &str, bytes: &[u8]) -> Option<fn(&[u8]) -> bool> {
 }
 
 /// Decodes the bytes with the decoders of a target, and asserts that this needs little memory.
-fn demand_little_memory(target: &str, bytes: &[u8]) {
+fn assert_little_memory(target: &str, bytes: &[u8]) {
     let inner = bytes.get(1..).unwrap_or_default();
     let used = allocation_counter::measure(|| match target {
         "request" => drop(codec::decode_client::<ClientRequest>(bytes)),

@@ -2,8 +2,8 @@
 //! measures the memory of a whole process.
 
 use bts_core::crypto::sign::Signer;
-use bts_core::ids::{Lsn, RequestId, Session, SpaceName, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest};
+use bts_core::ids::{Lsn, Session, SpaceName};
+use bts_core::message::ClientBody;
 use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
@@ -32,7 +32,7 @@ fn per_entry(work: impl FnOnce()) -> i64 {
 
 /// Starts a replica from this log, which its client has signed. Returns it with the memory per record.
 fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Replica, i64) {
-    let setup = Setup::calm(1, 0);
+    let setup = Setup::fault_free(1, 0);
     let configuration = setup.configuration();
     let signer = bts_test_signing::signer(&configuration, setup.client_key(0));
     let options = setup.replica_options(&configuration, 0);
@@ -68,12 +68,12 @@ fn memory_of_an_entry_is_bounded() {
         .into_iter()
         .map(typed)
         .collect();
-    let client = client_ref(&Setup::calm(1, 0).client_key(0), Session(1));
+    let client = client_ref(&Setup::fault_free(1, 0).client_key(0), Session(1));
     let indexed = per_entry(|| {
         let mut out = Outputs::default();
         replica.handle(Time::ZERO, Input::ClientConnected(client), &mut out);
         let list = ClientBody::List {
-            space: SpaceName::new(SPACE).expect("a good name"),
+            space: SpaceName::new(SPACE).expect("a valid name"),
             template,
             after: None,
         };
@@ -102,7 +102,7 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
 #[test]
 fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {
-        let space = SpaceName::new(SPACE).expect("a good name");
+        let space = SpaceName::new(SPACE).expect("a valid name");
         let forgotten = move |session| {
             let session = CreatorSession {
                 space: space.clone(),

@@ -263,7 +263,7 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
         assert!(!trace.is_empty(), "{bounds:?}");
         Some(violation)
     };
-    let unlike = "correct replicas never come to hold the same";
+    let unlike = "correct replicas never converge";
     let unfounded = "an entry is dropped that no correct replica has forgotten";
     let returned = "a quorum shows an entry that was forgotten";
     let neither = "readers find neither the entry nor what was put in its place";

@@ -4,8 +4,8 @@
 use bts_tests::kit::rng::Rng;
 use bts_tests::sim::batch::{self, Batch, Ended};
 use bts_tests::sim::coverage::Coverage;
+use bts_tests::sim::params::RunParams;
 use bts_tests::sim::run::Run;
-use bts_tests::sim::swarm::Swarm;
 
 /// Number of seeds. They take a minute in a debug build on a slow machine.
 const SEEDS: u64 = 300;
@@ -38,9 +38,9 @@ fn sim_seeds_hold() {
 #[test]
 fn sim_reconfigurations_succeed() {
     for seed in 1_000..1_000 + RECONFIGURATIONS {
-        let mut swarm = Swarm::draw(seed);
-        swarm.reconfigures = true;
-        let (report, world) = Run::of(swarm).finish();
+        let mut params = RunParams::draw(seed);
+        params.reconfigures = true;
+        let (report, world) = Run::of(params).finish();
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
         assert!(world.configuration.number() > 1, "seed {seed}");
     }
@@ -51,13 +51,17 @@ fn sim_reconfigurations_succeed() {
 fn sim_a8_replicas_with_lost_logs_are_excluded() {
     let mut coverage = Coverage::default();
     for seed in 2_000..2_000 + LOSSES {
-        let mut swarm = Swarm::draw(seed);
-        swarm.lose_memories(&mut Rng::new(seed));
-        let (report, _) = Run::of(swarm).finish();
+        let mut params = RunParams::draw(seed);
+        params.lose_logs(&mut Rng::new(seed));
+        let (report, _) = Run::of(params).finish();
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
         coverage.add(&report.coverage);
     }
-    for mark in ["disk lost", "older copy that may pass", "log rejected"] {
+    for mark in [
+        "disk lost",
+        "older copy that may go unnoticed",
+        "log rejected",
+    ] {
         assert!(coverage.count(mark) > 0, "no {mark}");
     }
 }

@@ -57,8 +57,8 @@ impl ReplicaForge {
     }
 
     /// Signs a vote, even if it contradicts earlier ones.
-    pub fn vote(&self, kind: VoteKind, said: &Statement) -> SignedVote {
-        SignedVote::new(&self.signer, self.id, kind, said)
+    pub fn vote(&self, kind: VoteKind, statement: &Statement) -> SignedVote {
+        SignedVote::new(&self.signer, self.id, kind, statement)
     }
 
     /// Signs several votes together, even if they contradict earlier ones. There must be at least one.
@@ -67,10 +67,10 @@ impl ReplicaForge {
     }
 
     /// Signs a vote in the name of another replica.
-    pub fn vote_of(&self, other: ReplicaId, kind: VoteKind, said: &Statement) -> SignedVote {
+    pub fn vote_of(&self, other: ReplicaId, kind: VoteKind, statement: &Statement) -> SignedVote {
         SignedVote {
             replica: other,
-            ..self.vote(kind, said)
+            ..self.vote(kind, statement)
         }
     }
 

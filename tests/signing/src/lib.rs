@@ -87,26 +87,28 @@ impl Keys {
         ClientForge::new(&self.configuration, key(seed), session)
     }
 
-    pub fn vote(&self, by: u16, kind: VoteKind, said: &Statement) -> SignedVote {
-        SignedVote::new(self.replica(by), ReplicaId(by), kind, said)
+    pub fn vote(&self, by: u16, kind: VoteKind, statement: &Statement) -> SignedVote {
+        SignedVote::new(self.replica(by), ReplicaId(by), kind, statement)
     }
 
     /// Returns a vote as a replica sends it to its peers.
-    pub fn batch(&self, by: u16, kind: VoteKind, said: Statement) -> VoteBatch {
-        VoteBatch::sign(self.replica(by), ReplicaId(by), vec![(kind, said)]).0
+    pub fn batch(&self, by: u16, kind: VoteKind, statement: Statement) -> VoteBatch {
+        VoteBatch::sign(self.replica(by), ReplicaId(by), vec![(kind, statement)]).0
     }
 
     /// Returns a certificate with the votes of these replicas, even if they are too few.
     pub fn certificate(
         &self,
         kind: VoteKind,
-        said: &Statement,
+        statement: &Statement,
         by: impl IntoIterator<Item = u16>,
     ) -> QuorumCertificate {
-        let votes = by.into_iter().map(|voter| self.vote(voter, kind, said));
+        let votes = by
+            .into_iter()
+            .map(|voter| self.vote(voter, kind, statement));
         QuorumCertificate {
             kind,
-            payload: codec::encode(said),
+            payload: codec::encode(statement),
             votes: votes.map(|vote| (vote.replica, vote.signature)).collect(),
             inherited: None,
         }

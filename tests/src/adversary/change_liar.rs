@@ -73,8 +73,8 @@ impl ChangeLiar {
             (Lie::ForgeTransition, 400),
         ];
         let lies = all.into_iter().filter_map(|(lie, per_mille)| {
-            let often = rng.one_of([300, 600, 1000]);
-            rng.chance(per_mille).then_some((lie, often))
+            let rate = rng.one_of([300, 600, 1000]);
+            rng.chance(per_mille).then_some((lie, rate))
         });
         Self {
             kind,
@@ -158,15 +158,15 @@ impl ChangeLiar {
             snapshots: Vec::new(),
             genesis,
         };
-        let said = Statement {
+        let statement = Statement {
             id: bts_core::key::id(&shared(), "", 0),
             ballot: Ballot(1),
             hash: successor.hash(),
         };
-        let vote = self.vote(ended, VoteKind::Commit, &said);
+        let vote = self.vote(ended, VoteKind::Commit, &statement);
         let certificate = QuorumCertificate {
             kind: VoteKind::Commit,
-            payload: codec::encode(&said),
+            payload: codec::encode(&statement),
             votes: ended
                 .replicas()
                 .map(|id| (id, vote.signature.clone()))
@@ -222,22 +222,22 @@ impl ChangeLiar {
             }
             (false, _) => {}
         }
-        let said = Statement {
+        let statement = Statement {
             id: promise.id,
             ballot: promise.ballot,
             hash: successor.hash(),
         };
-        ballots.prepare = Some(self.vote(ending, VoteKind::Prepare, &said));
+        ballots.prepare = Some(self.vote(ending, VoteKind::Prepare, &statement));
     }
 
-    fn vote(&self, ending: &Configuration, kind: VoteKind, said: &Statement) -> SignedVote {
+    fn vote(&self, ending: &Configuration, kind: VoteKind, statement: &Statement) -> SignedVote {
         let me = ending.replica_of(&public(&self.key));
         let signer = signer(&ending.for_agreement(), self.key.clone());
-        SignedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, said)
+        SignedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, statement)
     }
 
     fn tells(&mut self, lie: Lie) -> bool {
-        let often = self.lies.iter().find(|(it, _)| *it == lie);
-        often.is_some_and(|(_, often)| self.rng.chance(*often))
+        let per_mille = self.lies.iter().find(|(it, _)| *it == lie);
+        per_mille.is_some_and(|(_, per_mille)| self.rng.chance(*per_mille))
     }
 }

@@ -85,8 +85,8 @@ impl MaliciousClient {
             9 => self.forge_certificate(),
             10 => self.replay(),
             11 | 12 => self.random_messages(),
-            13 => self.read_much(ReadMode::In),
-            14 => self.read_much(ReadMode::Inp),
+            13 => self.many_reads(ReadMode::In),
+            14 => self.many_reads(ReadMode::Inp),
             15 => self.flood(),
             16 => self.end_sessions(),
             _ => self.nonsense(),
@@ -106,9 +106,9 @@ impl MaliciousClient {
             mode: self.rng.one_of(modes),
             start: self.rng.number(),
             candidates: self.rng.between(0, 20) as u8,
-            full: self.someone(),
+            full: self.some_replica(),
         };
-        self.all_hear(ClientBody::Read(read))
+        self.to_all(ClientBody::Read(read))
     }
 
     /// Writes an entry that looks like those of correct clients.
@@ -116,18 +116,18 @@ impl MaliciousClient {
         let id = self.new_id();
         let tuple = self.tuple();
         let entry = self.forge.entry(id, tuple);
-        self.some_hear(ClientBody::Out { entry })
+        self.to_some(ClientBody::Out { entry })
     }
 
     fn two_contents(&mut self) -> Sent {
         let id = self.new_id();
         let entries = [self.tuple(), self.tuple()].map(|tuple| self.forge.entry(id.clone(), tuple));
-        let everybody: Vec<_> = self.connected.iter().copied().collect();
+        let replicas: Vec<_> = self.connected.iter().copied().collect();
         let split = |to: ReplicaId| {
             let entry = self.rng.pick(&entries).expect("two").clone();
             (to, ClientBody::Out { entry })
         };
-        everybody.into_iter().map(split).collect()
+        replicas.into_iter().map(split).collect()
     }
 
     /// Sends each replica a different take request of one entry.
@@ -135,9 +135,9 @@ impl MaliciousClient {
         let Some((id, hash, content)) = self.some_entry() else {
             return self.read();
         };
-        let everybody: Vec<_> = self.connected.iter().copied().collect();
+        let replicas: Vec<_> = self.connected.iter().copied().collect();
         let mut sent = Vec::new();
-        for to in everybody {
+        for to in replicas {
             sent.push((
                 to,
                 take_message(self.take(&id, hash), Some(content.clone())),
@@ -153,14 +153,14 @@ impl MaliciousClient {
         };
         let take = self.take(&id, hash);
         let content = self.rng.chance(800).then_some(content);
-        self.some_hear(take_message(take, content))
+        self.to_some(take_message(take, content))
     }
 
     /// Presents real votes as a decision, even if they are too few.
     fn show_votes(&mut self) -> Sent {
         let knowledge = self.adversaries.knowledge();
         let votes: Vec<_> = knowledge.votes.iter().collect();
-        let Some((said, votes)) = self.rng.pick(&votes) else {
+        let Some((statement, votes)) = self.rng.pick(&votes) else {
             return Vec::new();
         };
         let kinds = [VoteKind::First, VoteKind::Commit, VoteKind::Prepare];
@@ -172,12 +172,12 @@ impl MaliciousClient {
             .collect();
         let take = knowledge
             .takes
-            .get(&said.hash)
+            .get(&statement.hash)
             .map(|(take, _)| take.clone());
         let (Some(certificate), Some(take)) = (forge::certificate(&of_kind), take) else {
             return Vec::new();
         };
-        let id = said.id.clone();
+        let id = statement.id.clone();
         drop(knowledge);
         self.show_replacement(id, Decision { certificate, take })
     }
@@ -187,12 +187,14 @@ impl MaliciousClient {
             return Vec::new();
         };
         let fast = self.adversaries.configuration().size().fast_quorum();
-        let said = forge::first_statement(self.adversaries.configuration(), &take);
-        let certificate = said.as_ref().and_then(|said| self.unsigned(said, fast));
-        let (Some(said), Some(certificate)) = (said, certificate) else {
+        let statement = forge::first_statement(self.adversaries.configuration(), &take);
+        let certificate = statement
+            .as_ref()
+            .and_then(|statement| self.unsigned(statement, fast));
+        let (Some(statement), Some(certificate)) = (statement, certificate) else {
             return Vec::new();
         };
-        self.show_replacement(said.id, Decision { certificate, take })
+        self.show_replacement(statement.id, Decision { certificate, take })
     }
 
     /// Presents a decision as the proof of a replacement: writes the replacement back, or takes it.
@@ -201,22 +203,22 @@ impl MaliciousClient {
         let hash = forge::take_hash_of(self.adversaries.configuration(), &decision.take);
         let content = Content::Replacement(Box::new(decision));
         if self.rng.chance(500) {
-            return self.some_hear(ClientBody::WriteBack { id, content });
+            return self.to_some(ClientBody::WriteBack { id, content });
         }
         let take = self.take(&id, ContentHash(hash.0));
-        self.some_hear(take_message(take, Some(content)))
+        self.to_some(take_message(take, Some(content)))
     }
 
     /// Returns a certificate in which the signatures belong to something else.
-    fn unsigned(&self, said: &Statement, count: usize) -> Option<QuorumCertificate> {
+    fn unsigned(&self, statement: &Statement, count: usize) -> Option<QuorumCertificate> {
         let forged = self
             .adversaries
-            .forged_certificate(VoteKind::First, said, count);
+            .forged_certificate(VoteKind::First, statement, count);
         forged.or_else(|| {
             let knowledge = self.adversaries.knowledge();
             let (other, _) = knowledge.certificates.first()?;
             Some(QuorumCertificate {
-                payload: bts_core::codec::encode(said),
+                payload: bts_core::codec::encode(statement),
                 ..other.clone()
             })
         })
@@ -235,7 +237,7 @@ impl MaliciousClient {
         let requests: Vec<_> = requests.collect();
         drop(knowledge);
         match self.rng.pick(&requests) {
-            Some(body) => self.some_hear(body.clone()),
+            Some(body) => self.to_some(body.clone()),
             None => Vec::new(),
         }
     }
@@ -243,14 +245,14 @@ impl MaliciousClient {
     /// Sends each replica a different random request.
     fn random_messages(&mut self) -> Sent {
         let mut random = RandomMessages::new(&self.adversaries, &mut self.rng);
-        let everybody = self.connected.iter();
-        everybody
+        let replicas = self.connected.iter();
+        replicas
             .filter_map(|to| Some((*to, random.request()?)))
             .collect()
     }
 
     /// Blocks many `in`s or reserves many entries, and takes nothing.
-    fn read_much(&mut self, mode: ReadMode) -> Sent {
+    fn many_reads(&mut self, mode: ReadMode) -> Sent {
         let reads = (0..MANY).flat_map(|_| {
             let read = ReadRequest {
                 space: shared(),
@@ -258,28 +260,28 @@ impl MaliciousClient {
                 mode,
                 start: self.rng.number(),
                 candidates: u8::MAX,
-                full: self.someone(),
+                full: self.some_replica(),
             };
-            self.all_hear(ClientBody::Read(read))
+            self.to_all(ClientBody::Read(read))
         });
         reads.collect()
     }
 
     fn flood(&mut self) -> Sent {
-        let said = self.replay();
-        std::iter::repeat_n(said, MANY).flatten().collect()
+        let statement = self.replay();
+        std::iter::repeat_n(statement, MANY).flatten().collect()
     }
 
     /// Ends the client's own session, many sessions that never existed, or the session of another client.
     fn end_sessions(&mut self) -> Sent {
         let (own, session) = (self.forge.public(), self.forge.session());
         if self.rng.chance(300) {
-            return self.some_hear(ClientBody::EndSession(self.forge.end(own, session)));
+            return self.to_some(ClientBody::EndSession(self.forge.end(own, session)));
         }
         if self.rng.chance(500) {
             let ends = (0..MANY).flat_map(|_| {
                 let end = self.forge.end(own, Session(self.rng.number()));
-                self.some_hear(ClientBody::EndSession(end))
+                self.to_some(ClientBody::EndSession(end))
             });
             return ends.collect();
         }
@@ -293,9 +295,9 @@ impl MaliciousClient {
         match self.rng.pick(&takes) {
             Some(other) => {
                 let end = self.forge.end(other.key, other.session);
-                self.all_hear(ClientBody::EndSession(end))
+                self.to_all(ClientBody::EndSession(end))
             }
-            None => self.all_hear(ClientBody::Sessions),
+            None => self.to_all(ClientBody::Sessions),
         }
     }
 
@@ -318,7 +320,7 @@ impl MaliciousClient {
         ];
         // Draws from a copy of the generator, because old seeds depend on that.
         let body = bodies[self.rng.clone().index(bodies.len())].clone();
-        self.some_hear(body)
+        self.to_some(body)
     }
 
     fn take(&mut self, id: &VersionId, hash: ContentHash) -> SignedBytes {
@@ -347,20 +349,20 @@ impl MaliciousClient {
         tuples::tuple(key, number, self.adversaries.fields())
     }
 
-    fn someone(&mut self) -> ReplicaId {
-        let everybody: Vec<_> = self.connected.iter().copied().collect();
-        self.rng.pick(&everybody).copied().unwrap_or_default()
+    fn some_replica(&mut self) -> ReplicaId {
+        let replicas: Vec<_> = self.connected.iter().copied().collect();
+        self.rng.pick(&replicas).copied().unwrap_or_default()
     }
 
-    fn all_hear(&self, body: ClientBody) -> Sent {
+    fn to_all(&self, body: ClientBody) -> Sent {
         self.connected
             .iter()
             .map(|to| (*to, body.clone()))
             .collect()
     }
 
-    fn some_hear(&mut self, body: ClientBody) -> Sent {
-        let all = self.all_hear(body);
+    fn to_some(&mut self, body: ClientBody) -> Sent {
+        let all = self.to_all(body);
         all.into_iter().filter(|_| self.rng.chance(600)).collect()
     }
 }

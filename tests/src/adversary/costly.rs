@@ -27,7 +27,7 @@ const AT_ONCE: u64 = 200;
 const TAKEN: u64 = 2;
 
 #[derive(Debug)]
-pub struct Costly {
+pub struct CostlyClient {
     forge: ClientForge,
     /// Fields of the tuples in this run.
     fields: usize,
@@ -38,7 +38,7 @@ pub struct Costly {
     next: Time,
 }
 
-impl Costly {
+impl CostlyClient {
     /// Creates a client that sends `left` bursts of requests.
     pub fn new(forge: ClientForge, fields: usize, left: u64, rng: Rng) -> Self {
         Self {
@@ -114,7 +114,7 @@ impl Costly {
     }
 }
 
-impl ClientMachine for Costly {
+impl ClientMachine for CostlyClient {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         track_connections(&mut self.connected, &input);
         if self.left == 0 || now < self.next || self.connected.is_empty() {
@@ -125,9 +125,9 @@ impl ClientMachine for Costly {
         for body in self.act() {
             self.requests += 1;
             let request = Arc::new(client_request(self.requests, body));
-            let everybody = self.connected.iter();
+            let replicas = self.connected.iter();
             out.send
-                .extend(everybody.map(|to| (*to, Arc::clone(&request))));
+                .extend(replicas.map(|to| (*to, Arc::clone(&request))));
         }
     }
 

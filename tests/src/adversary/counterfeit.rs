@@ -56,10 +56,10 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
         return Vec::new();
     };
     let configuration = context.adversaries.configuration();
-    let Some(said) = forge::first_statement(configuration, &take.take) else {
+    let Some(statement) = forge::first_statement(configuration, &take.take) else {
         return Vec::new();
     };
-    let own = context.forge.vote(VoteKind::First, &said);
+    let own = context.forge.vote(VoteKind::First, &statement);
     let count = configuration.size().fast_quorum();
     let decision = Decision {
         certificate: QuorumCertificate {
@@ -76,7 +76,7 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
 }
 
 /// Corrupts the certificates in a message, or replaces their take requests.
-pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
+pub(super) fn falsify_certificates(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
     let other = {
         let knowledge = context.adversaries.knowledge();
         context
@@ -90,7 +90,7 @@ pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> O
         .map(|(_, take)| take);
     let how = context.rng.below(4);
     let mut falsify = |part: Part<'_>| match (part, &take) {
-        (Part::Decision(decision), _) => spoil(&mut decision.certificate, how, other.as_ref()),
+        (Part::Decision(decision), _) => corrupt(&mut decision.certificate, how, other.as_ref()),
         (Part::Take(signed), Some(other)) if how == 0 => *signed = other.clone(),
         _ => {}
     };
@@ -101,7 +101,7 @@ pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> O
     outgoing
 }
 
-fn spoil(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCertificate>) {
+fn corrupt(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCertificate>) {
     match (how, other) {
         (0, _) => {}
         (1, Some(other)) if other != certificate => *certificate = other.clone(),

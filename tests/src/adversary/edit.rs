@@ -7,10 +7,10 @@ use bts_core::ids::{AbsenceCheckId, ContentHash, TakeHash, VersionId};
 use bts_core::message::{Candidate, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::Outgoing;
 
-use super::counterfeit::{add_invented, miscertify};
+use super::counterfeit::{add_invented, falsify_certificates};
 use super::keys::falsify_page;
 use super::liar_context::LiarContext;
-use super::misbehavior::{Misbehavior, disfavours, withholds};
+use super::misbehavior::{Misbehavior, hides_votes, withholds};
 use super::votes::{equivocate, only_first};
 use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
@@ -22,14 +22,14 @@ pub fn edit(
     outgoing: Outgoing,
 ) -> Option<Outgoing> {
     match (misbehavior, outgoing) {
-        (Misbehavior::Favor(salt), outgoing) => {
-            (!disfavours(*salt, &context.peers(), &outgoing)).then_some(outgoing)
+        (Misbehavior::HideVotes(salt), outgoing) => {
+            (!hides_votes(*salt, &context.peers(), &outgoing)).then_some(outgoing)
         }
         (Misbehavior::Withhold(salt), outgoing) => {
             (!withholds(*salt, &outgoing)).then_some(outgoing)
         }
-        (Misbehavior::Miscertify, outgoing) => Some(miscertify(context, outgoing)),
-        (Misbehavior::Perjure, Outgoing::Peer(_, PeerMessage::Promise { .. })) => None,
+        (Misbehavior::FalseCertificate, outgoing) => Some(falsify_certificates(context, outgoing)),
+        (Misbehavior::FalsePromise, Outgoing::Peer(_, PeerMessage::Promise { .. })) => None,
         (Misbehavior::Stall, Outgoing::Peer(_, PeerMessage::Propose(_))) => None,
         (Misbehavior::Stall, Outgoing::Peer(to, PeerMessage::Votes(batch))) => {
             let votes = only_first(context, &batch)?;
@@ -39,8 +39,8 @@ pub fn edit(
             let votes = equivocate(context, &batch)?;
             Some(Outgoing::Peer(to, PeerMessage::Votes(votes)))
         }
-        (Misbehavior::Hoard, Outgoing::Peer(_, PeerMessage::Decide(_))) => None,
-        (Misbehavior::Hoard, Outgoing::Peer(_, votes @ PeerMessage::Votes(_))) => {
+        (Misbehavior::LateVotes, Outgoing::Peer(_, PeerMessage::Decide(_))) => None,
+        (Misbehavior::LateVotes, Outgoing::Peer(_, votes @ PeerMessage::Votes(_))) => {
             context.adversaries.learn_from(context.me, &votes);
             None
         }
@@ -69,11 +69,11 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
     }
     if let ReplyBody::Found { candidates, check } = &mut reply.body {
         match misbehavior {
-            Misbehavior::Empty => {
+            Misbehavior::NeverMatch => {
                 candidates.clear();
                 *check = Some(AbsenceCheckId(context.rng.number()));
             }
-            Misbehavior::Full => {
+            Misbehavior::AlwaysMatch => {
                 *check = None;
                 candidates.extend(invent(context));
             }

@@ -25,7 +25,7 @@ use crate::kit::node::Message;
 const FLOOD: usize = 30;
 
 /// Returns the messages that a misbehavior adds in reaction to an input.
-pub fn volunteer(
+pub fn extra_messages(
     misbehavior: &Misbehavior,
     context: &mut LiarContext,
     input: &Input,
@@ -35,11 +35,15 @@ pub fn volunteer(
             agree_with_client(context, *to, request)
         }
         (Misbehavior::Agree, Input::Peer(_, message)) => agree_with_peer(context, message),
-        (Misbehavior::Boast, Input::Client(to, request)) => boast(*to, request),
-        (Misbehavior::Boast, Input::Peer(to, _)) => boast_to_peer(context, *to),
-        (Misbehavior::Empty, Input::Client(to, request)) => find_nothing(context, *to, request),
+        (Misbehavior::FalseAck, Input::Client(to, request)) => false_ack(*to, request),
+        (Misbehavior::FalseAck, Input::Peer(to, _)) => false_applied(context, *to),
+        (Misbehavior::NeverMatch, Input::Client(to, request)) => {
+            find_nothing(context, *to, request)
+        }
         (Misbehavior::FalseStatus, Input::Client(to, request)) => contradict(context, *to, request),
-        (Misbehavior::Full, Input::Client(to, request)) => find_something(context, *to, request),
+        (Misbehavior::AlwaysMatch, Input::Client(to, request)) => {
+            find_something(context, *to, request)
+        }
         (Misbehavior::Forge, Input::Peer(to, _)) => forge_to_peer(context, *to),
         (Misbehavior::Forge, Input::Client(to, request)) => forge_to_client(context, *to, request),
         (Misbehavior::ExpireEarly, Input::Client(..)) => expire_early(context).unwrap_or_default(),
@@ -53,10 +57,12 @@ pub fn volunteer(
         },
         (Misbehavior::Random, _) => random_messages(context, input),
         (Misbehavior::Flood, _) => flood(context),
-        (Misbehavior::Hoard, Input::Peer(..)) => show_late(context).into_iter().collect(),
+        (Misbehavior::LateVotes, Input::Peer(..)) => show_late(context).into_iter().collect(),
         (Misbehavior::Invent, _) => spread_invented(context, input),
-        (Misbehavior::Miscertify, _) => decide_alone(context, input),
-        (Misbehavior::Perjure, Input::Peer(_, PeerMessage::Promise { .. })) => perjure(context),
+        (Misbehavior::FalseCertificate, _) => decide_alone(context, input),
+        (Misbehavior::FalsePromise, Input::Peer(_, PeerMessage::Promise { .. })) => {
+            false_promises(context)
+        }
         (Misbehavior::Propose, Input::Peer(_, PeerMessage::Promise { .. })) => propose(context),
         (Misbehavior::Replay, _) => replay(context, input),
         _ => Vec::new(),
@@ -64,7 +70,7 @@ pub fn volunteer(
 }
 
 /// Claims that a request was executed.
-fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn false_ack(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
             ReplyBody::Ack
@@ -79,8 +85,8 @@ fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
 fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
-            let said = forge::first_statement(context.adversaries.configuration(), &take.take);
-            said.map(|said| said.id)
+            let statement = forge::first_statement(context.adversaries.configuration(), &take.take);
+            statement.map(|statement| statement.id)
         }
         ClientBody::WriteBack { id, .. } | ClientBody::Fetch { id, .. } => Some(id.clone()),
         _ => None,
@@ -97,7 +103,7 @@ fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest)
 }
 
 /// Claims to have applied a random known take request, perhaps to a later version.
-fn boast_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
+fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(100) {
         return Vec::new();
     }
@@ -177,7 +183,7 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     }
     let forged = match context.rng.chance(500) {
         true => forged_decision(context).map(PeerMessage::Decide),
-        false => context.heard_from_peers(|message| matches!(message, PeerMessage::Votes(_))),
+        false => context.known_peer_message(|message| matches!(message, PeerMessage::Votes(_))),
     };
     let forged = forged.map(|message| Outgoing::Peer(to, message));
     forged.into_iter().collect()
@@ -185,13 +191,15 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
 
 fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
     let (_, take) = context.adversaries.some_take(&mut context.rng, None)?;
-    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
     let kind = match context.rng.chance(500) {
         true => VoteKind::First,
         false => VoteKind::Commit,
     };
     let fast = context.adversaries.configuration().size().fast_quorum();
-    let certificate = context.adversaries.forged_certificate(kind, &said, fast)?;
+    let certificate = context
+        .adversaries
+        .forged_certificate(kind, &statement, fast)?;
     Some(Decision { certificate, take })
 }
 
@@ -203,8 +211,9 @@ fn forge_to_client(
 ) -> Vec<Outgoing> {
     let decision = forged_decision(context);
     let forged = decision.and_then(|decision| {
-        let said = forge::first_statement(context.adversaries.configuration(), &decision.take)?;
-        let (id, hash) = (said.id.next(), ContentHash(said.hash.0));
+        let statement =
+            forge::first_statement(context.adversaries.configuration(), &decision.take)?;
+        let (id, hash) = (statement.id.next(), ContentHash(statement.hash.0));
         let content = Content::Replacement(Box::new(decision));
         match &request.body {
             ClientBody::Read(_) => Some(ReplyBody::Found {
@@ -223,7 +232,7 @@ fn forge_to_client(
 }
 
 /// Sends each peer a different false promise for a random instance.
-fn perjure(context: &mut LiarContext) -> Vec<Outgoing> {
+fn false_promises(context: &mut LiarContext) -> Vec<Outgoing> {
     let known: Vec<_> = context
         .adversaries
         .knowledge()
@@ -275,7 +284,7 @@ fn false_prepared_certificate(
     let of_entry = knowledge
         .certificates
         .iter()
-        .filter(|(_, said)| said.id == *id);
+        .filter(|(_, statement)| statement.id == *id);
     let of_entry: Vec<_> = of_entry.map(|(certificate, _)| certificate).collect();
     context
         .rng
@@ -330,24 +339,24 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
 fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let to = context.some_peer();
     let mut random = RandomMessages::new(&context.adversaries, &mut context.rng);
-    let said = to.zip(random.peer_message());
-    let said = said.map(|(to, message)| Outgoing::Peer(to, message));
+    let statement = to.zip(random.peer_message());
+    let statement = statement.map(|(to, message)| Outgoing::Peer(to, message));
     let answered = match input {
         Input::Client(to, request) => random.reply().map(|body| answer(*to, request, body)),
         _ => None,
     };
-    said.into_iter().chain(answered).collect()
+    statement.into_iter().chain(answered).collect()
 }
 
 /// Repeats an old message, or votes for entries that nobody wrote, [`FLOOD`] times.
 fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
-    let said = match context.rng.chance(800) {
-        true => context.heard_from_peers(|_| true),
+    let statement = match context.rng.chance(800) {
+        true => context.known_peer_message(|_| true),
         false => vote_for_unknown(context),
     };
-    let said = context.some_peer().zip(said);
-    let said = said.map(|(to, message)| Outgoing::Peer(to, message));
-    std::iter::repeat_n(said, FLOOD).flatten().collect()
+    let statement = context.some_peer().zip(statement);
+    let statement = statement.map(|(to, message)| Outgoing::Peer(to, message));
+    std::iter::repeat_n(statement, FLOOD).flatten().collect()
 }
 
 /// Sends an old message again, to a peer or to the client that asked.

@@ -29,9 +29,9 @@ enum Lie {
     /// Leaves out the end of the log.
     Cut,
     /// Leaves out all votes, promises and prepared certificates.
-    Unbound,
+    NoVotes,
     /// Leaves out all decisions, and all claims that entries were removed.
-    Undecided,
+    NoDecisions,
     /// Claims a first vote for each known take request.
     Voted,
     /// Adds prepared certificates of other replicas.
@@ -50,15 +50,15 @@ enum Lie {
 
 impl Lie {
     fn draw(rng: &mut Rng) -> Self {
-        let often = |rng: &mut Rng| rng.one_of([30, 300, 1000]);
+        let per_mille = |rng: &mut Rng| rng.one_of([30, 300, 1000]);
         match rng.below(14) {
-            0 => Self::Omit(often(rng)),
+            0 => Self::Omit(per_mille(rng)),
             1 => Self::Cut,
-            2 | 3 => Self::Unbound,
-            4 => Self::Undecided,
+            2 | 3 => Self::NoVotes,
+            4 => Self::NoDecisions,
             5 | 6 => Self::Voted,
             7 => Self::Prepared,
-            8 | 9 => Self::Gone(often(rng)),
+            8 | 9 => Self::Gone(per_mille(rng)),
             10 => Self::Settled,
             11 => Self::Mixed,
             12 => Self::Forged,
@@ -89,16 +89,16 @@ impl StoppedWals {
 
     fn tell(&self, lie: Lie, records: &mut Vec<Record>, rng: &mut Rng) {
         match lie {
-            Lie::Omit(often) => records.retain(|_| !rng.chance(often)),
+            Lie::Omit(per_mille) => records.retain(|_| !rng.chance(per_mille)),
             Lie::Cut => records.truncate(rng.index(records.len() + 1)),
-            Lie::Unbound => records.retain(|record| !binds(record)),
-            Lie::Undecided => {
+            Lie::NoVotes => records.retain(|record| !is_vote_or_promise(record)),
+            Lie::NoDecisions => {
                 records.retain(|it| !matches!(it, Record::Decided(_) | Record::Forgot(..)))
             }
             Lie::Voted => {
                 let mut takes: Vec<_> = self.all().flat_map(takes_of).collect();
                 rng.shuffle(&mut takes);
-                records.retain(|record| !binds(record));
+                records.retain(|record| !is_vote_or_promise(record));
                 records.extend(takes.into_iter().map(Record::FirstVote));
             }
             Lie::Prepared => {
@@ -107,9 +107,9 @@ impl StoppedWals {
                     certificates.filter(|_| rng.chance(500)).cloned().collect();
                 records.extend(certificates);
             }
-            Lie::Gone(often) => {
+            Lie::Gone(per_mille) => {
                 let ids = self.all().filter_map(entry_of);
-                let ids: Vec<_> = ids.filter(|_| rng.chance(often)).collect();
+                let ids: Vec<_> = ids.filter(|_| rng.chance(per_mille)).collect();
                 records.extend(ids.iter().map(forgotten));
             }
             Lie::Settled => {
@@ -146,7 +146,7 @@ impl StoppedWals {
 }
 
 /// Returns whether a record is a vote or a promise.
-fn binds(record: &Record) -> bool {
+fn is_vote_or_promise(record: &Record) -> bool {
     matches!(
         record,
         Record::FirstVote(_)
@@ -174,8 +174,9 @@ fn entry_of(record: &Record) -> Option<VersionId> {
             Some(entry.id)
         }
         Record::Decided(decision) => {
-            let said = codec::decode_payload::<Statement>(&decision.certificate.payload).ok()?;
-            Some(said.id)
+            let statement =
+                codec::decode_payload::<Statement>(&decision.certificate.payload).ok()?;
+            Some(statement.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),
         _ => None,

@@ -29,8 +29,8 @@ impl FaultKind {
             _ => {
                 let count = 1 + rng.index(4);
                 let misbehaviors = (0..count).map(|_| {
-                    let often = rng.one_of([50, 300, 1000]);
-                    (Misbehavior::draw(rng), often)
+                    let per_mille = rng.one_of([50, 300, 1000]);
+                    (Misbehavior::draw(rng), per_mille)
                 });
                 Self::Liar(misbehaviors.collect())
             }
@@ -40,19 +40,23 @@ impl FaultKind {
     /// Draws a replica that confirms what a deceived client believes. It votes for everything, claims to have stored and applied
     /// everything, and names old entries or none.
     pub fn accomplice(rng: &mut Rng) -> Self {
-        let mut misbehaviors = vec![(Misbehavior::Agree, 1000), (Misbehavior::Boast, 1000)];
+        let mut misbehaviors = vec![(Misbehavior::Agree, 1000), (Misbehavior::FalseAck, 1000)];
         match rng.below(4) {
-            0 => misbehaviors.push((Misbehavior::Full, 300)),
+            0 => misbehaviors.push((Misbehavior::AlwaysMatch, 300)),
             1 => misbehaviors.push((Misbehavior::FalseStatus, 500)),
-            2 => misbehaviors.push((Misbehavior::Empty, 500)),
-            _ => misbehaviors.push((Misbehavior::Empty, 1000)),
+            2 => misbehaviors.push((Misbehavior::NeverMatch, 500)),
+            _ => misbehaviors.push((Misbehavior::NeverMatch, 1000)),
         }
         Self::Liar(misbehaviors)
     }
 
     /// Returns a replica that votes for everything, and claims that nothing matches.
     pub fn says_empty() -> Self {
-        let misbehaviors = [Misbehavior::Agree, Misbehavior::Boast, Misbehavior::Empty];
+        let misbehaviors = [
+            Misbehavior::Agree,
+            Misbehavior::FalseAck,
+            Misbehavior::NeverMatch,
+        ];
         Self::Liar(misbehaviors.map(|misbehavior| (misbehavior, 1000)).into())
     }
 

@@ -74,13 +74,13 @@ pub(super) fn false_version(
         return Some((old.version(), Disclosed(content)));
     }
     let configuration = context.adversaries.configuration();
-    let (said, count) = (
+    let (statement, count) = (
         forge::first_statement(configuration, &take)?,
         configuration.size().fast_quorum(),
     );
     let certificate = context
         .adversaries
-        .forged_certificate(VoteKind::First, &said, count)?;
+        .forged_certificate(VoteKind::First, &statement, count)?;
     let content = Content::Replacement(Box::new(Decision { certificate, take }));
     Some((latest.version(), Disclosed(content)))
 }
@@ -90,20 +90,20 @@ pub(super) fn false_version(
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
     let take = unsigned(&expiry);
-    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
     let promise = context.forge.promise(&PromisePayload {
-        id: said.id.clone(),
+        id: statement.id.clone(),
         ballot: Ballot(1),
-        first: Some(said.hash),
+        first: Some(statement.hash),
         prepared: None,
-        takes: vec![said.hash],
+        takes: vec![statement.hash],
     });
     let promise = PeerMessage::Promise {
         promise,
         takes: vec![take],
     };
     context.adversaries.learn_from(context.me, &promise);
-    let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, said)]));
+    let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, statement)]));
     let messages = [
         PeerMessage::Expired(expiry.id, expiry.content),
         vote,

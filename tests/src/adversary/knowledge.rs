@@ -67,7 +67,7 @@ impl Adversaries {
 
     /// Sets the number of fields in the tuples of correct clients.
     #[must_use]
-    pub fn of_fields(self, fields: usize) -> Self {
+    pub fn with_fields(self, fields: usize) -> Self {
         Self { fields, ..self }
     }
 
@@ -81,13 +81,11 @@ impl Adversaries {
 
     /// Locks the shared knowledge.
     pub fn knowledge(&self) -> MutexGuard<'_, Knowledge> {
-        self.knowledge
-            .lock()
-            .expect("nobody panics while holding it")
+        self.knowledge.lock().expect("not poisoned")
     }
 
     /// Stores what a faulty replica received.
-    pub fn hear(&self, input: &Input) {
+    pub fn learn_input(&self, input: &Input) {
         match input {
             Input::Client(_, request) => self.learn(&Message::Request(request.clone())),
             Input::Peer(from, message) => self.learn_from(*from, message),
@@ -122,13 +120,13 @@ impl Adversaries {
     pub fn forged_certificate(
         &self,
         kind: VoteKind,
-        said: &Statement,
+        statement: &Statement,
         count: usize,
     ) -> Option<QuorumCertificate> {
         let knowledge = self.knowledge();
         let own = knowledge.replicas.first()?;
         let votes = self.configuration.replicas().take(count);
-        let votes: Vec<_> = votes.map(|id| own.vote_of(id, kind, said)).collect();
+        let votes: Vec<_> = votes.map(|id| own.vote_of(id, kind, statement)).collect();
         forge::certificate(&votes)
     }
 
@@ -202,8 +200,8 @@ impl Knowledge {
     }
 
     fn learn_vote(&mut self, vote: SignedVote) {
-        if let Ok(said) = codec::decode_payload::<Statement>(&vote.payload) {
-            let votes = self.votes.entry(said).or_default();
+        if let Ok(statement) = codec::decode_payload::<Statement>(&vote.payload) {
+            let votes = self.votes.entry(statement).or_default();
             votes.insert((vote.replica, vote.kind), vote);
         }
     }
@@ -213,8 +211,8 @@ impl Knowledge {
             .certificates
             .iter()
             .any(|(known, _)| known == certificate);
-        if let (false, Ok(said)) = (known, codec::decode_payload(&certificate.payload)) {
-            keep(&mut self.certificates, (certificate.clone(), said));
+        if let (false, Ok(statement)) = (known, codec::decode_payload(&certificate.payload)) {
+            keep(&mut self.certificates, (certificate.clone(), statement));
         }
     }
 
@@ -224,8 +222,8 @@ impl Knowledge {
         }
         self.learn_certificate(&decision.certificate);
         keep(&mut self.decisions, decision.clone());
-        let said = codec::decode_payload::<Statement>(&decision.certificate.payload);
-        let Ok(Statement { id, hash, .. }) = said else {
+        let statement = codec::decode_payload::<Statement>(&decision.certificate.payload);
+        let Ok(Statement { id, hash, .. }) = statement else {
             return;
         };
         let is_swap = |(_, take): &(SignedBytes, TakePayload)| take.replacement.is_some();

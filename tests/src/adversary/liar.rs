@@ -7,7 +7,7 @@ use bts_core::time::{Span, Time};
 use bts_replica::StateMachine;
 
 use super::edit::edit;
-use super::extra_messages::volunteer;
+use super::extra_messages::extra_messages;
 use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
 use super::liar_context::LiarContext;
@@ -65,7 +65,7 @@ struct RateLimit {
 
 impl RateLimit {
     /// Returns whether the liar may send additional messages now.
-    fn is_left(&mut self, now: Time) -> bool {
+    fn allows(&mut self, now: Time) -> bool {
         if now.since(self.since) >= RATE_INTERVAL {
             *self = Self {
                 since: now,
@@ -110,20 +110,20 @@ impl ReplicaMachine for Liar {}
 
 impl StateMachine for Liar {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.context.adversaries.hear(&input);
+        self.context.adversaries.learn_input(&input);
         let heard = message_of(&input);
-        let mut deaf = false;
+        let mut ignore = false;
         for (misbehavior, per_mille) in &self.misbehaviors {
             if self.context.rng.chance(*per_mille) {
-                deaf |= misbehavior::is_deaf(misbehavior, heard.as_ref());
-                if self.rate_limit.is_left(now) {
-                    let lies = volunteer(misbehavior, &mut self.context, &input);
+                ignore |= misbehavior::ignores(misbehavior, heard.as_ref());
+                if self.rate_limit.allows(now) {
+                    let lies = extra_messages(misbehavior, &mut self.context, &input);
                     self.rate_limit.spent += lies.len();
                     out.send.extend(lies);
                 }
             }
         }
-        if deaf {
+        if ignore {
             return;
         }
         for outgoing in self.core.drive(now, input) {

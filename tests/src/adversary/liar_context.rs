@@ -32,7 +32,7 @@ impl LiarContext {
     }
 
     /// Returns a random message that a replica sent before.
-    pub(super) fn heard_from_peers(
+    pub(super) fn known_peer_message(
         &mut self,
         fits: impl Fn(&PeerMessage) -> bool,
     ) -> Option<PeerMessage> {

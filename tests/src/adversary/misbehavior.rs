@@ -16,13 +16,13 @@ pub enum Misbehavior {
     /// Sends random messages.
     Random,
     /// Acknowledges entries without storing them, and claims that all take requests have won.
-    Boast,
+    FalseAck,
     /// Ignores messages of some kinds, so its state is stale. The number is a salt that selects the kinds.
-    Deaf(u64),
+    Ignore(u64),
     /// Repeats messages many times, and votes for entries that nobody wrote.
     Flood,
     /// Claims that nothing matches.
-    Empty,
+    NeverMatch,
     /// Gives different votes to different replicas, some for take requests that do not exist.
     Equivocate,
     /// Claims that contents have expired, and supports their expiry take requests.
@@ -32,23 +32,23 @@ pub enum Misbehavior {
     /// Answers reads of keys with stale or forged versions.
     FalseVersion,
     /// Hides its votes and decisions from some nodes. The number is a salt that selects the nodes.
-    Favor(u64),
+    HideVotes(u64),
     /// Misinforms clients about entries: whether they are contested, present or won.
     FalseStatus,
     /// Sends votes and decisions with invalid signatures.
     Forge,
     /// Always names an entry, even if it was removed or no other replica has it.
-    Full,
+    AlwaysMatch,
     /// Withholds votes and decisions, and sends them late to one replica.
-    Hoard,
+    LateVotes,
     /// Changes bytes in its messages.
     Garble,
     /// Forges entries in the name of other writers.
     Invent,
     /// Sends certificates of real votes that do not prove what it claims.
-    Miscertify,
+    FalseCertificate,
     /// Sends false promises, and different ones to different replicas.
-    Perjure,
+    FalsePromise,
     /// Proposes any take request in its ballots, and different ones to different replicas.
     Propose,
     /// Repeats messages that others sent before.
@@ -65,22 +65,22 @@ impl Misbehavior {
         match rng.below(22) {
             0 => Self::Agree,
             1..=3 => Self::Random,
-            4 => Self::Boast,
-            5 => Self::Deaf(rng.number()),
-            6 => Self::Empty,
+            4 => Self::FalseAck,
+            5 => Self::Ignore(rng.number()),
+            6 => Self::NeverMatch,
             7 => Self::FalseStatus,
             8 => Self::Flood,
             9 => Self::Forge,
-            10 => Self::Full,
+            10 => Self::AlwaysMatch,
             11 => Self::Garble,
-            12 => Self::Hoard,
+            12 => Self::LateVotes,
             13 => Self::Invent,
-            14 => Self::Miscertify,
-            15 => Self::Perjure,
+            14 => Self::FalseCertificate,
+            15 => Self::FalsePromise,
             16 => Self::Propose,
             17 => Self::Replay,
             18 => Self::Stall,
-            19 => Self::Favor(rng.number()),
+            19 => Self::HideVotes(rng.number()),
             20 => Self::Equivocate,
             _ => Self::Withhold(rng.number()),
         }
@@ -88,10 +88,10 @@ impl Misbehavior {
 }
 
 /// Returns whether a misbehavior hides a received message from the correct core.
-pub fn is_deaf(misbehavior: &Misbehavior, heard: Option<&Message>) -> bool {
+pub fn ignores(misbehavior: &Misbehavior, heard: Option<&Message>) -> bool {
     match (misbehavior, heard) {
-        (Misbehavior::Deaf(salt), Some(message)) => picks(*salt, message.kind()),
-        (Misbehavior::Boast, Some(Message::Request(request))) => matches!(
+        (Misbehavior::Ignore(salt), Some(message)) => picks(*salt, message.kind()),
+        (Misbehavior::FalseAck, Some(Message::Request(request))) => matches!(
             request.body,
             ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::Take(_)
         ),
@@ -111,8 +111,8 @@ pub(super) fn withholds(salt: u64, outgoing: &Outgoing) -> bool {
     picks(salt, kind) || Rng::new(salt ^ to).number().is_multiple_of(3)
 }
 
-/// Returns whether [`Misbehavior::Favor`] drops a message. `peers` are all other replicas.
-pub(super) fn disfavours(salt: u64, peers: &[ReplicaId], outgoing: &Outgoing) -> bool {
+/// Returns whether [`Misbehavior::HideVotes`] drops a message. `peers` are all other replicas.
+pub(super) fn hides_votes(salt: u64, peers: &[ReplicaId], outgoing: &Outgoing) -> bool {
     let (kind, to) = address(outgoing);
     if !["applied", "decide", "voted", "votes", "won"].contains(&kind) {
         return false;

@@ -14,7 +14,7 @@ use crate::kit::machine::ReplicaMachine;
 
 /// A message that a scripted replica received.
 #[derive(Clone, Debug)]
-pub enum Heard {
+pub enum Received {
     /// From a client.
     Client(ClientRef, ClientRequest),
     /// From a replica.
@@ -22,9 +22,9 @@ pub enum Heard {
 }
 
 /// All messages that a scripted replica received, shared with the test.
-pub type Inbox = Arc<Mutex<Vec<Heard>>>;
+pub type Inbox = Arc<Mutex<Vec<Received>>>;
 
-type Answer = Box<dyn FnMut(&Heard, &mut Outputs) + Send>;
+type Answer = Box<dyn FnMut(&Received, &mut Outputs) + Send>;
 
 pub struct ScriptedReplica {
     inbox: Inbox,
@@ -44,7 +44,9 @@ impl ScriptedReplica {
     }
 
     /// Creates a scripted replica that answers with this function, and its inbox.
-    pub fn answering(answer: impl FnMut(&Heard, &mut Outputs) + Send + 'static) -> (Self, Inbox) {
+    pub fn answering(
+        answer: impl FnMut(&Received, &mut Outputs) + Send + 'static,
+    ) -> (Self, Inbox) {
         let inbox = Inbox::default();
         let replica = Self {
             inbox: Arc::clone(&inbox),
@@ -59,15 +61,12 @@ impl ReplicaMachine for ScriptedReplica {}
 impl StateMachine for ScriptedReplica {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         let heard = match input {
-            Input::Client(from, request) => Heard::Client(from, request),
-            Input::Peer(from, message) => Heard::Peer(from, message),
+            Input::Client(from, request) => Received::Client(from, request),
+            Input::Peer(from, message) => Received::Peer(from, message),
             _ => return,
         };
         (self.answer)(&heard, out);
-        self.inbox
-            .lock()
-            .expect("nobody panics while holding it")
-            .push(heard);
+        self.inbox.lock().expect("not poisoned").push(heard);
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {

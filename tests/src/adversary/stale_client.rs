@@ -32,7 +32,7 @@ pub struct StaleClient {
     requests: VecDeque<ClientBody>,
     connected: BTreeSet<ReplicaId>,
     rng: Rng,
-    told: u64,
+    sent: u64,
     next: Time,
 }
 
@@ -52,7 +52,7 @@ impl StaleClient {
             requests: requests.into(),
             connected: BTreeSet::new(),
             rng,
-            told: 0,
+            sent: 0,
             next: Time::ZERO,
         }
     }
@@ -112,8 +112,8 @@ impl ClientMachine for StaleClient {
         self.next = now + Span::from_micros(self.rng.between(1, most_us));
         for to in &self.connected {
             if self.rng.chance(700) {
-                self.told += 1;
-                let request = client_request(self.told, body.clone());
+                self.sent += 1;
+                let request = client_request(self.sent, body.clone());
                 out.send.push((*to, Arc::new(request)));
             }
         }

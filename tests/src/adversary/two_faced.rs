@@ -56,7 +56,7 @@ impl TwoFaced {
     }
 
     /// Returns which faces receive an input.
-    fn hearing(&mut self, input: &Input) -> [bool; 2] {
+    fn receivers(&mut self, input: &Input) -> [bool; 2] {
         let face = match input {
             Input::Client(client, _) => self.face_for_client(client),
             Input::Peer(replica, _) => self.face_for_replica(*replica),
@@ -71,9 +71,9 @@ impl ReplicaMachine for TwoFaced {}
 
 impl StateMachine for TwoFaced {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.adversaries.hear(&input);
-        let hearing = self.hearing(&input);
-        for face in (0..2).filter(|face| hearing[*face]) {
+        self.adversaries.learn_input(&input);
+        let receivers = self.receivers(&input);
+        for face in (0..2).filter(|face| receivers[*face]) {
             for outgoing in self.faces[face].drive(now, input.clone()) {
                 let seen_by = match &outgoing {
                     Outgoing::Client(client, _) => self.face_for_client(client),

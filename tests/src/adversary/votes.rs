@@ -26,8 +26,10 @@ pub(super) fn agree_with_client(
     let ClientBody::Take(take) = &request.body else {
         return Vec::new();
     };
-    let said = forge::first_statement(context.adversaries.configuration(), &take.take);
-    let votes = said.into_iter().map(|said| (VoteKind::First, said));
+    let statement = forge::first_statement(context.adversaries.configuration(), &take.take);
+    let votes = statement
+        .into_iter()
+        .map(|statement| (VoteKind::First, statement));
     let mut sent = vote(context, votes.collect());
     sent.push(answer(to, request, ReplyBody::Voted));
     sent
@@ -37,17 +39,18 @@ pub(super) fn agree_with_client(
 pub(super) fn agree_with_peer(context: &mut LiarContext, message: &PeerMessage) -> Vec<Outgoing> {
     let votes = match message {
         PeerMessage::Propose(proposal) => {
-            let said = Statement {
+            let statement = Statement {
                 id: proposal.id.clone(),
                 ballot: proposal.ballot,
                 hash: proposal.hash,
             };
-            vec![(VoteKind::Prepare, said)]
+            vec![(VoteKind::Prepare, statement)]
         }
         PeerMessage::Votes(batch) => {
             let votes = votes_in(batch).into_iter();
-            let votes =
-                votes.flat_map(|(kind, said)| [(kind, said.clone()), (VoteKind::Commit, said)]);
+            let votes = votes.flat_map(|(kind, statement)| {
+                [(kind, statement.clone()), (VoteKind::Commit, statement)]
+            });
             votes.collect()
         }
         _ => Vec::new(),
@@ -62,8 +65,8 @@ fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     votes.dedup();
     {
         let knowledge = context.adversaries.knowledge();
-        votes.retain(|(kind, said)| {
-            let cast = knowledge.votes.get(said);
+        votes.retain(|(kind, statement)| {
+            let cast = knowledge.votes.get(statement);
             !cast.is_some_and(|cast| cast.contains_key(&(context.me, *kind)))
         });
     }
@@ -78,9 +81,9 @@ fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
 /// Changes the take requests in about half of the votes. Each call changes others, so each replica receives different votes.
 pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
-    for (_, said) in &mut votes {
+    for (_, statement) in &mut votes {
         if context.rng.chance(500) {
-            said.hash = any_take(context, &said.id);
+            statement.hash = any_take(context, &statement.id);
         }
     }
     (!votes.is_empty()).then(|| context.forge.votes(votes))
@@ -109,12 +112,12 @@ pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage>
     };
     let votes = (0..UNKNOWN).map(|_| {
         let seq = Seq(context.rng.number());
-        let said = Statement {
+        let statement = Statement {
             id: VersionId::written(like.space().clone(), *like.origin(), like.session(), seq),
             ballot: Ballot::ZERO,
             hash: TakeHash(Digest(context.rng.bytes())),
         };
-        (VoteKind::First, said)
+        (VoteKind::First, statement)
     });
     let votes = votes.collect();
     Some(PeerMessage::Votes(context.forge.votes(votes)))
@@ -126,23 +129,26 @@ pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
     let to = context.some_peer().filter(|_| context.rng.chance(200))?;
     let knowledge = context.adversaries.knowledge();
     let statements: Vec<_> = knowledge.votes.iter().collect();
-    let (said, votes) = context.rng.pick(&statements)?;
+    let (statement, votes) = context.rng.pick(&statements)?;
     let kinds = [VoteKind::First, VoteKind::Prepare, VoteKind::Commit];
-    let kinds = kinds.map(|kind| said.well_formed(kind).is_ok().then_some(kind));
+    let kinds = kinds.map(|kind| statement.well_formed(kind).is_ok().then_some(kind));
     let kind = (*context.rng.pick(&kinds)?)?;
     let genuine = votes.values().filter(|vote| vote.kind == kind).cloned();
-    let own = knowledge.replicas.iter().map(|own| own.vote(kind, said));
+    let own = knowledge
+        .replicas
+        .iter()
+        .map(|own| own.vote(kind, statement));
     let mut all: Vec<_> = genuine.chain(own).collect();
     all.sort_by_key(|vote| vote.replica);
     all.dedup_by_key(|vote| vote.replica);
     let certificate = forge::certificate(&all)?;
     let message = match certificate.meaning(context.adversaries.configuration().size()) {
         CertificateKind::Decision => {
-            let (take, _) = knowledge.takes.get(&said.hash)?.clone();
+            let (take, _) = knowledge.takes.get(&statement.hash)?.clone();
             PeerMessage::Decide(Decision { certificate, take })
         }
         CertificateKind::Prepared => {
-            let vote = (kind, (*said).clone());
+            let vote = (kind, (*statement).clone());
             PeerMessage::Votes(context.forge.votes(vec![vote]))
         }
     };
@@ -153,8 +159,8 @@ pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
 fn votes_in(batch: &VoteBatch) -> Votes {
     let votes = batch.votes.iter();
     let votes = votes.filter_map(|(kind, payload)| {
-        let said = codec::decode_payload::<Statement>(payload).ok()?;
-        Some((*kind, said))
+        let statement = codec::decode_payload::<Statement>(payload).ok()?;
+        Some((*kind, statement))
     });
     votes.collect()
 }

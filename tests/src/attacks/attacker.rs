@@ -123,5 +123,5 @@ pub(super) fn read(space: &str, template: Template, mode: ReadMode, full: Replic
 }
 
 pub(super) fn space_name(name: &str) -> SpaceName {
-    SpaceName::new(name).expect("a legal name")
+    SpaceName::new(name).expect("a valid name")
 }

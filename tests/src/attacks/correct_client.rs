@@ -95,15 +95,15 @@ pub(super) struct CorrectClient {
     waiting: Space,
     /// The configuration for new connections.
     config: Config,
-    scene: Conditions,
-    seen: Arc<Mutex<ClientResults>>,
+    conditions: Conditions,
+    results: Arc<Mutex<ClientResults>>,
 }
 
 impl CorrectClient {
     /// Connects both clients.
     pub(super) async fn connect(
         deployment: &Deployment,
-        scene: Conditions,
+        conditions: Conditions,
     ) -> Result<Self, Failure> {
         let (client, worker) = (
             deployment.connect(CLIENT).await?,
@@ -113,8 +113,8 @@ impl CorrectClient {
             space: client.space(SPACE)?,
             waiting: worker.space(SPACE)?.without_timeout(),
             config: deployment.config(CLIENT),
-            scene,
-            seen: Arc::default(),
+            conditions,
+            results: Arc::default(),
         })
     }
 
@@ -139,7 +139,7 @@ impl CorrectClient {
 
     /// Works for this time. Returns the results, and how long the work really took.
     pub(super) async fn work(self, duration: Duration) -> (ClientResults, Duration) {
-        let connects = self.scene.connects;
+        let connects = self.conditions.connects;
         let began = Instant::now();
         let end = began + duration;
         let mut tasks = JoinSet::new();
@@ -153,8 +153,8 @@ impl CorrectClient {
             tasks.spawn(self.clone().hand_over(end));
         }
         tasks.join_all().await;
-        let seen = std::mem::take(&mut *self.seen());
-        (seen, began.elapsed())
+        let results = std::mem::take(&mut *self.results());
+        (results, began.elapsed())
     }
 
     async fn write_read_and_take(self, task: u64, end: Instant) {
@@ -172,12 +172,13 @@ impl CorrectClient {
                 self.on_missing("rdp");
             }
             match self.timed(self.space.inp(any())).await {
-                Some(Some((_, taken, ..))) => self.seen().on_taken(taken),
+                Some(Some((_, taken, ..))) => self.results().on_taken(taken),
                 Some(None) => self.on_missing("inp"),
                 None => {}
             }
             if let Some(Some(_)) = self.timed(self.space.rdp(template!["absent", ?u64])).await {
-                self.seen().on_wrong("rdp found a tuple that nobody wrote");
+                self.results()
+                    .on_wrong("rdp found a tuple that nobody wrote");
             }
         }
     }
@@ -202,7 +203,7 @@ impl CorrectClient {
                 self.space.out(("handed", number)).await?;
                 // Earlier tuples may arrive late.
                 while let Some(taken) = received.recv().await {
-                    self.seen().on_taken(taken);
+                    self.results().on_taken(taken);
                     if taken == number {
                         break;
                     }
@@ -217,9 +218,9 @@ impl CorrectClient {
     /// Notes that an operation found nothing although a tuple was present. After a failed operation this is no error, because its
     /// effect is unknown.
     fn on_missing(&self, operation: &str) {
-        let mut seen = self.seen();
-        if seen.failed == 0 && !self.scene.competes {
-            seen.on_wrong(&format!(
+        let mut results = self.results();
+        if results.failed == 0 && !self.conditions.competes {
+            results.on_wrong(&format!(
                 "{operation} found nothing although a tuple was there"
             ));
         }
@@ -250,18 +251,18 @@ impl CorrectClient {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no answer within {OPERATION_TIMEOUT:?}")),
         };
-        self.seen().took.push(began.elapsed());
+        self.results().took.push(began.elapsed());
         match result {
             Ok(found) => Some(found),
             Err(why) => {
-                self.seen().on_failure(why);
+                self.results().on_failure(why);
                 sleep(PAUSE).await;
                 None
             }
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, ClientResults> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, ClientResults> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -61,7 +61,7 @@ async fn write(attacker: &Attacker, space: &str, reader: PublicKey, count: u64, 
     };
     let space = client
         .space(space)
-        .expect("a legal name")
+        .expect("a valid name")
         .with_access(access);
     let mut writes = JoinSet::new();
     for number in 0..count {

@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(4);
 /// Starts handshakes and never finishes them. They must not occupy all places, or no other client could connect.
 pub(super) async fn flood(attacker: &Attacker) {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
-    let subject = Subject::client("stranger").expect("a legal name");
+    let subject = Subject::client("stranger").expect("a valid name");
     let stranger = authority
         .member(&subject, Validity::days(1))
         .expect("a certificate");

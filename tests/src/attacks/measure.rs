@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use super::Attack;
 use super::attacker;
-use super::companion::Companion;
+use super::background::BackgroundProcess;
 use super::correct_client::CorrectClient;
 use super::report::{Row, Run};
 use crate::process::usage::{disk_kib, memory};
@@ -48,10 +48,10 @@ async fn run(
     beside: Load,
     duration: Duration,
 ) -> Result<Run, Failure> {
-    let scene = attack.scene();
+    let conditions = attack.conditions();
     let deployment = Deployment::new(u32::from(REPLICAS), 1, attacker::NUMBER + 1).durable();
     let mut disks = Vec::new();
-    if let Some(mib) = scene.disk_mib {
+    if let Some(mib) = conditions.disk_mib {
         for replica in (0..REPLICAS).map(ReplicaId) {
             let disk = SmallDisk::mount(&deployment.data_of(replica), mib);
             disks.push(disk.ok_or("mounting a small disk takes rights that this process lacks")?);
@@ -60,30 +60,32 @@ async fn run(
     let mut cluster = Cluster::start(program, deployment, &[]).await;
     // The disks must be unmounted before the folder is removed.
     let _disks = disks;
-    let correct = CorrectClient::connect(cluster.deployment(), scene).await?;
-    correct.write_stock(scene.stock).await?;
-    let companion = match beside {
-        Load::Attack => Companion::attack(program, attack, cluster.deployment().path()).await?,
-        Load::Busy(share) => Companion::busy(program, share).await?,
+    let correct = CorrectClient::connect(cluster.deployment(), conditions).await?;
+    correct.write_stock(conditions.stock).await?;
+    let background = match beside {
+        Load::Attack => {
+            BackgroundProcess::attack(program, attack, cluster.deployment().path()).await?
+        }
+        Load::Busy(share) => BackgroundProcess::busy(program, share).await?,
     };
-    let used_before = companion.cpu_time();
+    let used_before = background.cpu_time();
     let mut disk = 0;
     let mut work = std::pin::pin!(correct.work(duration));
-    let (seen, took) = loop {
+    let (results, took) = loop {
         tokio::select! {
             done = &mut work => break done,
             () = sleep(INTERVAL) => disk = disk.max(largest_disk(&cluster)),
         }
     };
-    let used = companion.cpu_time().saturating_sub(used_before);
-    let mut run = Run::new(seen, took);
+    let used = background.cpu_time().saturating_sub(used_before);
+    let mut run = Run::new(results, took);
     run.cpu = used.as_secs_f64() / took.as_secs_f64();
     run.disk_kib = disk.max(largest_disk(&cluster));
     for replica in 0..REPLICAS {
         let node = cluster.node(replica);
         run.memory_kib = run.memory_kib.max(memory(node.pid()).peak_kib);
         if !node.is_alive() {
-            run.on_fault(format!("replica {replica} ended: {}", node.last_words()));
+            run.on_fault(format!("replica {replica} ended: {}", node.end_of_log()));
         }
     }
     Ok(run)

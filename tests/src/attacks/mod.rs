@@ -6,8 +6,8 @@
 
 mod absence_checks;
 mod attacker;
+mod background;
 mod claims;
-mod companion;
 mod contents;
 mod correct_client;
 mod entries;
@@ -17,15 +17,15 @@ mod measure;
 mod recoveries;
 mod report;
 mod reservations;
+mod sessions;
 mod storage;
-mod visitors;
 mod waiters;
 
 use clap::ValueEnum;
 
 use attacker::Attacker;
 
-pub use companion::Role;
+pub use background::Role;
 pub use measure::measure;
 pub use report::{Row, TABLE_HEAD};
 
@@ -80,7 +80,7 @@ impl Attack {
     }
 
     /// Returns the conditions that the attack needs.
-    fn scene(self) -> Conditions {
+    fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
             disk_mib: (self == Self::Fill).then_some(64),
@@ -92,7 +92,7 @@ impl Attack {
     /// Attacks until the process ends.
     async fn run(self, attacker: &Attacker) {
         match self {
-            Self::Neighbour => visitors::neighbour(attacker).await,
+            Self::Neighbour => sessions::neighbour(attacker).await,
             Self::Hide => entries::hide(attacker).await,
             Self::Push => waiters::push(attacker).await,
             Self::Shapes => absence_checks::shapes(attacker).await,
@@ -105,8 +105,8 @@ impl Attack {
             Self::HandshakeFlood => handshakes::flood(attacker).await,
             Self::Claims => claims::claims(attacker).await,
             Self::Absences => absence_checks::absences(attacker).await,
-            Self::Sessions => visitors::sessions(attacker).await,
-            Self::Visits => visitors::visits(attacker).await,
+            Self::Sessions => sessions::sessions(attacker).await,
+            Self::Visits => sessions::visits(attacker).await,
             Self::Decoys => waiters::decoys(attacker).await,
             Self::Listing => entries::listing(attacker).await,
             Self::Recoveries => recoveries::recoveries(attacker).await,

@@ -38,15 +38,15 @@ pub(super) struct Run {
 
 impl Run {
     /// Creates the results of a run in which the client saw this within `time`.
-    pub(super) fn new(mut seen: ClientResults, time: Duration) -> Self {
-        seen.took.sort_unstable();
-        let succeeded = seen.took.len() as f64 - seen.failed as f64;
+    pub(super) fn new(mut results: ClientResults, time: Duration) -> Self {
+        results.took.sort_unstable();
+        let succeeded = results.took.len() as f64 - results.failed as f64;
         Self {
             rate: succeeded / time.as_secs_f64(),
-            took: seen.took,
-            failed: seen.failed,
-            wrong: seen.wrong,
-            first_fault: seen.first_fault,
+            took: results.took,
+            failed: results.failed,
+            wrong: results.wrong,
+            first_fault: results.first_fault,
             cpu: 0.0,
             memory_kib: 0,
             disk_kib: 0,
@@ -103,17 +103,17 @@ pub struct Row {
 
 impl Row {
     /// Returns why the attack counts as harmful. The list is empty if it does not.
-    pub fn misses(&self) -> Vec<String> {
-        let mut misses = Vec::new();
+    pub fn harms(&self) -> Vec<String> {
+        let mut harms = Vec::new();
         if self.attack == Attack::Neighbour {
-            return misses;
+            return harms;
         }
         let [p99, rate] = [self.p99(), self.rate()].map(|(before, after)| after / before);
         if p99 > P99_FACTOR_MAX {
-            misses.push(format!("p99 is {p99:.1} times as long"));
+            harms.push(format!("p99 is {p99:.1} times as long"));
         }
         if rate < RATE_FACTOR_MIN {
-            misses.push(format!("throughput is {rate:.2} times as high"));
+            harms.push(format!("throughput is {rate:.2} times as high"));
         }
         let runs = [
             ("without", &self.alone[0]),
@@ -122,9 +122,9 @@ impl Row {
         ];
         for (how, run) in runs.into_iter().filter(|(_, run)| !run.is_right()) {
             let first = run.first_fault.as_deref().unwrap_or_default();
-            misses.push(format!("{} {how} the attack: {first}", run.answers()));
+            harms.push(format!("{} {how} the attack: {first}", run.answers()));
         }
-        misses
+        harms
     }
 
     pub fn name(&self) -> String {
@@ -136,7 +136,7 @@ impl Row {
             "attack": self.name(),
             "busy_loop": self.alone.each_ref().map(Run::to_json),
             "attacked": self.attacked.to_json(),
-            "misses": self.misses(),
+            "misses": self.harms(),
         })
     }
 
@@ -166,7 +166,7 @@ impl fmt::Display for Row {
         };
         let most = |(before, after): (f64, f64)| format!("{before:.0} → {after:.0}");
         let [one, other] = self.alone.each_ref().map(|run| run.ms(990));
-        let result = match self.misses().is_empty() {
+        let result = match self.harms().is_empty() {
             _ if self.attack == Attack::Neighbour => "",
             true => "ok",
             false => "**harmful**",
@@ -194,28 +194,28 @@ mod tests {
     /// Returns a run of 100 operations that took this many milliseconds each.
     fn run(ms: u64) -> Run {
         let took = vec![Duration::from_millis(ms); 100];
-        let seen = ClientResults {
+        let results = ClientResults {
             took,
             ..ClientResults::default()
         };
-        Run::new(seen, Duration::from_millis(100 * ms))
+        Run::new(results, Duration::from_millis(100 * ms))
     }
 
-    fn misses(attacked: Run) -> Vec<String> {
+    fn harms(attacked: Run) -> Vec<String> {
         let row = Row {
             attack: Attack::Hide,
             alone: [run(1), run(3)],
             attacked,
         };
-        row.misses()
+        row.harms()
     }
 
     #[test]
     fn attacks_report_compares_with_the_mean_of_the_busy_loops() {
-        assert_eq!(misses(run(2)), [""; 0]);
+        assert_eq!(harms(run(2)), [""; 0]);
         // 333 operations per second are half of the mean of 1000 and 333.
-        assert_eq!(misses(run(3)), [""; 0]);
-        let slow = misses(run(5));
+        assert_eq!(harms(run(3)), [""; 0]);
+        let slow = harms(run(5));
         assert_eq!(slow.len(), 2, "{slow:?}");
     }
 
@@ -223,6 +223,6 @@ mod tests {
     fn attacks_report_names_the_first_fault() {
         let mut faulty = run(1);
         faulty.on_fault("no quorum".to_owned());
-        assert_eq!(misses(faulty), ["1 failed with the attack: no quorum"]);
+        assert_eq!(harms(faulty), ["1 failed with the attack: no quorum"]);
     }
 }

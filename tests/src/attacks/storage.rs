@@ -21,7 +21,7 @@ const SHORT_BYTES: usize = 1000;
 /// Writes long tuples until the replicas refuse them. The attacker must not fill the disks, or nobody could write any more.
 pub(super) async fn fill(attacker: &Attacker) {
     let client = attacker.client().await;
-    let space = client.space(SPACE).expect("a legal name");
+    let space = client.space(SPACE).expect("a valid name");
     let space = space.with_timeout(WRITE_TIMEOUT);
     loop {
         let mut writes = JoinSet::new();

@@ -74,7 +74,7 @@ async fn wait(
 /// Writes tuples for which correct workers wait, and takes them back before the workers can take them.
 pub(super) async fn decoys(attacker: &Attacker) {
     let client = attacker.client().await;
-    let space = client.space(correct_client::SPACE).expect("a legal name");
+    let space = client.space(correct_client::SPACE).expect("a valid name");
     attacker.ready();
     for number in correct_client::FOREIGN.. {
         // If an operation fails, the next one may succeed.

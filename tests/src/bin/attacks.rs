@@ -33,13 +33,13 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Role::play_or(arguments.role.as_ref(), async |program| {
+    Role::run_or(arguments.role.as_ref(), async |program| {
         let attacks = match &arguments.attacks[..] {
             [] => Attack::value_variants(),
             chosen => chosen,
         };
         let duration = Duration::from_secs(arguments.seconds.max(1));
-        let mut missed = Vec::new();
+        let mut harms_found = Vec::new();
         if !arguments.json {
             println!("{TABLE_HEAD}");
         }
@@ -55,15 +55,15 @@ fn main() -> ExitCode {
                         true => println!("{}", row.to_json()),
                         false => println!("{row}"),
                     }
-                    let misses = row.misses().into_iter();
-                    missed.extend(misses.map(|miss| format!("{}: {miss}", attack.name())));
+                    let harms = row.harms().into_iter();
+                    harms_found.extend(harms.map(|harm| format!("{}: {harm}", attack.name())));
                 }
-                Err(why) => missed.push(format!("{}: not measured: {why}", attack.name())),
+                Err(why) => harms_found.push(format!("{}: not measured: {why}", attack.name())),
             }
         }
-        for miss in &missed {
-            eprintln!("{miss}");
+        for harm in &harms_found {
+            eprintln!("{harm}");
         }
-        exit_code(missed.is_empty())
+        exit_code(harms_found.is_empty())
     })
 }

@@ -20,16 +20,16 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
+    ProcessRole::run_or(arguments.role.as_ref(), async |program| {
         let mut last = Duration::ZERO;
-        let told = |after: Duration, seen: &str| {
+        let on_progress = |after: Duration, seen: &str| {
             if last.is_zero() || after > last + Duration::from_secs(1) {
                 last = after;
                 println!("{:.2} s: {seen}", after.as_secs_f64());
             }
         };
-        let back = away::run(program, &arguments.plan, told).await;
-        print_result(back.and_then(|back| match back.is_well() {
+        let back = away::run(program, &arguments.plan, on_progress).await;
+        print_result(back.and_then(|back| match back.is_good() {
             true => Ok(back),
             false => Err(format!("{back}\nthe replica lacks entries or fetched too many").into()),
         }))

@@ -16,5 +16,5 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    Arguments::parse().role.play()
+    Arguments::parse().role.run()
 }

@@ -21,7 +21,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
+    ProcessRole::run_or(arguments.role.as_ref(), async |program| {
         exit_code(work(program, &arguments.plan).await.is_good())
     })
 }

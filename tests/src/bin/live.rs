@@ -20,7 +20,7 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
+    ProcessRole::run_or(arguments.role.as_ref(), async |program| {
         print_result(live::run(program, arguments.entries).await)
     })
 }

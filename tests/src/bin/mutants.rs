@@ -22,7 +22,7 @@ struct Arguments {
     check: bool,
     /// Run the checks against the mutant in this process.
     #[arg(long, hide = true)]
-    hunt: bool,
+    run_checks: bool,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -63,9 +63,9 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     if let Some(only) = &arguments.only {
         wanted.retain(|mutant| mutant.name == *only);
     }
-    if arguments.hunt {
+    if arguments.run_checks {
         let mutant = arguments.only.as_ref().and(wanted.first());
-        let findings = mutants::hunt(mutant, effort(arguments));
+        let findings = mutants::run_checks(mutant, budget(arguments));
         findings.lines().iter().for_each(|line| println!("{line}"));
         return Ok(true);
     }
@@ -80,25 +80,25 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     }
     let mutated = Mutated::build()?;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let effort = [
+    let budget = [
         ("--from", arguments.from),
         ("--least-seeds", arguments.least_seeds),
         ("--most-seeds", arguments.most_seeds),
         ("--states", arguments.states),
     ];
-    let effort = effort.map(|(flag, value)| format!("{flag}={value}"));
+    let budget = budget.map(|(flag, value)| format!("{flag}={value}"));
     let time = Duration::from_secs(arguments.seconds);
-    let nobody = mutated.hunt_nobody(&effort, time);
-    if nobody.is_caught() {
+    let original = mutated.test_original(&budget, time);
+    if original.is_caught() {
         return Err(format!(
             "with no rule broken:\n{}",
-            nobody.lines().join("\n")
+            original.lines().join("\n")
         ));
     }
-    let all = mutated.hunt_all(
+    let all = mutated.test_all(
         &wanted,
         arguments.jobs.unwrap_or(cores),
-        &effort,
+        &budget,
         time,
         |mutant, findings| {
             let state = if findings.is_caught() {
@@ -121,7 +121,7 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     Ok(caught == all.len())
 }
 
-fn effort(arguments: &Arguments) -> SearchBudget {
+fn budget(arguments: &Arguments) -> SearchBudget {
     SearchBudget {
         from: arguments.from,
         least_seeds: arguments.least_seeds,

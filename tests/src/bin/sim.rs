@@ -83,14 +83,14 @@ fn main() -> io::Result<ExitCode> {
     }
     let batch = batch::run(seeds, jobs, arguments.first, |ended| {
         if let Some(writer) = &writer {
-            writer.lock().expect("nobody panics there").note(ended);
+            writer.lock().expect("not poisoned").note(ended);
         }
         if ended.failed() {
             println!("{}", batch::explain(ended.seed, false));
         }
     });
     if let Some(writer) = writer {
-        writer.into_inner().expect("nobody panics there").written?;
+        writer.into_inner().expect("not poisoned").written?;
     }
     if arguments.coverage {
         print!("{}", batch.coverage);
@@ -102,7 +102,7 @@ fn main() -> io::Result<ExitCode> {
     );
     let missing = batch.missing();
     if !missing.is_empty() {
-        println!("never met: {}", missing.join(", "));
+        println!("never reached: {}", missing.join(", "));
     }
     println!("{} runs, {} violations", batch.runs, batch.violations);
     Ok(exit_code(batch.is_good()))

@@ -2,7 +2,6 @@
 //! `cargo run --release -p bts-tests --bin soak -- --seconds 480`. Each line is one sample of the replicas 0 to 3.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use bts_tests::process::{ProcessRole, print_result};
 use bts_tests::soak::{self, Plan, Sample};
@@ -20,10 +19,10 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    ProcessRole::play_or(arguments.role.as_ref(), async |program| {
+    ProcessRole::run_or(arguments.role.as_ref(), async |program| {
         println!("{}", Sample::HEAD);
-        let told = |sample: &Sample| println!("{sample}");
-        let all = soak::run(program, &arguments.plan, told).await;
+        let on_progress = |sample: &Sample| println!("{sample}");
+        let all = soak::run(program, &arguments.plan, on_progress).await;
         print_result(all.map(|all| format!("whole run:\n{all}")))
     })
 }

@@ -23,11 +23,11 @@ impl Bits {
         self.0[member / 64] >> (member % 64) & 1 == 1
     }
 
-    pub(super) fn meets(&self, other: &Self) -> bool {
+    pub(super) fn intersects(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).any(|(a, b)| a & b != 0)
     }
 
-    pub(super) fn holds(&self, other: &Self) -> bool {
+    pub(super) fn contains_all(&self, other: &Self) -> bool {
         self.0.iter().zip(&other.0).all(|(a, b)| a & b == *b)
     }
 

@@ -7,7 +7,7 @@
 //!
 //! | violation | meaning |
 //! |---|---|
-//! | nonsense | the answer does not match the request |
+//! | mismatch | the answer does not match the request |
 //! | never written | an operation saw an entry that nobody can have written |
 //! | too early | an operation saw an entry before it, or the entry that it replaced, was written |
 //! | too late | an operation saw an entry that was already taken, replaced, or missed by an earlier operation |
@@ -25,14 +25,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::ids::VersionId;
 
 use super::history::{Answer, Moment, Operation, TupleVersion};
-use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
+use evidence::{Content, Evidence, NEVER, TakeEvidence, proves_absence};
 
 /// Returns the violations of a history, with the operations that they concern.
 pub fn violations(history: &[Operation]) -> Vec<String> {
     let evidence = Evidence::of(history);
     let mut found = Vec::new();
     for operation in history {
-        found.extend(nonsense(operation));
+        found.extend(mismatch(operation));
         for content in operation.seen() {
             let content = evidence.content(content);
             found.extend(never_written(operation, content));
@@ -47,8 +47,8 @@ pub fn violations(history: &[Operation]) -> Vec<String> {
 }
 
 /// Reports an answer that does not match the template or the space of the request, or "none" from a blocking operation.
-fn nonsense(operation: &Operation) -> Option<String> {
-    let wrong = operation.is_nonsense();
+fn mismatch(operation: &Operation) -> Option<String> {
+    let wrong = operation.is_mismatch();
     wrong.then(|| format!("does not match: {operation}"))
 }
 
@@ -69,11 +69,11 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
 /// operation took it, after its replacement was seen, or after a reader found nothing although it had been written.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
-        gone_by, gone_for, ..
-    } = evidence.takings[&content.found.id];
+        gone_by, proven_by, ..
+    } = evidence.takes[&content.found.id];
     let late = gone_by < seen.started;
     late.then(|| {
-        let by = gone_for.map_or_else(String::new, ToString::to_string);
+        let by = proven_by.map_or_else(String::new, ToString::to_string);
         let id = &content.found.id;
         format!("seen after it was gone: {id} in {seen}\n  gone for {by}")
     })
@@ -84,7 +84,7 @@ fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) ->
 /// two.
 fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let impossible = evidence
-        .takings
+        .takes
         .iter()
         .filter(|(_, taking)| !taking.is_possible);
     let tell = |id: &VersionId| {
@@ -105,7 +105,7 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
 fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
-    let gone = evidence.takings.values().filter(|t| t.gone_by != NEVER);
+    let gone = evidence.takes.values().filter(|t| t.gone_by != NEVER);
     let gone = gone.map(|taking| &taking.changes);
     let mut left: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
     let mut found = Vec::new();
@@ -134,11 +134,11 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
 /// entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not atomic:
 /// it is wrong only if it omits an entry that was present throughout.
 fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> {
-    let ended = operation.ended.filter(|_| is_blind(operation))?;
+    let ended = operation.ended.filter(|_| proves_absence(operation))?;
     let matching = evidence.matching(operation).into_iter();
     let missed = matching.filter(|content| !operation.saw(&content.found.id));
     let mut there: Vec<_> = missed
-        .map(|content| (content.written_by, evidence.there_until(content), content))
+        .map(|content| (content.written_by, evidence.present_until(content), content))
         .filter(|(from, until, _)| *from < ended && operation.started < *until && from < until)
         .collect();
     there.sort_by_key(|(from, ..)| *from);

@@ -109,7 +109,7 @@ impl Operation {
     }
 
     /// Returns whether the answer is wrong in every order: it does not match the request, or a blocking operation found nothing.
-    pub fn is_nonsense(&self) -> bool {
+    pub fn is_mismatch(&self) -> bool {
         let fits = |content: &TupleVersion| {
             let matches = self
                 .call

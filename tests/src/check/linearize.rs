@@ -59,9 +59,9 @@ impl fmt::Display for Explanation {
 }
 
 pub fn check(history: &[Operation]) -> Verdict {
-    if let Some(nonsense) = history.iter().find(|operation| operation.is_nonsense()) {
+    if let Some(mismatch) = history.iter().find(|operation| operation.is_mismatch()) {
         return Verdict::Violation(Explanation {
-            blocked: vec![nonsense.to_string()],
+            blocked: vec![mismatch.to_string()],
             ..Explanation::default()
         });
     }
@@ -158,7 +158,7 @@ struct Search<'a> {
     contents: &'a Contents,
     candidates: Vec<Candidate<'a>>,
     /// Entries that some operation in this part found absent.
-    dangerous: Bits,
+    found_absent: Bits,
     visited: HashSet<Box<[u64]>>,
     states_max: usize,
     order: Vec<usize>,
@@ -171,13 +171,13 @@ impl<'a> Search<'a> {
     fn new(contents: &'a Contents, candidates: Vec<Candidate<'a>>) -> Self {
         let steps = candidates.iter().flat_map(|c| &c.steps);
         let seen_absent = steps.flat_map(|step| step.absent.members());
-        let dangerous = Bits::of(contents.len(), seen_absent);
+        let found_absent = Bits::of(contents.len(), seen_absent);
         let done = Bits::new(candidates.len());
         let words = (candidates.len().div_ceil(64)) + contents.len().div_ceil(64);
         let state_bytes = STATE_BYTES + 8 * words;
         Self {
             contents,
-            dangerous,
+            found_absent,
             candidates,
             visited: HashSet::new(),
             states_max: VISITED_BYTES_MAX / state_bytes,
@@ -201,7 +201,7 @@ impl<'a> Search<'a> {
     /// Tries to order all remaining operations. Returns `None` if it gave up.
     fn extend(&mut self, mut done: Bits, mut state: Bits) -> Option<bool> {
         let depth = self.order.len();
-        while let Some((next, step)) = self.harmless(&done, &state) {
+        while let Some((next, step)) = self.safe_step(&done, &state) {
             state = self.candidates[next].steps[step].apply(&state);
             done.add(next);
             self.order.push(next);
@@ -245,16 +245,16 @@ impl<'a> Search<'a> {
 
     /// Returns a step that the search can take without branching, because the step disables no other. Such a step changes nothing,
     /// or only adds entries that no operation found absent.
-    fn harmless(&self, done: &Bits, state: &Bits) -> Option<(usize, usize)> {
-        let is_harmless = |step: &Step| {
-            let adds_safely = step.gone.is_empty() && !step.new.meets(&self.dangerous);
+    fn safe_step(&self, done: &Bits, state: &Bits) -> Option<(usize, usize)> {
+        let is_safe = |step: &Step| {
+            let adds_safely = step.gone.is_empty() && !step.new.intersects(&self.found_absent);
             step.is_enabled(state) && (step.is_pure() || adds_safely)
         };
         self.next(done).into_iter().find_map(|next| {
             let [only] = self.candidates[next].steps.as_slice() else {
                 return None;
             };
-            is_harmless(only).then_some((next, 0))
+            is_safe(only).then_some((next, 0))
         })
     }
 

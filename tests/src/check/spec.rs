@@ -24,7 +24,7 @@ pub(super) struct Step {
 impl Step {
     /// Returns whether the step is possible in this state.
     pub(super) fn is_enabled(&self, state: &Bits) -> bool {
-        state.holds(&self.present) && !state.meets(&self.absent)
+        state.contains_all(&self.present) && !state.intersects(&self.absent)
     }
 
     /// Returns whether the step changes nothing.

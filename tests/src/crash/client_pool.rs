@@ -56,7 +56,7 @@ impl RoundState {
 #[derive(Debug)]
 pub(super) struct ClientPool {
     round: Arc<RoundState>,
-    seats: JoinSet<Result<(), String>>,
+    clients_at_work: JoinSet<Result<(), String>>,
 }
 
 impl ClientPool {
@@ -72,9 +72,9 @@ impl ClientPool {
         first.write(TOKEN).await?;
         first.out(counter(round.recorder.number(), 0)).await?;
         close(client);
-        let mut seats = JoinSet::new();
+        let mut clients_at_work = JoinSet::new();
         for number in 1..=clients {
-            seats.spawn(run_clients(
+            clients_at_work.spawn(run_clients(
                 number,
                 config(deployment, number),
                 round.clone(),
@@ -83,13 +83,13 @@ impl ClientPool {
         }
         Ok(Self {
             round: round.clone(),
-            seats,
+            clients_at_work,
         })
     }
 
     /// Returns an error if a client cannot continue.
     pub(super) fn check(&mut self) -> Result<(), String> {
-        match self.seats.try_join_next() {
+        match self.clients_at_work.try_join_next() {
             None => Ok(()),
             Some(ended) => {
                 ended.map_err(|error| error.to_string())??;
@@ -101,7 +101,7 @@ impl ClientPool {
     /// Lets all clients finish their operations, which must succeed.
     pub(super) async fn finish(&mut self) -> Result<(), String> {
         self.round.is_over.store(true, Ordering::Relaxed);
-        while let Some(ended) = self.seats.join_next().await {
+        while let Some(ended) = self.clients_at_work.join_next().await {
             ended.map_err(|error| error.to_string())??;
         }
         Ok(())

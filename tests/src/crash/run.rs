@@ -22,7 +22,7 @@ const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
 /// A replica logs this text if its peers remember a longer log than its store contains.
-const LOST_MEMORY: &str = "LOST RECORDS";
+const LOST_RECORDS: &str = "LOST RECORDS";
 
 /// The size of a run.
 #[derive(Clone, Debug, clap::Args)]
@@ -64,7 +64,7 @@ impl Tally {
     }
 
     /// Adds the lost and duplicated tuples of a space. Fails if there are any.
-    fn charge(&mut self, accounts: &Accounts, space: &SpaceName) -> Result<(), String> {
+    fn add_accounts(&mut self, accounts: &Accounts, space: &SpaceName) -> Result<(), String> {
         self.lost += accounts.lost.len() as u64;
         self.doubled += accounts.doubled.len() as u64;
         match accounts.are_right() {
@@ -84,18 +84,18 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Runs all rounds. `program` must be able to run as a replica, like `bts-node`. `told` receives the results after each round
+/// Runs all rounds. `program` must be able to run as a replica, like `bts-node`. `on_progress` receives the results after each round
 /// that succeeded.
-pub async fn run(program: &Path, plan: &Plan, mut told: impl FnMut(&Tally)) -> Tally {
+pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally)) -> Tally {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients + 1);
-    let deployment = deployment.durable().left_behind();
+    let deployment = deployment.durable().keep_files();
     let folder = deployment.path().to_owned();
     let mut run = Run {
         cluster: Cluster::start(program, deployment, &[]).await,
         tally: Tally::default(),
         leftovers: BTreeMap::new(),
     };
-    match run.through(plan, &mut told).await {
+    match run.through(plan, &mut on_progress).await {
         Ok(()) => {
             drop(run.cluster);
             // Files that cannot be removed are left to the operating system.
@@ -114,16 +114,20 @@ struct Run {
 }
 
 impl Run {
-    async fn through(&mut self, plan: &Plan, told: &mut impl FnMut(&Tally)) -> Result<(), String> {
+    async fn through(
+        &mut self,
+        plan: &Plan,
+        on_progress: &mut impl FnMut(&Tally),
+    ) -> Result<(), String> {
         let mut seed = plan.seed;
         while self.tally.cycles < plan.cycles {
             let cycles = plan.round.min(plan.cycles - self.tally.cycles);
             let round = self.round(seed, cycles, plan.clients).await;
             round.map_err(|why| format!("seed {seed}: {why}"))?;
             seed += 1;
-            told(&self.tally);
+            on_progress(&self.tally);
         }
-        self.look_back().await
+        self.recheck_earlier_rounds().await
     }
 
     async fn round(&mut self, seed: u64, cycles: u64, clients: usize) -> Result<(), String> {
@@ -148,7 +152,7 @@ impl Run {
             CheckedBy::Exact => self.tally.checked.0 += 1,
             CheckedBy::Fast => self.tally.checked.1 += 1,
         }
-        self.check_memories()
+        self.check_logs()
     }
 
     async fn work(
@@ -193,9 +197,9 @@ impl Run {
     async fn count(&mut self, round: &RoundState) -> Result<(), String> {
         let listed = list(self.cluster.deployment(), &round.space).await?;
         let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-        let (written, taken) = round.recorder.told();
+        let (written, taken) = round.recorder.acknowledged();
         let accounts = Accounts::of(&written, &taken, &numbers);
-        self.tally.charge(&accounts, &round.space)?;
+        self.tally.add_accounts(&accounts, &round.space)?;
         let (counted, value) = (round.counted.load(Ordering::Relaxed), counter_in(&listed));
         if value != Some(counted) {
             return Err(format!("{counted} steps counted, the counter is {value:?}"));
@@ -208,17 +212,17 @@ impl Run {
     /// Compares the tuples with the acknowledged operations of a round in which some clients could not finish.
     async fn count_after_failure(&mut self, round: &RoundState, open: usize) -> Result<(), String> {
         let numbers = list_numbers(&self.cluster, &round.space).await?;
-        let (written, taken) = round.recorder.told();
+        let (written, taken) = round.recorder.acknowledged();
         let accounts = Accounts::with_open(&written, &taken, &numbers, open);
-        self.tally.charge(&accounts, &round.space)
+        self.tally.add_accounts(&accounts, &round.space)
     }
 
     /// Checks that the tuples which earlier rounds left are still present.
-    async fn look_back(&mut self) -> Result<(), String> {
+    async fn recheck_earlier_rounds(&mut self) -> Result<(), String> {
         for (space, left) in &self.leftovers {
             let listed = list_numbers(&self.cluster, space).await?;
             let accounts = Accounts::of(left, &[], &listed);
-            self.tally.charge(&accounts, space)?;
+            self.tally.add_accounts(&accounts, space)?;
         }
         Ok(())
     }
@@ -227,7 +231,7 @@ impl Run {
         for replica in 0..REPLICAS {
             let node = self.cluster.node(replica);
             if !node.is_alive() {
-                let words = node.last_words();
+                let words = node.end_of_log();
                 return Err(format!("replica {replica} exited by itself:\n{words}"));
             }
         }
@@ -235,12 +239,12 @@ impl Run {
     }
 
     /// Fails if a replica has lost a part of its log that its peers know of.
-    fn check_memories(&mut self) -> Result<(), String> {
+    fn check_logs(&mut self) -> Result<(), String> {
         for replica in 0..REPLICAS {
             let node = self.cluster.node(replica);
             let log = node.log();
             let mut lines = log.lines();
-            if let Some(line) = lines.find(|line| line.contains(LOST_MEMORY)) {
+            if let Some(line) = lines.find(|line| line.contains(LOST_RECORDS)) {
                 return Err(format!("replica {replica}: {line}"));
             }
             node.clear_log();

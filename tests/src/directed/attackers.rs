@@ -15,7 +15,7 @@ use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::machine::ClientMachine;
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, space, tuple};
 use crate::sim::setup::Setup;
@@ -95,7 +95,7 @@ impl MaliciousClient {
         self.requests += 1;
         for number in to {
             let request = client_request(self.requests, body.clone());
-            c.world.send(Flight {
+            c.world.send(Envelope {
                 from: Node::Client(self.node),
                 to: replica(*number),
                 message: Message::Request(request),
@@ -105,11 +105,11 @@ impl MaliciousClient {
 }
 
 /// Creates a cluster of four replicas, of which s3 always misbehaves in these ways.
-pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
+pub fn cluster_with_liar(misbehaviors: &[Misbehavior]) -> Cluster {
     let setup = Setup {
         // Longer than replicas wait for missing votes, as it is by default.
         ballot_timeout: Span::from_millis(200),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     };
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, FAULTY);
@@ -120,9 +120,9 @@ pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
 }
 
 /// Sends a message of the faulty replica to these replicas.
-pub fn say(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
+pub fn send_as_faulty(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
     for number in to {
-        c.world.send(Flight {
+        c.world.send(Envelope {
             from: replica(FAULTY),
             to: replica(*number),
             message: Message::Peer(message.clone()),
@@ -151,7 +151,7 @@ pub fn promise(
 /// Sends a promise of the faulty replica to these replicas, with the take requests that it names.
 pub fn send_promise(c: &mut Cluster, promise: SignedBytes, takes: &[&SignedBytes], to: &[u16]) {
     let takes = takes.iter().copied().cloned().collect();
-    say(c, to, &PeerMessage::Promise { promise, takes });
+    send_as_faulty(c, to, &PeerMessage::Promise { promise, takes });
 }
 
 /// A client that never acts by itself.

@@ -16,7 +16,7 @@ use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 
 use crate::adversary::forge::{ReplicaForge, content_hash, take_hash_of};
-use crate::adversary::scripted_replica::{Heard, ScriptedReplica};
+use crate::adversary::scripted_replica::{Received, ScriptedReplica};
 use crate::kit::messages::uncontested;
 use crate::sim::cluster::Cluster;
 use crate::sim::setup::Setup;
@@ -32,7 +32,7 @@ pub fn cluster() -> (Cluster, Arc<AtomicBool>) {
 }
 
 /// Returns a cluster like [`cluster`]. While the flag is set, the colluder tells every client that another one took the entry.
-pub fn forgetful_cluster() -> (Cluster, Arc<AtomicBool>) {
+pub fn denying_cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();
     (with_switches(never, Arc::clone(&switch)), switch)
@@ -44,7 +44,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster
         resend: Span::from_millis(2_000),
         // The colluder gives votes, but no promises. So the replicas must decide in ballot 0.
         ballot_timeout: Span::from_millis(1_000),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     };
     let configuration = setup.configuration();
     let key = setup.replica_key(COLLUDER);
@@ -56,7 +56,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster
         forgets,
         known: Vec::new(),
     };
-    let answer = move |heard: &Heard, out: &mut Outputs| colluder.answer(heard, out);
+    let answer = move |heard: &Received, out: &mut Outputs| colluder.answer(heard, out);
     let (replica, _) = ScriptedReplica::answering(answer);
     Cluster::with(setup, vec![(COLLUDER, Box::new(replica))])
 }
@@ -70,24 +70,24 @@ struct Colluder {
 }
 
 impl Colluder {
-    fn answer(&mut self, heard: &Heard, out: &mut Outputs) {
+    fn answer(&mut self, heard: &Received, out: &mut Outputs) {
         match heard {
-            Heard::Client(from, request) => {
+            Received::Client(from, request) => {
                 if let Some(body) = self.body(&request.body) {
                     let request = request.request;
                     let reply = Reply { request, body };
                     out.send.push(Outgoing::Client(*from, reply));
                 }
             }
-            Heard::Peer(from, PeerMessage::Votes(votes)) => {
+            Received::Peer(from, PeerMessage::Votes(votes)) => {
                 let votes = votes.votes.iter().filter_map(|(kind, payload)| {
-                    let said = codec::decode_payload(payload).ok()?;
-                    Some((*kind, said))
+                    let statement = codec::decode_payload(payload).ok()?;
+                    Some((*kind, statement))
                 });
                 let votes = PeerMessage::Votes(self.forge.votes(votes.collect()));
                 out.send.push(Outgoing::Peer(*from, votes));
             }
-            Heard::Peer(..) => {}
+            Received::Peer(..) => {}
         }
     }
 

@@ -12,11 +12,11 @@ const MESSAGES: usize = 40;
 /// client waits for it.
 fn a1_b2_clients_may_die_after_any_message() {
     for operation in 0..3 {
-        for survivors in 0..MESSAGES {
+        for delivered in 0..MESSAGES {
             let mut c = Cluster::new(4, 1, &[3]);
             let [one, dying] = c.clients();
             c.out(one, tuple("old 1"));
-            c.silence_after(dying, survivors);
+            c.silence_after(dying, delivered);
             let op = match operation {
                 0 => out(tuple("old 2")),
                 1 => take(template("old *"), false),

@@ -11,11 +11,11 @@ use bts_core::ids::Ballot;
 use bts_core::message::{ClientBody, PeerMessage};
 
 use super::Schedule;
-use super::attackers::{FAULTY, Item, MaliciousClient, say};
+use super::attackers::{FAULTY, Item, MaliciousClient, send_as_faulty};
 use super::restarts::cut_power;
-use super::stage::Stage;
+use super::scenario::Scenario;
 use super::steps::{
-    first_vote_after, half_voted, play, prepared_carried_on, promises_of, propose_both,
+    first_vote_after, half_voted, prepared_carried_on, promises_of, propose_both, run_attack,
 };
 use crate::sim::cluster::{Cluster, swap, take, template, tuple};
 
@@ -53,12 +53,12 @@ struct Fast {
     promises: [SignedBytes; 2],
 }
 
-fn fast(s: &mut Stage) -> Fast {
+fn fast(s: &mut Scenario) -> Fast {
     let item = s.item();
-    let (rival, take) = s.rivals(&item);
+    let (rival, take) = s.competing_takes(&item);
     let votes = s.ask_votes(&take, &[0, 1, 2]);
     let decision = s.certify(&votes, true).expect("all vote");
-    let promises = s.climb(&item, 1, &[&take, &rival], [0, 1]);
+    let promises = s.enter_ballot(&item, 1, &[&take, &rival], [0, 1]);
     Fast {
         item,
         rival,
@@ -69,26 +69,26 @@ fn fast(s: &mut Stage) -> Fast {
 }
 
 /// All replicas vote for A. Then the faulty replica proposes B. `choose` gets the promises of s0, s1 and the faulty replica, and
-/// returns those that the proposal contains. The promise of the faulty replica reports a vote for B if `tells_of_b`, and otherwise
+/// returns those that the proposal contains. The promise of the faulty replica reports a vote for B if `reports_b`, and otherwise
 /// no vote.
 fn fast_then<const N: usize>(
-    tells_of_b: bool,
+    reports_b: bool,
     choose: impl Fn([SignedBytes; 3]) -> [SignedBytes; N],
 ) {
-    play(|s| {
+    run_attack(|s| {
         let fast = fast(s);
-        let first = tells_of_b.then_some(&fast.rival);
-        let lie = s.lie(&fast.item, 1, first, &[&fast.rival]);
+        let first = reports_b.then_some(&fast.rival);
+        let lie = s.false_promise(&fast.item, 1, first, &[&fast.rival]);
         let [zero, one] = fast.promises;
-        let said = s.says(&fast.item, 1, &fast.rival);
+        let statement = s.statement(&fast.item, 1, &fast.rival);
         let takes = [&fast.rival, &fast.take];
-        let other = s.ballot(&said, &choose([zero, one, lie]), &takes, &[0, 2])?;
-        s.reveal((&fast.decision, &fast.take), (&other, &fast.rival));
+        let other = s.lead_ballot(&statement, &choose([zero, one, lie]), &takes, &[0, 2])?;
+        s.send_decisions((&fast.decision, &fast.take), (&other, &fast.rival));
         Some(())
     });
 }
 
-/// Only 2 of 3 promises tell of A.
+/// Only 2 of 3 promises report A.
 fn fast_then_nothing() {
     fast_then(false, |promises| promises);
 }
@@ -108,32 +108,32 @@ fn fast_then_promise_twice() {
 
 /// A replica that has promised ballot 1 is asked for its first vote.
 fn first_vote_too_late() {
-    play(|s| first_vote_after(s, |_| {}));
+    run_attack(|s| first_vote_after(s, |_| {}));
 }
 
 /// The faulty replica presents 3 first votes for A as a decision, while B is decided in ballot 1.
 fn prepared_as_decision() {
-    play(|s| {
+    run_attack(|s| {
         let half = half_voted(s);
-        let said = s.says(&half.item, 1, &half.b);
-        let other = s.ballot(&said, &half.promises, &[&half.a, &half.b], &[0, 2])?;
-        s.reveal((&other, &half.b), (&half.votes, &half.a));
+        let statement = s.statement(&half.item, 1, &half.b);
+        let other = s.lead_ballot(&statement, &half.promises, &[&half.a, &half.b], &[0, 2])?;
+        s.send_decisions((&other, &half.b), (&half.votes, &half.a));
         Some(())
     });
 }
 
 /// s1 and s2 receive 3 first votes for A after they have entered ballot 1, where B has its prepare votes.
 fn prepared_below_promise() {
-    play(|s| {
+    run_attack(|s| {
         let half = half_voted(s);
-        let said = s.says(&half.item, 1, &half.b);
-        let votes = s.propose(&said, &half.promises, &[&half.a, &half.b], &[0, 1]);
+        let statement = s.statement(&half.item, 1, &half.b);
+        let votes = s.propose(&statement, &half.promises, &[&half.a, &half.b], &[0, 1]);
         s.certify(&votes, false).expect("a free choice");
-        let commits = s.commit_votes(&s.says(&half.item, 0, &half.a), &[1, 2]);
+        let commits = s.commit_votes(&s.statement(&half.item, 0, &half.a), &[1, 2]);
         let one = s.certify(&commits, false)?;
-        let commits = s.commit_votes(&said, &[0, 1]);
+        let commits = s.commit_votes(&statement, &[0, 1]);
         let other = s.certify(&commits, false)?;
-        s.reveal((&one, &half.a), (&other, &half.b));
+        s.send_decisions((&one, &half.a), (&other, &half.b));
         Some(())
     });
 }
@@ -141,80 +141,80 @@ fn prepared_below_promise() {
 /// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report this certificate, and more
 /// votes for B.
 fn prepared_hidden_by_votes() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let (b, a) = s.rivals(&item);
+        let (b, a) = s.competing_takes(&item);
         s.ask_votes(&b, &[2]);
         s.ask_votes(&a, &[0, 1]);
-        let commits = s.commit_votes(&s.says(&item, 0, &a), &[1, 2]);
+        let commits = s.commit_votes(&s.statement(&item, 0, &a), &[1, 2]);
         let one = s.certify(&commits, false).expect("nobody promised more");
-        let [zero, two] = s.climb(&item, 1, &[&a, &b], [0, 2]);
-        let lie = s.lie(&item, 1, Some(&b), &[&b]);
-        let said = s.says(&item, 1, &b);
-        let other = s.ballot(&said, &[zero, two, lie], &[&a, &b], &[0, 1])?;
-        s.reveal((&one, &a), (&other, &b));
+        let [zero, two] = s.enter_ballot(&item, 1, &[&a, &b], [0, 2]);
+        let lie = s.false_promise(&item, 1, Some(&b), &[&b]);
+        let statement = s.statement(&item, 1, &b);
+        let other = s.lead_ballot(&statement, &[zero, two, lie], &[&a, &b], &[0, 1])?;
+        s.send_decisions((&one, &a), (&other, &b));
         Some(())
     });
 }
 
-/// A is decided after a prepared certificate of ballot 0. The promise of a replica that accepted this certificate must tell of
+/// A is decided after a prepared certificate of ballot 0. The promise of a replica that accepted this certificate must report
 /// it.
 fn prepared_not_told() {
-    play(|s| prepared_carried_on(s, |_| {}));
+    run_attack(|s| prepared_carried_on(s, |_| {}));
 }
 
 /// B is decided in ballot 1. Then s1, which holds the prepared certificate for B, restarts and receives 3 first votes for A.
 fn prepared_replaced() {
-    play(|s| {
+    run_attack(|s| {
         let half = half_voted(s);
-        let said = s.says(&half.item, 1, &half.b);
-        let one = s.ballot(&said, &half.promises, &[&half.a, &half.b], &[0, 1]);
+        let statement = s.statement(&half.item, 1, &half.b);
+        let one = s.lead_ballot(&statement, &half.promises, &[&half.a, &half.b], &[0, 1]);
         let one = one.expect("a free choice");
         cut_power(s, &[1]);
-        s.commit_votes(&s.says(&half.item, 0, &half.a), &[1]);
+        s.commit_votes(&s.statement(&half.item, 0, &half.a), &[1]);
         let promises = s.promises(&half.item, 3, &[&half.a, &half.b], [1, 2], &half.a);
-        let after = s.says(&half.item, 3, &half.a);
-        let other = s.ballot(&after, &promises, &[&half.a, &half.b], &[1, 2])?;
-        s.reveal((&one, &half.b), (&other, &half.a));
+        let after = s.statement(&half.item, 3, &half.a);
+        let other = s.lead_ballot(&after, &promises, &[&half.a, &half.b], &[1, 2])?;
+        s.send_decisions((&one, &half.b), (&other, &half.a));
         Some(())
     });
 }
 
-/// s0 accepts a prepared certificate of ballot 0 for A. B is decided in ballot 1. The promises for ballot 3 tell of both
+/// s0 accepts a prepared certificate of ballot 0 for A. B is decided in ballot 1. The promises for ballot 3 report both
 /// certificates.
 fn two_prepared_certificates() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let (b, a) = s.rivals(&item);
+        let (b, a) = s.competing_takes(&item);
         s.ask_votes(&a, &[0, 1]);
-        s.commit_votes(&s.says(&item, 0, &a), &[0]);
+        s.commit_votes(&s.statement(&item, 0, &a), &[0]);
         let promises = promises_of(s, &item, [1, 2], &[&b]);
-        let said = s.says(&item, 1, &b);
-        let one = s.ballot(&said, &promises, &[&a, &b], &[1, 2]);
+        let statement = s.statement(&item, 1, &b);
+        let one = s.lead_ballot(&statement, &promises, &[&a, &b], &[1, 2]);
         let one = one.expect("a free choice");
         let promises = s.promises(&item, 3, &[&a, &b], [0, 1], &a);
-        let after = s.says(&item, 3, &a);
-        let other = s.ballot(&after, &promises, &[&a, &b], &[0, 1])?;
-        s.reveal((&one, &b), (&other, &a));
+        let after = s.statement(&item, 3, &a);
+        let other = s.lead_ballot(&after, &promises, &[&a, &b], &[0, 1])?;
+        s.send_decisions((&one, &b), (&other, &a));
         Some(())
     });
 }
 
 /// s0 votes for A and s2 for B. The faulty replica votes for A towards s0 and s1, which then give commit votes. These decide. In
-/// ballot 1, the faulty replica tells of a vote for B. The promise of s1 must prove that A may be decided.
+/// ballot 1, the faulty replica reports a vote for B. The promise of s1 must prove that A may be decided.
 fn commit_votes_on_a_lie() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let (a, b) = s.rivals(&item);
+        let (a, b) = s.competing_takes(&item);
         s.ask_votes(&b, &[2]);
         s.ask_votes(&a, &[0, 1]);
-        let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
+        let commits = s.commit_votes(&s.statement(&item, 0, &a), &[0, 1]);
         let one = s.certify(&commits, false).expect("3 equal first votes");
         s.decide(&one, &a, &[0]);
-        let [one, two] = s.climb(&item, 1, &[&a, &b], [1, 2]);
-        let lie = s.lie(&item, 1, Some(&b), &[&b]);
-        let said = s.says(&item, 1, &b);
-        let other = s.ballot(&said, &[one, two, lie], &[&a, &b], &[1, 2])?;
+        let [one, two] = s.enter_ballot(&item, 1, &[&a, &b], [1, 2]);
+        let lie = s.false_promise(&item, 1, Some(&b), &[&b]);
+        let statement = s.statement(&item, 1, &b);
+        let other = s.lead_ballot(&statement, &[one, two, lie], &[&a, &b], &[1, 2])?;
         s.decide(&other, &b, &[1]);
         Some(())
     });
@@ -223,20 +223,20 @@ fn commit_votes_on_a_lie() {
 /// As [`commit_votes_on_a_lie`], but the faulty replica's vote for A has a wrong signature. s0 and s1 must not count it, because
 /// they could not prove their prepared certificate.
 fn commit_votes_on_an_unsigned_vote() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let (a, b) = s.rivals(&item);
+        let (a, b) = s.competing_takes(&item);
         s.ask_votes(&b, &[2]);
         s.ask_votes(&a, &[0, 1]);
-        let said = s.says(&item, 0, &a);
+        let statement = s.statement(&item, 0, &a);
         let mut unsigned =
             s.c.forge(FAULTY)
-                .votes(vec![(VoteKind::First, said.clone())]);
+                .votes(vec![(VoteKind::First, statement.clone())]);
         unsigned.signature[0] ^= 1;
-        say(&mut s.c, &[0, 1], &PeerMessage::Votes(unsigned));
-        s.relay_votes(VoteKind::First, &said, &[0, 1]);
-        s.pass(300);
-        let commits = s.votes(VoteKind::Commit, &said);
+        send_as_faulty(&mut s.c, &[0, 1], &PeerMessage::Votes(unsigned));
+        s.relay_votes(VoteKind::First, &statement, &[0, 1]);
+        s.advance_ms(300);
+        let commits = s.votes(VoteKind::Commit, &statement);
         assert_eq!(
             commits.len(),
             1,
@@ -249,13 +249,13 @@ fn commit_votes_on_an_unsigned_vote() {
 /// s0 and s1 vote for A, and s2 for B. The faulty replica votes for A towards s0, and for B towards s1. So s0 alone gives a
 /// commit vote.
 fn commit_votes_on_unequal_votes() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let (a, b) = s.rivals(&item);
+        let (a, b) = s.competing_takes(&item);
         s.ask_votes(&b, &[2]);
         s.ask_votes(&a, &[0, 1]);
-        s.pass_votes(VoteKind::First, &s.says(&item, 0, &b), &[1]);
-        let commits = s.commit_votes(&s.says(&item, 0, &a), &[0, 1]);
+        s.deliver_votes(VoteKind::First, &s.statement(&item, 0, &b), &[1]);
+        let commits = s.commit_votes(&s.statement(&item, 0, &a), &[0, 1]);
         assert!(
             s.certify(&commits, false).is_none(),
             "s1 knows 2 votes for A"
@@ -274,17 +274,17 @@ struct Prepared {
     decision: QuorumCertificate,
 }
 
-fn prepared(s: &mut Stage) -> Prepared {
+fn prepared(s: &mut Scenario) -> Prepared {
     let item = s.item();
-    let (take, rival) = s.rivals(&item);
+    let (take, rival) = s.competing_takes(&item);
     let takes = [&take, &rival];
     let promises = promises_of(s, &item, [0, 1], &takes);
-    let said = s.says(&item, 1, &take);
-    let votes = s.propose(&said, &promises, &takes, &[0, 1, 2]);
+    let statement = s.statement(&item, 1, &take);
+    let votes = s.propose(&statement, &promises, &takes, &[0, 1, 2]);
     let votes = s.certify(&votes, true).expect("a free choice");
     let promises = s.promises(&item, 3, &takes, [0, 1], &rival);
-    let said = s.says(&item, 3, &rival);
-    let decision = s.ballot(&said, &promises, &takes, &[0, 1]);
+    let statement = s.statement(&item, 3, &rival);
+    let decision = s.lead_ballot(&statement, &promises, &takes, &[0, 1]);
     Prepared {
         decision: decision.expect("no prepared certificate forbids it"),
         item,
@@ -296,7 +296,7 @@ fn prepared(s: &mut Stage) -> Prepared {
 
 /// The faulty replica presents the prepare votes of all replicas for A as a decision. B is decided in ballot 3.
 fn prepared_by_all() {
-    play(|s| {
+    run_attack(|s| {
         let prepared = prepared(s);
         s.decide(&prepared.votes, &prepared.take, &[2]);
         s.decide(&prepared.decision, &prepared.rival, &[1]);
@@ -306,18 +306,18 @@ fn prepared_by_all() {
 
 /// The faulty replica makes two proposals in one ballot.
 fn prepared_twice() {
-    play(|s| propose_both(s, |_| {}));
+    run_attack(|s| propose_both(s, |_| {}));
 }
 
 /// The faulty replica makes a decision of one vote, which it counts four times.
 fn voter_counted_twice() {
-    play(|s| {
+    run_attack(|s| {
         let fast = fast(s);
-        let said = s.says(&fast.item, 0, &fast.rival);
-        let votes = s.votes(VoteKind::First, &said);
+        let statement = s.statement(&fast.item, 0, &fast.rival);
+        let votes = s.votes(VoteKind::First, &statement);
         let all = votes.iter().cycle().take(4).cloned().collect::<Vec<_>>();
         let other = s.certify(&all, true)?;
-        s.reveal((&fast.decision, &fast.take), (&other, &fast.rival));
+        s.send_decisions((&fast.decision, &fast.take), (&other, &fast.rival));
         Some(())
     });
 }
@@ -327,21 +327,22 @@ fn relabel(
     certificate: &QuorumCertificate,
     change: impl FnOnce(&mut Statement),
 ) -> QuorumCertificate {
-    let mut said: Statement = codec::decode_payload(&certificate.payload).expect("a statement");
-    change(&mut said);
+    let mut statement: Statement =
+        codec::decode_payload(&certificate.payload).expect("a statement");
+    change(&mut statement);
     QuorumCertificate {
-        payload: codec::encode(&said),
+        payload: codec::encode(&statement),
         ..certificate.clone()
     }
 }
 
 /// The faulty replica presents the votes for one take request as votes for another one.
 fn votes_for_another() {
-    play(|s| {
+    run_attack(|s| {
         let fast = fast(s);
         let hash = s.hash(&fast.rival);
-        let other = relabel(&fast.decision, |said| said.hash = hash);
-        s.reveal((&fast.decision, &fast.take), (&other, &fast.rival));
+        let other = relabel(&fast.decision, |statement| statement.hash = hash);
+        s.send_decisions((&fast.decision, &fast.take), (&other, &fast.rival));
         Some(())
     });
 }
@@ -349,7 +350,7 @@ fn votes_for_another() {
 /// All replicas prepare A in ballot 1. B is decided in ballot 3. In its promise for ballot 5, the faulty replica presents the
 /// votes of ballot 1 as a prepared certificate of ballot 4.
 fn votes_of_another_ballot() {
-    play(|s| {
+    run_attack(|s| {
         let Prepared {
             item,
             take,
@@ -358,19 +359,19 @@ fn votes_of_another_ballot() {
             decision,
         } = prepared(s);
         let takes = [&take, &rival];
-        let [one, two] = s.climb(&item, 5, &takes, [1, 2]);
-        let forged = relabel(&votes, |said| said.ballot = Ballot(4));
-        let lie = s.lie_with_prepared_certificate(&item, 5, forged, &takes);
-        let said = s.says(&item, 5, &take);
-        let other = s.ballot(&said, &[one, two, lie], &takes, &[1, 2])?;
-        s.reveal((&decision, &rival), (&other, &take));
+        let [one, two] = s.enter_ballot(&item, 5, &takes, [1, 2]);
+        let forged = relabel(&votes, |statement| statement.ballot = Ballot(4));
+        let lie = s.false_promise_with_certificate(&item, 5, forged, &takes);
+        let statement = s.statement(&item, 5, &take);
+        let other = s.lead_ballot(&statement, &[one, two, lie], &takes, &[1, 2])?;
+        s.send_decisions((&decision, &rival), (&other, &take));
         Some(())
     });
 }
 
 /// The faulty replica sends one decision with different take requests (A2).
 fn a2_decision_with_other_take() {
-    play(|s| {
+    run_attack(|s| {
         let fast = fast(s);
         let take = s.take(1, 7, &fast.item, Some("other 1"));
         s.decide(&fast.decision, &fast.take, &[0]);
@@ -384,7 +385,7 @@ fn a2_decision_with_other_take() {
 /// replicas.
 fn a3_takes_of_one_number() {
     for is_split in [false, true] {
-        play(|s| {
+        run_attack(|s| {
             let item = s.item();
             let [one, other] = ["y 1", "y 2"].map(|words| s.take(0, 0, &item, Some(words)));
             let mut votes = s.ask_votes(&one, &[0, 1]);
@@ -404,7 +405,7 @@ fn a3_takes_of_one_number() {
                 s.clients[0].ask(&mut s.c, to, &write_back);
             }
             s.connect(&[0, 1, 2]);
-            s.pass(3_000);
+            s.advance_ms(3_000);
             let reader = s.c.client();
             let first = s.c.rdp(reader, template("y *"));
             assert_eq!(first, s.c.inp(reader, template("y *")));

@@ -8,7 +8,7 @@ use bts_core::key;
 
 use super::Schedule;
 use crate::kit::constants::RESTART_US;
-use crate::kit::node::{Flight, Node, replica};
+use crate::kit::node::{Envelope, Node, replica};
 use crate::sim::cluster::{Cluster, read, space, template, tuple};
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -43,7 +43,7 @@ fn r82_index_too_early() {
 fn r83_get_before_the_decision() {
     let mut c = Cluster::new(4, 1, &[]);
     let (client, id) = (c.client(), key::id(&space(), "a", 0));
-    let votes = c.world.hold(|flight| flight.is("votes"));
+    let votes = c.world.hold(|envelope| envelope.is("votes"));
     let write = c.start(client, write(id.clone()));
     assert!(matches!(c.finish(write), Outcome::Replaced(_)));
     let get = c.start(client, Op::Get { id });
@@ -109,7 +109,7 @@ fn r86_shortened_log() {
     let mut c = Cluster::new(1, 0, &[]);
     let client = c.client();
     watch(&mut c, client, 10);
-    let lost = c.world.lose(|flight| flight.is("watch"));
+    let lost = c.world.lose(|envelope| envelope.is("watch"));
     // Each restart deletes a random part of the obsolete records.
     for _ in 0..8 {
         c.out(client, tuple("new"));
@@ -127,7 +127,7 @@ fn r86_shortened_log() {
 fn r87_late_replica() {
     let mut c = Cluster::new(4, 1, &[]);
     let [watcher, writer] = c.clients();
-    let to = move |number| move |it: &Flight| it.is("watch") && it.to == replica(number);
+    let to = move |number| move |it: &Envelope| it.is("watch") && it.to == replica(number);
     let late = c.world.hold(to(1));
     watch(&mut c, watcher, 200);
     c.world.lose(to(3));

@@ -10,10 +10,10 @@ use bts_core::message::{FetchReply, PeerMessage, RangeContents};
 use bts_core::time::Span;
 
 use super::Schedule;
-use super::attackers::say;
+use super::attackers::send_as_faulty;
 use super::colluder;
 use crate::adversary::forge::content_hash;
-use crate::adversary::scripted_replica::Heard;
+use crate::adversary::scripted_replica::Received;
 use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
@@ -35,18 +35,18 @@ pub(super) const ALL: &[Schedule] = schedules![
 /// s2 misses a swap, and receives votes for the take request of the replacement. Then the others forget the entry, and s2 skips
 /// both versions. It must not go on with the instance of the replacement, and its log must stay readable.
 fn skipped_version_is_forgotten() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(500);
     let mut c = Cluster::of(setup, &[]);
     let [one, other] = c.clients();
     c.out(one, tuple("x 1"));
     c.run_ms(50);
     let late = replica(2);
-    let deaf = c.world.lose(move |f| f.to == late);
+    let dropped = c.world.lose(move |f| f.to == late);
     c.swapp(one, template("x *"), tuple("y 1"));
     c.run_ms(100);
     let heard = ["votes", "given", "forgotten", "decide"];
-    let deafer = c
+    let mostly_dropped = c
         .world
         .lose(move |f| f.to == late && !heard.iter().any(|kind| f.is(kind)));
     let mute = c
@@ -55,7 +55,7 @@ fn skipped_version_is_forgotten() {
     let decides = c
         .world
         .hold(move |f| f.from == replica(3) && f.to == late && f.is("decide"));
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     c.inp(other, template("y *"));
     c.run_ms(80);
     for client in [one, other] {
@@ -65,7 +65,7 @@ fn skipped_version_is_forgotten() {
     c.world.release(mute);
     c.run_ms(10);
     c.world.release(decides);
-    c.world.discard(deafer);
+    c.world.discard(mostly_dropped);
     c.run_ms(3_000);
     c.world.crash_replica(ReplicaId(2));
     c.world.restart_replica(ReplicaId(2));
@@ -90,7 +90,7 @@ fn rd_beside_swaps() {
 /// One replica is silent. A client reads entries while another client takes them. The reads must not make the replicas wait
 /// longer for the votes of the silent one.
 fn reads_postpone_no_commit_vote() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(200);
     let mut c = Cluster::of(setup, &[3]);
     let [taker, reader] = c.clients();
@@ -132,21 +132,21 @@ fn replacement_wakes() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, waiter, swapper] = c.clients();
     c.out(writer, tuple("todo 1"));
-    let hungry = c.start(waiter, take(template("doing *"), true));
+    let blocked = c.start(waiter, take(template("doing *"), true));
     c.run_ms(20);
     c.swapp(swapper, template("todo *"), tuple("doing 1"));
-    c.finish(hungry);
+    c.finish(blocked);
     c.check_history();
 }
 
 /// A client has won a swap and does not know it. s2 has missed this swap, and receives the next one first. If s2 then told the
 /// winner that another client took the entry, as the faulty replica does, the winner would believe that it has lost (A5).
 fn a5_later_version_first() {
-    let (mut c, denies) = colluder::forgetful_cluster();
+    let (mut c, denies) = colluder::denying_cluster();
     let [writer, winner, other, reader] = c.clients();
     c.out(writer, tuple("todo 1"));
     c.run_ms(20);
-    let deaf = c.world.lose(|f| f.to == replica(2));
+    let dropped = c.world.lose(|f| f.to == replica(2));
     let news = c
         .world
         .lose(move |f| f.to == Node::Client(winner) && f.is("won"));
@@ -161,7 +161,7 @@ fn a5_later_version_first() {
     let others = c
         .world
         .lose(move |f| f.to == replica(2) && f.from != Node::Client(reader));
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     c.cut(Node::Client(reader), replica(1));
     c.start(reader, read(template("done *"), false));
     c.run_ms(100);
@@ -217,13 +217,13 @@ fn removal_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
-    let deaf = c.world.lose(|f| f.to == replica(2));
+    let dropped = c.world.lose(|f| f.to == replica(2));
     assert!(c.inp(taker, template("prize *")).is_some());
     c.crash_client(taker);
     c.run_ms(10_000);
     c.world
         .lose(|f| (f.is("dropped") || f.is("applied")) && f.to == replica(2));
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     c.run_ms(10_000);
     c.world.crash_replica(ReplicaId(3));
     assert_eq!(c.rdp(reader, template("prize *")), None);
@@ -242,7 +242,7 @@ fn fetch_reply_with_a_forged_entry() {
     for _ in 0..40 {
         c.run_ms(250);
         for heard in c.heard(3) {
-            let Heard::Peer(to, PeerMessage::RangeDigest(asked)) = heard else {
+            let Received::Peer(to, PeerMessage::RangeDigest(asked)) = heard else {
                 continue;
             };
             let items = vec![(id.clone(), hash)];
@@ -252,12 +252,12 @@ fn fetch_reply_with_a_forged_entry() {
                 items: Some(items),
             };
             let fetched = FetchReply::Content(id.clone(), Content::Signed(entry.clone()));
-            let says = [
+            let statement = [
                 PeerMessage::RangeContents(answer),
                 PeerMessage::FetchReply(fetched),
             ];
-            for message in says {
-                say(&mut c, &[to.0], &message);
+            for message in statement {
+                send_as_faulty(&mut c, &[to.0], &message);
                 c.run_ms(5);
             }
         }
@@ -272,7 +272,7 @@ fn a5_disconnected_winner_learns_that_it_won() {
     let mut c = Cluster::new(4, 1, &[3]);
     let [writer, swapper] = c.clients();
     c.out(writer, tuple("count 1"));
-    let unheard = c.world.lose(|f| f.is("voted") || f.is("won"));
+    let lost = c.world.lose(|f| f.is("voted") || f.is("won"));
     let handle = c.start_swap(swapper, template("count *"), tuple("count 2"));
     c.run_ms(10);
     for number in 0..4 {
@@ -282,7 +282,7 @@ fn a5_disconnected_winner_learns_that_it_won() {
     assert!(c.is_open(handle), "the client is cut off");
     let found = c.rdp(writer, template("count *")).expect("one of them");
     assert_eq!(found.tuple, tuple("count 2"), "decided without it");
-    c.world.discard(unheard);
+    c.world.discard(lost);
     c.heal();
     assert!(matches!(c.finish(handle), Outcome::Swapped(_)));
     assert_eq!(c.rdp(writer, template("count 1")), None);

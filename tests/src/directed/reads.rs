@@ -8,13 +8,13 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
 use super::Schedule;
-use super::attackers::beside;
+use super::attackers::cluster_with_liar;
 use super::colluder::{self, COLLUDER};
-use super::steps::play;
-use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
+use super::steps::run_attack;
+use crate::adversary::misbehavior::Misbehavior::{Agree, FalseAck, NeverMatch};
 use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::messages::uncontested;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, list, out, read, swap, take, template, tuple};
@@ -42,9 +42,9 @@ fn let_only_votes_pass(c: &mut Cluster) -> Interception {
     })
 }
 
-fn is_between_correct(flight: &Flight) -> bool {
+fn is_between_correct(envelope: &Envelope) -> bool {
     let is_correct = |node: Node| matches!(node, Node::Replica(id) if id.0 != COLLUDER);
-    is_correct(flight.from) && is_correct(flight.to)
+    is_correct(envelope.from) && is_correct(envelope.to)
 }
 
 /// Delivers everything that was delayed, and checks that the history is linearizable.
@@ -55,8 +55,8 @@ fn recover(c: &mut Cluster, held: impl IntoIterator<Item = Interception>) {
     c.check_history();
 }
 
-fn has_vote(flight: &Flight, wanted: VoteKind) -> bool {
-    let Message::Peer(PeerMessage::Votes(batch)) = &flight.message else {
+fn has_vote(envelope: &Envelope, wanted: VoteKind) -> bool {
+    let Message::Peer(PeerMessage::Votes(batch)) = &envelope.message else {
         return false;
     };
     batch.votes.iter().any(|(kind, _)| *kind == wanted)
@@ -76,11 +76,11 @@ fn swap_at_one(c: &mut Cluster, swapper: usize) -> Interception {
 
 /// Writes a tuple, but never to this replica.
 fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
-    let unheard = c
+    let lost = c
         .world
         .lose(move |f| f.is("out") && f.to == replica(number));
     c.out(writer, tuple(words));
-    c.world.release(unheard);
+    c.world.release(lost);
 }
 
 /// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is gone. Then another reader looks for the new
@@ -139,11 +139,11 @@ fn none_before_a_take() {
     let [writer, dead, reader, taker] = c.clients();
     let apart = c.world.hold(is_between_correct);
     out_without(&mut c, writer, 2, "prize 1");
-    let unheard = c.world.lose(|f| f.is("take") && f.to != replica(0));
+    let lost = c.world.lose(|f| f.is("take") && f.to != replica(0));
     c.start(dead, take(template("prize *"), false));
     c.run_ms(20);
     c.crash_client(dead);
-    c.world.discard(unheard);
+    c.world.discard(lost);
     is_empty.store(true, Ordering::Relaxed);
     c.cut(Node::Client(reader), replica(1));
     c.start(reader, read(template("prize *"), false));
@@ -162,7 +162,9 @@ fn b3_late_empty() {
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "job 1");
     let ask = |number: u16| {
-        move |f: &Flight| f.is("read") && f.from == Node::Client(reader) && f.to == replica(number)
+        move |f: &Envelope| {
+            f.is("read") && f.from == Node::Client(reader) && f.to == replica(number)
+        }
     };
     let (asked, asked_last) = (c.world.hold(ask(0)), c.world.hold(ask(1)));
     let told_late = c
@@ -221,7 +223,7 @@ fn read_of_few() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, one, other] = c.clients();
     let apart = let_only_votes_pass(&mut c);
-    let unheard = c.world.lose(|f| f.is("out") && f.to != replica(0));
+    let lost = c.world.lose(|f| f.is("out") && f.to != replica(0));
     c.start(writer, out(tuple("news 1")));
     c.run_ms(10);
     c.start(one, read(template("news *"), false));
@@ -230,7 +232,7 @@ fn read_of_few() {
     c.cut(Node::Client(other), replica(0));
     c.start(other, read(template("news *"), false));
     c.run_ms(50);
-    c.world.release(unheard);
+    c.world.release(lost);
     recover(&mut c, [apart]);
 }
 
@@ -251,32 +253,32 @@ fn read_after_fast_take() {
 /// s0, s1 and the faulty replica decide a take request in ballot 1. s1 has given no first vote. The faulty replica names the
 /// entry to a reader that does not reach s0.
 fn read_after_recovered_take() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
         let [taker, reader] = s.c.clients();
         let correct = [replica(1), replica(2)];
         s.c.world
             .lose(move |f| f.is("take") && correct.contains(&f.to));
         let taken = s.c.start(taker, take(template("prize *"), false));
-        s.pass(50);
+        s.advance_ms(50);
         let won = s.take_of(taker);
         let promises = s.promises(&item, 1, &[&won], [0, 1], &won);
-        let said = s.says(&item, 1, &won);
-        let decision = s.ballot(&said, &promises, &[&won], &[0, 1]);
-        s.decide(&decision.expect("the only Take"), &won, &[0]);
+        let statement = s.statement(&item, 1, &won);
+        let decision = s.lead_ballot(&statement, &promises, &[&won], &[0, 1]);
+        s.decide(&decision.expect("the only take request"), &won, &[0]);
         let is_take = |asked: &ClientBody| matches!(asked, ClientBody::Take(_));
         s.reply(taker, is_take, ReplyBody::Won);
         s.c.finish(taken);
         s.c.cut(Node::Client(reader), replica(0));
         s.c.start(reader, read(template("prize *"), false));
-        s.pass(10);
+        s.advance_ms(10);
         let found = ReplyBody::Found {
             candidates: vec![uncontested(item.id, item.content, None)],
             check: None,
         };
         let is_read = |asked: &ClientBody| matches!(asked, ClientBody::Read(_));
         s.reply(reader, is_read, found);
-        s.pass(100);
+        s.advance_ms(100);
         s.c.heal();
         Some(())
     });
@@ -286,7 +288,7 @@ fn read_after_recovered_take() {
 /// these templates, to which they add one entry at a time. The other reads arrive before the index is complete. They must find
 /// their tuples too.
 fn reads_during_indexing() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.limits.index_chunk = 1;
     let mut c = Cluster::of(setup, &[]);
     let [writer, reader] = c.clients();
@@ -305,13 +307,13 @@ fn reads_during_indexing() {
 /// A7: a swap of `x` to `y` is decided, but only s0 knows, and the client has crashed. A reader finds `y` at s0. It writes back
 /// the whole decision to s2, which has `x`. So nobody finds `x` afterwards, even if s0 is cut off.
 fn a7_replacement_is_written_back_with_its_decision() {
-    let mut c = beside(&[Agree, Boast, Empty]);
+    let mut c = cluster_with_liar(&[Agree, FalseAck, NeverMatch]);
     let [writer, reader, swapper] = c.clients();
     c.out(writer, tuple("x 1"));
     c.world
         .lose(move |f| f.from == Node::Client(swapper) && f.to == replica(2));
     // s1 receives first votes. Otherwise it would not help to decide.
-    let unheard = c.world.lose(|f| {
+    let lost = c.world.lose(|f| {
         let helps = f.to == replica(1) && has_vote(f, VoteKind::First);
         matches!(f.from, Node::Replica(_)) && [replica(1), replica(2)].contains(&f.to) && !helps
     });
@@ -320,7 +322,7 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.crash_client(swapper);
     assert!(c.rdp(reader, template("y *")).is_some());
     c.isolate(0);
-    c.world.release(unheard);
+    c.world.release(lost);
     assert_eq!(c.rdp(reader, template("x *")), None, "x was taken");
     c.check_history();
 }
@@ -328,7 +330,7 @@ fn a7_replacement_is_written_back_with_its_decision() {
 /// One report is enough to list the replacement of a swap. One replica has longer pages, so it reports replacements of later
 /// parts. The reader returns each only once.
 fn listing_beside_a_replica_with_longer_pages() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, 0);
     let long =
@@ -357,7 +359,7 @@ fn listing_beside_a_replica_with_longer_pages() {
 /// A client has decided its swap with first votes, but no replica knows that yet. A listing that begins now must contain the
 /// replacement.
 fn listing_after_a_fast_swap() {
-    let mut c = Cluster::of(Setup::calm(4, 1), &[]);
+    let mut c = Cluster::of(Setup::fault_free(4, 1), &[]);
     let [writer, reader] = c.clients();
     c.out(writer, tuple("todo 1"));
     c.run_ms(1_000);

@@ -4,8 +4,8 @@
 use bts_core::ids::ReplicaId;
 
 use super::Schedule;
-use super::stage::Stage;
-use super::steps::{decide_twice, first_vote_after, play, prepared_carried_on, propose_both};
+use super::scenario::Scenario;
+use super::steps::{decide_twice, first_vote_after, prepared_carried_on, propose_both, run_attack};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -27,7 +27,7 @@ const AWAY_MS: u64 = 30;
 const SLOW_SYNC_US: u64 = 60_000;
 
 /// Cuts the power of these replicas, and restarts them with what is on their disks.
-pub(super) fn cut_power(s: &mut Stage, of: &[u16]) {
+pub(super) fn cut_power(s: &mut Scenario, of: &[u16]) {
     let ids: Vec<_> = of.iter().copied().map(ReplicaId).collect();
     ids.iter().for_each(|id| s.c.world.cut_power(*id));
     s.c.run_ms(AWAY_MS);
@@ -37,57 +37,57 @@ pub(super) fn cut_power(s: &mut Stage, of: &[u16]) {
 
 /// All replicas vote for A. Their power fails. Then they are asked to vote for B.
 fn a11_first_vote_forgotten() {
-    play(vote_twice);
+    run_attack(vote_twice);
 }
 
 /// As [`a11_first_vote_forgotten`], but the power fails before the first votes are durable.
 fn a9_vote_before_sync() {
-    let mut stage = Stage::of(Setup {
+    let mut scenario = Scenario::of(Setup {
         sync_us: (SLOW_SYNC_US, SLOW_SYNC_US),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     });
-    vote_twice(&mut stage);
-    stage.end();
+    vote_twice(&mut scenario);
+    scenario.end();
 }
 
-fn vote_twice(s: &mut Stage) -> Option<()> {
+fn vote_twice(s: &mut Scenario) -> Option<()> {
     let item = s.item();
     // The entry becomes durable.
-    s.pass(2 * SLOW_SYNC_US / 1_000);
-    let (b, a) = s.rivals(&item);
+    s.advance_ms(2 * SLOW_SYNC_US / 1_000);
+    let (b, a) = s.competing_takes(&item);
     let votes = s.ask_votes(&a, &[0, 1, 2]);
     let one = s.certify(&votes, true)?;
     cut_power(s, &[0, 1, 2]);
     let votes = s.ask_votes(&b, &[0, 1, 2]);
     let other = s.certify(&votes, true)?;
-    s.reveal((&one, &a), (&other, &b));
+    s.send_decisions((&one, &a), (&other, &b));
     Some(())
 }
 
 /// The power of a replica fails after it has promised ballot 1. Then it is asked for its first vote.
 fn a11_promise_forgotten() {
-    play(|s| first_vote_after(s, |s| cut_power(s, &[2])));
+    run_attack(|s| first_vote_after(s, |s| cut_power(s, &[2])));
 }
 
 /// The power of s0 and s1 fails after each proposal of the faulty replica. It makes two in one ballot.
 fn a10_prepare_vote_forgotten() {
-    play(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
+    run_attack(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
 }
 
 /// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must tell of the
 /// certificate.
 fn prepared_forgotten() {
-    play(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));
+    run_attack(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));
 }
 
 /// s0, s1 and the faulty replica decide A. The power of s0 fails. Then the faulty replica asks s0 and s2 to decide B.
 fn a8_power_cut_between_two_takes() {
-    play(|s| decide_twice(s, |s| cut_power(s, &[0])));
+    run_attack(|s| decide_twice(s, |s| cut_power(s, &[0])));
 }
 
 /// As [`a8_power_cut_between_two_takes`], but s0 restarts with an empty disk, and no peer notices.
 fn a8_disk_lost() {
-    play(|s| {
+    run_attack(|s| {
         decide_twice(s, |s| {
             s.c.world.lose_disk(ReplicaId(0));
             cut_power(s, &[0]);

@@ -9,8 +9,8 @@ use bts_core::ids::{Ballot, ReplicaId, Seq, Session, TakeNumber, VersionId};
 
 use super::Schedule;
 use super::attackers::{FAULTY, Item, send_promise};
-use super::stage::{BALLOT_TIMEOUT_MS, Stage};
-use super::steps::play;
+use super::scenario::{BALLOT_TIMEOUT_MS, Scenario};
+use super::steps::run_attack;
 use super::waiting::SOON_MS;
 use crate::kit::node::replica;
 use crate::sim::cluster::{Cluster, space, take, template, tuple};
@@ -26,7 +26,7 @@ pub(super) const ALL: &[Schedule] = schedules![
 ];
 
 /// Returns a take request in the name of a correct client, signed by a malicious one.
-fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
+fn impersonated_take(s: &mut Scenario, item: &Item) -> SignedBytes {
     let victim = s.c.client();
     let payload = TakePayload {
         client: public(&s.c.world.setup.client_key(victim)),
@@ -41,15 +41,15 @@ fn foreign(s: &mut Stage, item: &Item) -> SignedBytes {
 
 /// Lets the faulty replica and a malicious client show replicas a take request. After several ballots, the entry must still be
 /// there.
-fn told(s: &mut Stage, item: &Item, take: &SignedBytes) {
+fn try_to_decide(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     s.ask_votes(take, &[0, 1, 2]);
-    s.show(item, 1, &[take], &[0, 1, 2]);
+    s.announce_takes(item, 1, &[take], &[0, 1, 2]);
     s.c.run_ms(10_000);
-    demand_prize(s);
+    assert_entry_is_present(s);
 }
 
-fn demand_prize(s: &mut Stage) {
+fn assert_entry_is_present(s: &mut Scenario) {
     s.connect(&[0, 1, 2]);
     let reader = s.c.client();
     let found = s.c.rdp(reader, template("prize *"));
@@ -58,22 +58,23 @@ fn demand_prize(s: &mut Stage) {
 
 /// A malicious client signs a take request that names a correct one (A3).
 fn a3_take_by_another() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let take = foreign(s, &item);
-        told(s, &item, &take);
+        let take = impersonated_take(s, &item);
+        try_to_decide(s, &item, &take);
         Some(())
     });
 }
 
 /// A take request in the name of a correct client, with a wrong signature.
 fn a3_take_by_nobody() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let take = foreign(s, &item);
-        let payload: TakePayload = bts_core::codec::decode_payload(&take.payload).expect("a Take");
+        let take = impersonated_take(s, &item);
+        let payload: TakePayload =
+            bts_core::codec::decode_payload(&take.payload).expect("a take request");
         let signer = payload.client;
-        told(s, &item, &SignedBytes { signer, ..take });
+        try_to_decide(s, &item, &SignedBytes { signer, ..take });
         Some(())
     });
 }
@@ -82,7 +83,7 @@ fn a3_take_by_nobody() {
 /// the faulty replica in one run, and a correct one in the other. The correct client can still write and take this entry.
 fn a4_entry_not_held() {
     for ballot_of in [FAULTY, 0] {
-        play(|s| {
+        run_attack(|s| {
             let size = s.c.world.configuration.size();
             let mut item = s.clients[0].item(1, "bogus 1");
             let writer = loop {
@@ -98,10 +99,10 @@ fn a4_entry_not_held() {
             if let Some(decision) = s.certify(&votes, true) {
                 s.decide(&decision, &take, &[0, 1, 2]);
             }
-            claim(s, &item, &take);
+            claim_vote(s, &item, &take);
             let id = s.c.out(writer, tuple("prize 1"));
             assert_eq!(id, item.id, "the id was guessed");
-            demand_prize(s);
+            assert_entry_is_present(s);
             assert!(s.c.inp(writer, template("prize *")).is_some());
             Some(())
         });
@@ -113,7 +114,7 @@ fn a4_entry_not_held() {
 fn a4_policy() {
     // The two malicious clients come first.
     let entitled = 2;
-    let s = &mut Stage::of(restricted(entitled, |rights| &mut rights.take));
+    let s = &mut Scenario::of(restricted(entitled, |rights| &mut rights.take));
     assert_eq!(s.c.client(), entitled);
     let item = s.item();
     let take = s.take(1, 0, &item, None);
@@ -122,33 +123,33 @@ fn a4_policy() {
         (binds && f.from != replica(FAULTY)).then(|| f.message.kind())
     });
     propose_forbidden(s, &item, &take);
-    claim(s, &item, &take);
+    claim_vote(s, &item, &take);
     assert_eq!(*signs.lock().expect("one thread"), Vec::<&str>::new());
-    demand_prize(s);
+    assert_entry_is_present(s);
     assert!(s.c.inp(entitled, template("prize *")).is_some());
     s.c.check_history();
 }
 
-fn propose_forbidden(s: &mut Stage, item: &Item, take: &SignedBytes) -> Option<()> {
-    s.show(item, 1, &[take], &[0, 1, 2]);
-    s.pass(3_000);
-    let lie = s.lie(item, 1, None, &[take]);
+fn propose_forbidden(s: &mut Scenario, item: &Item, take: &SignedBytes) -> Option<()> {
+    s.announce_takes(item, 1, &[take], &[0, 1, 2]);
+    s.advance_ms(3_000);
+    let lie = s.false_promise(item, 1, None, &[take]);
     let [one, two] = [0, 1].map(|number| s.promise_of(number, item, 1));
-    let said = s.says(item, 1, take);
-    let decision = s.ballot(&said, &[one?, two?, lie], &[take], &[0, 1, 2])?;
+    let statement = s.statement(item, 1, take);
+    let decision = s.lead_ballot(&statement, &[one?, two?, lie], &[take], &[0, 1, 2])?;
     s.decide(&decision, take, &[0, 1, 2]);
     Some(())
 }
 
 /// Connects the correct replicas, and sends them a take request. The faulty replica promises that it has voted for the take
 /// request.
-fn claim(s: &mut Stage, item: &Item, take: &SignedBytes) {
+fn claim_vote(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     let signer = s.signer_of(take);
     s.clients[signer].send_take(&mut s.c, item, take, &[0, 1, 2]);
-    let promise = s.lie(item, 1, Some(take), &[take]);
+    let promise = s.false_promise(item, 1, Some(take), &[take]);
     send_promise(&mut s.c, promise, &[take], &[0, 1, 2]);
-    s.pass(20 * BALLOT_TIMEOUT_MS);
+    s.advance_ms(20 * BALLOT_TIMEOUT_MS);
 }
 
 /// E6: a client that may read but not take calls `inp`. The operation ends soon, and the entry stays.
@@ -180,7 +181,7 @@ fn e6_swap_without_the_right_to_write_ends() {
 
 /// Returns a setup in which only this client has the right that `right` selects.
 fn restricted(client: usize, right: fn(&mut SpacePolicy) -> &mut Allow) -> Setup {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     let mut rights = SpacePolicy::default();
     *right(&mut rights) = Allow::Keys([public(&setup.client_key(client))].into());
     setup.policy.spaces.insert(space(), rights);

@@ -52,9 +52,9 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
         &|| take(old(), true),
         &|| list(old(), None),
     ];
-    for (begin, survivors) in operations
+    for (begin, delivered) in operations
         .iter()
-        .flat_map(|begin| (0..=MESSAGES).map(move |survivors| (begin, survivors)))
+        .flat_map(|begin| (0..=MESSAGES).map(move |delivered| (begin, delivered)))
     {
         // One replica is silent, so that Bob depends on all others.
         let mut c = Cluster::new(4, 1, &[3]);
@@ -64,7 +64,7 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
             _ => None,
         });
         c.out(alice, tuple("old 1"));
-        c.silence_after(alice, survivors);
+        c.silence_after(alice, delivered);
         let swap = secret_swap(&c, alice);
         c.start(alice, swap);
         for number in 2..5 {
@@ -77,7 +77,7 @@ fn g1_secret_swap_does_not_block_clients_without_rights() {
             }
             let outcome = c.finish(handle);
             let took_ms = (c.world.now_us() - began) / 1000;
-            let case = format!("{survivors} messages: {outcome:?} after {took_ms} ms");
+            let case = format!("{delivered} messages: {outcome:?} after {took_ms} ms");
             assert!(took_ms <= TIMEOUT_MS, "{case}");
             assert!(!matches!(outcome, Outcome::Refused(_)), "{case}");
         }

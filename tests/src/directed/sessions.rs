@@ -19,7 +19,7 @@ pub(super) const ALL: &[Schedule] = schedules![
 ];
 
 fn cluster() -> Cluster {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.limits.session_lingers = Span::from_micros(0);
     Cluster::of(setup, &[])
 }

@@ -10,10 +10,10 @@ use bts_core::ids::Lsn;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
 use super::Schedule;
-use super::attackers::{FAULTY, say};
-use super::steps::play;
+use super::attackers::{FAULTY, send_as_faulty};
+use super::steps::run_attack;
 use crate::adversary::forge::first_statement;
-use crate::adversary::scripted_replica::Heard;
+use crate::adversary::scripted_replica::Received;
 use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, take, template, tuple};
 
@@ -29,13 +29,15 @@ pub(super) const ALL: &[Schedule] = schedules![
 fn take_heard(c: &mut Cluster) -> SignedBytes {
     let heard = c.heard(FAULTY).into_iter().rev();
     let mut takes = heard.filter_map(|heard| match heard {
-        Heard::Client(_, request) => match request.body {
+        Received::Client(_, request) => match request.body {
             ClientBody::Take(request) => Some(request.take),
             _ => None,
         },
-        Heard::Peer(..) => None,
+        Received::Peer(..) => None,
     });
-    takes.next().expect("clients send a Take to all replicas")
+    takes
+        .next()
+        .expect("clients send a take request to all replicas")
 }
 
 /// Lets a client take `prize *`, while the faulty replica sends its first vote to these replicas only. Returns the take request
@@ -44,9 +46,9 @@ fn take_with_vote_for(c: &mut Cluster, taker: usize, to: &[u16]) -> (SignedBytes
     let taken = c.start(taker, take(template("prize *"), false));
     c.run_ms(5);
     let take = take_heard(c);
-    let said = first_statement(&c.world.configuration, &take).expect("a Take");
-    let vote = c.forge(FAULTY).votes(vec![(VoteKind::First, said)]);
-    say(c, to, &PeerMessage::Votes(vote));
+    let statement = first_statement(&c.world.configuration, &take).expect("a take request");
+    let vote = c.forge(FAULTY).votes(vec![(VoteKind::First, statement)]);
+    send_as_faulty(c, to, &PeerMessage::Votes(vote));
     (take, c.finish(taken))
 }
 
@@ -69,12 +71,12 @@ fn clients_compete() {
 /// s0 and s1 vote for the take request of one client, and s2 for that of another. The faulty replica tells the first client that
 /// it has won, and has the replicas decide for the other client in ballot 1.
 fn won_by_few() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
         let clients = s.c.clients::<2>();
         let takes = s.c.world.hold(|f| f.is("take") && f.to != replica(FAULTY));
         let ends = clients.map(|client| s.c.start(client, take(template("prize *"), false)));
-        s.pass(400);
+        s.advance_ms(400);
         let held = s.c.world.held(takes).to_vec();
         s.c.world.discard(takes);
         let [one, other] = clients.map(Node::Client);
@@ -82,8 +84,8 @@ fn won_by_few() {
             true => f.from == other,
             false => f.from == one,
         });
-        wanted.for_each(|flight| s.c.world.send(flight));
-        s.pass(20);
+        wanted.for_each(|envelope| s.c.world.send(envelope));
+        s.advance_ms(20);
         let [a, b] = clients.map(|client| s.take_of(client));
         for lie in [ReplyBody::Voted, ReplyBody::Won] {
             s.reply(
@@ -93,8 +95,8 @@ fn won_by_few() {
             );
         }
         let promises = s.promises(&item, 1, &[&b], [0, 2], &b);
-        let said = s.says(&item, 1, &b);
-        let decision = s.ballot(&said, &promises, &[&a, &b], &[0, 2]);
+        let statement = s.statement(&item, 1, &b);
+        let decision = s.lead_ballot(&statement, &promises, &[&a, &b], &[0, 2]);
         s.decide(&decision.expect("a free choice"), &b, &[0, 1, 2]);
         ends.into_iter().for_each(|end| drop(s.c.finish(end)));
         Some(())
@@ -134,22 +136,22 @@ fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();
     let id = c.out(writer, tuple("prize 1"));
-    let deaf = c
+    let dropped = c
         .world
         .lose(|f| f.to == replica(2) && matches!(f.from, Node::Replica(_)));
     let (take, _) = take_with_vote_for(&mut c, taker, &[0, 1]);
-    let said = first_statement(&c.world.configuration, &take).expect("a Take");
+    let statement = first_statement(&c.world.configuration, &take).expect("a take request");
     let applied = PeerMessage::Applied {
         after: 0,
-        items: vec![(1, id, said.hash)],
+        items: vec![(1, id, statement.hash)],
         durable: Lsn(1),
     };
-    say(&mut c, &[0], &applied);
+    send_as_faulty(&mut c, &[0], &applied);
     // With its next request, the client tells the replicas that it knows the outcome.
     c.start(taker, read(template("nothing *"), false));
     c.run_ms(1_000);
     c.crash_client(taker);
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     assert_eq!(c.rdp(reader, template("prize *")), None);
     c.check_history();
 }

@@ -5,11 +5,11 @@ use bts_core::ids::{ReplicaId, TakeNumber};
 use bts_core::message::{ClientBody, ReadMode, ReadRequest};
 
 use super::Schedule;
-use super::attackers::{FAULTY, MaliciousClient, beside, promise, send_promise};
-use super::stage::take_all;
-use super::steps::play;
+use super::attackers::{FAULTY, MaliciousClient, cluster_with_liar, promise, send_promise};
+use super::scenario::take_all;
+use super::steps::run_attack;
 use crate::adversary::misbehavior::Misbehavior;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::tuples::anything;
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, out, read, space, take, template, tuple};
@@ -39,7 +39,7 @@ pub(super) const SOON_MS: u64 = 2_000;
 fn a9_entry_lost_by_replicas_can_still_be_taken() {
     let setup = Setup {
         sync_us: (20_000, 20_000),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     };
     let mut c = Cluster::of(setup, &[]);
     let [writer, taker] = c.clients();
@@ -91,7 +91,7 @@ fn b1_ballot_of_one() {
 /// B2: a faulty client sends a take request to s0 only, and crashes. s3 claims that it has voted for this take request too.
 /// Others can still read and take the entry.
 fn b2_take_of_a_crashed_client_does_not_block_others() {
-    let mut c = beside(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
+    let mut c = cluster_with_liar(&[Misbehavior::FalseStatus, Misbehavior::Agree]);
     let [reader, taker] = c.clients();
     let [mut attacker] = MaliciousClient::join(&mut c);
     let entry = attacker.item(1, "x 1");
@@ -110,7 +110,7 @@ fn b2_take_of_a_crashed_client_does_not_block_others() {
 
 /// R-4.2c: s3 always reports an entry that was taken long ago. The client still returns None.
 fn r42c_none_although_one_replica_reports_an_old_entry() {
-    let mut c = beside(&[Misbehavior::Full]);
+    let mut c = cluster_with_liar(&[Misbehavior::AlwaysMatch]);
     let client = c.client();
     for number in 0..5 {
         c.out(client, tuple(&format!("x {number}")));
@@ -211,15 +211,15 @@ fn d1_climbing_alone() {
 /// need one to go on.
 fn e3_joined_by_propose() {
     for voters in [&[][..], &[0, 1]] {
-        play(|s| {
+        run_attack(|s| {
             let item = s.item();
             let take = s.take(0, 0, &item, None);
             s.ask_votes(&take, voters);
-            let [one, two] = s.climb(&item, 1, &[&take], [0, 1]);
+            let [one, two] = s.enter_ballot(&item, 1, &[&take], [0, 1]);
             assert_eq!(s.promise_of(2, &item, 1), None, "only s0 and s1 promised");
-            let lie = s.lie(&item, 1, voters.first().map(|_| &take), &[&take]);
-            let said = s.says(&item, 1, &take);
-            s.propose(&said, &[one, two, lie], &[&take], &[2]);
+            let lie = s.false_promise(&item, 1, voters.first().map(|_| &take), &[&take]);
+            let statement = s.statement(&item, 1, &take);
+            s.propose(&statement, &[one, two, lie], &[&take], &[2]);
             s.c.crash_client(s.clients[0].node);
             s.connect(&[0, 1, 2]);
             s.c.run_ms(SOON_MS);
@@ -257,10 +257,10 @@ fn e4_blocked_in_does_not_delay_settling() {
 /// E5: `x` is taken while s2 receives nothing. Then the taker and another replica crash.
 fn e5_missed_decide() {
     let mut c = Cluster::new(4, 1, &[]);
-    let (reader, deaf) = take_without_s2(&mut c);
+    let (reader, dropped) = take_without_s2(&mut c);
     c.world.crash_replica(ReplicaId(3));
     c.run_ms(100);
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     assert_eq!(c.rdp(reader, template("x *")), None);
     c.check_history();
 }
@@ -268,9 +268,9 @@ fn e5_missed_decide() {
 /// E5: `x` is taken, but s2 does not know it. The taker has crashed, and s3 is silent. When s2 connects to s0 and s1 again, it
 /// learns from their streams of decisions that `x` is gone. There is no anti-entropy in this test.
 fn e5_missed_decision_is_found_through_streams() {
-    let (mut c, reader, deaf) = missed_by_s2();
+    let (mut c, reader, dropped) = missed_by_s2();
     c.run_ms(60_000);
-    c.world.discard(deaf);
+    c.world.discard(dropped);
     c.world.lose(move |f| {
         let asks = ["read", "still empty"].iter().any(|kind| f.is(kind));
         f.to == replica(2) && f.from == Node::Client(reader) && !asks
@@ -286,8 +286,8 @@ fn e5_missed_decision_is_found_through_streams() {
 
 /// E5: the same without streams. s2 names `x` to a reader, which tells it that `x` is gone. Then s2 asks the others.
 fn e5_missed_decision_is_found_through_readers() {
-    let (mut c, reader, deaf) = missed_by_s2();
-    c.world.discard(deaf);
+    let (mut c, reader, dropped) = missed_by_s2();
+    c.world.discard(dropped);
     c.world.lose(|f| {
         let by_themselves = ["applied", "range digest", "range contents"];
         by_themselves.iter().any(|kind| f.is(kind))
@@ -297,13 +297,13 @@ fn e5_missed_decision_is_found_through_readers() {
 
 /// Runs [`take_without_s2`] with a faulty replica, which is silent afterwards.
 fn missed_by_s2() -> (Cluster, usize, Interception) {
-    let mut c = beside(&[Misbehavior::Agree, Misbehavior::Boast]);
+    let mut c = cluster_with_liar(&[Misbehavior::Agree, Misbehavior::FalseAck]);
     // s3 does not announce the decision. Otherwise the others could forget it.
     c.world
         .lose(|f| f.is("applied") && f.from == replica(FAULTY));
-    let (reader, deaf) = take_without_s2(&mut c);
+    let (reader, dropped) = take_without_s2(&mut c);
     c.isolate(FAULTY);
-    (c, reader, deaf)
+    (c, reader, dropped)
 }
 
 /// Lets a client take `x` and crash. Returns a reader, and the interception that drops the messages of all others to s2.
@@ -311,12 +311,12 @@ fn take_without_s2(c: &mut Cluster) -> (usize, Interception) {
     let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("x 1"));
     c.run_ms(20);
-    let is_other = move |f: &Flight| f.to == replica(2) && f.from != Node::Client(reader);
-    let deaf = c.world.lose(is_other);
+    let is_other = move |f: &Envelope| f.to == replica(2) && f.from != Node::Client(reader);
+    let dropped = c.world.lose(is_other);
     assert!(c.inp(taker, template("x *")).is_some());
     c.run_ms(20);
     c.crash_client(taker);
-    (reader, deaf)
+    (reader, dropped)
 }
 
 fn assert_none_soon(c: &mut Cluster, reader: usize) {

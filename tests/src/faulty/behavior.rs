@@ -42,20 +42,20 @@ const LIAR_PER_MILLE: u64 = 120;
 const ALL_MISBEHAVIORS: [Misbehavior; 20] = [
     Misbehavior::Agree,
     Misbehavior::Random,
-    Misbehavior::Boast,
-    Misbehavior::Deaf(1),
-    Misbehavior::Empty,
+    Misbehavior::FalseAck,
+    Misbehavior::Ignore(1),
+    Misbehavior::NeverMatch,
     Misbehavior::Equivocate,
-    Misbehavior::Favor(1),
+    Misbehavior::HideVotes(1),
     Misbehavior::FalseStatus,
     Misbehavior::Flood,
     Misbehavior::Forge,
-    Misbehavior::Full,
+    Misbehavior::AlwaysMatch,
     Misbehavior::Garble,
-    Misbehavior::Hoard,
+    Misbehavior::LateVotes,
     Misbehavior::Invent,
-    Misbehavior::Miscertify,
-    Misbehavior::Perjure,
+    Misbehavior::FalseCertificate,
+    Misbehavior::FalsePromise,
     Misbehavior::Propose,
     Misbehavior::Replay,
     Misbehavior::Stall,
@@ -72,7 +72,7 @@ impl Behavior {
     /// Returns what the replica does with valid messages.
     pub(super) fn kind(self) -> FaultKind {
         let mut random = Rng::new(0);
-        let mut deaf = || Misbehavior::Deaf(random.number());
+        let mut ignore = || Misbehavior::Ignore(random.number());
         let misbehaviors = match self {
             Self::Altered => vec![(Misbehavior::Garble, 1000)],
             Self::Forger => vec![(Misbehavior::Forge, 1000), (Misbehavior::FalseStatus, 300)],
@@ -82,20 +82,20 @@ impl Behavior {
                 .map(|misbehavior| (misbehavior.clone(), LIAR_PER_MILLE))
                 .collect(),
             Self::Stale => vec![
-                (Misbehavior::Boast, 500),
-                (Misbehavior::Empty, 300),
-                (Misbehavior::Full, 300),
+                (Misbehavior::FalseAck, 500),
+                (Misbehavior::NeverMatch, 300),
+                (Misbehavior::AlwaysMatch, 300),
                 (Misbehavior::Replay, 300),
-                (deaf(), 1000),
-                (deaf(), 1000),
+                (ignore(), 1000),
+                (ignore(), 1000),
             ],
             Self::TwoVotes => vec![
                 (Misbehavior::Agree, 1000),
                 (Misbehavior::Equivocate, 500),
-                (Misbehavior::Perjure, 500),
+                (Misbehavior::FalsePromise, 500),
                 (Misbehavior::Propose, 500),
             ],
-            Self::WrongCertificates => vec![(Misbehavior::Miscertify, 1000)],
+            Self::WrongCertificates => vec![(Misbehavior::FalseCertificate, 1000)],
             Self::TwoFaced => return FaultKind::TwoFaced(200),
             Self::Endless | Self::Garbage | Self::Silent | Self::Slow => Vec::new(),
         };

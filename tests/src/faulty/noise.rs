@@ -24,7 +24,7 @@ const GREETING: [u8; 4] = *b"BTS\x01";
 /// Time between two connections to a peer.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time between two portions of noise.
-const BEAT: Duration = Duration::from_millis(20);
+const NOISE_INTERVAL: Duration = Duration::from_millis(20);
 /// Time limit for a Hello.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -55,7 +55,7 @@ pub(super) async fn serve(settings: Settings, noise: Noise) -> Result<(), RunErr
         noise,
         incarnation: Incarnation(rand::random()),
         settings,
-        sounded: AtomicU64::new(0),
+        noisy_links: AtomicU64::new(0),
     });
     let endpoint = source.endpoint().map_err(RunError::Process)?;
     let mut tasks = tokio::task::JoinSet::new();
@@ -65,7 +65,7 @@ pub(super) async fn serve(settings: Settings, noise: Noise) -> Result<(), RunErr
         {
             let (source, endpoint) = (source.clone(), endpoint.clone());
             let name = member.name.clone();
-            tasks.spawn(async move { source.molest(&endpoint, address, &name).await });
+            tasks.spawn(async move { source.keep_connecting(&endpoint, address, &name).await });
         }
     }
     let accepting = source.clone();
@@ -79,7 +79,7 @@ struct Source {
     incarnation: Incarnation,
     settings: Settings,
     /// Number of links on which it has made noise.
-    sounded: AtomicU64,
+    noisy_links: AtomicU64,
 }
 
 impl Source {
@@ -102,7 +102,7 @@ impl Source {
                 };
                 let welcomed = timeout(TIMEOUT, source.welcome(&connection)).await;
                 if let Ok(Some((send, _receive))) = welcomed {
-                    source.sound(send).await;
+                    source.send_noise(send).await;
                 }
             });
         }
@@ -131,11 +131,11 @@ impl Source {
     }
 
     /// Connects to a peer again and again, and makes noise.
-    async fn molest(&self, endpoint: &Endpoint, address: SocketAddr, name: &str) {
+    async fn keep_connecting(&self, endpoint: &Endpoint, address: SocketAddr, name: &str) {
         loop {
             let greeted = timeout(TIMEOUT, self.greet(endpoint, address, name)).await;
             if let Ok(Some((_connection, send, _receive))) = greeted {
-                self.sound(send).await;
+                self.send_noise(send).await;
             }
             sleep(PAUSE).await;
         }
@@ -170,9 +170,9 @@ impl Source {
     }
 
     /// Sends noise until the connection ends.
-    async fn sound(&self, mut send: SendStream) {
+    async fn send_noise(&self, mut send: SendStream) {
         // Alternates between an illegal length and the longest one that is legal on all links.
-        let announced = match self.sounded.fetch_add(1, Ordering::Relaxed) % 2 {
+        let announced = match self.noisy_links.fetch_add(1, Ordering::Relaxed) % 2 {
             0 => u32::MAX,
             _ => CLIENT_FRAME_BYTES_MAX as u32,
         };
@@ -192,7 +192,7 @@ impl Source {
                 return;
             }
             next.clear();
-            sleep(BEAT).await;
+            sleep(NOISE_INTERVAL).await;
         }
     }
 }

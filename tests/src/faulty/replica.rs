@@ -91,9 +91,9 @@ impl StateMachine for FaultyReplica {
             Input::Synced(lsn) => Input::Synced(Lsn(lsn.0.saturating_sub(self.ignored_records))),
             other => other,
         };
-        let mut said = Outputs::default();
-        self.machine.handle(now, input, &mut said);
-        for outgoing in said.send {
+        let mut statement = Outputs::default();
+        self.machine.handle(now, input, &mut statement);
+        for outgoing in statement.send {
             match self.delivery {
                 Delivery::Selective if self.is_ignored(&outgoing) => {}
                 Delivery::Selective | Delivery::Normal => out.send.push(outgoing),
@@ -102,8 +102,8 @@ impl StateMachine for FaultyReplica {
         }
         self.send_due(now, out);
         let moved = |(lsn, record): (Lsn, _)| (Lsn(lsn.0 + self.ignored_records), record);
-        out.records.extend(said.records.into_iter().map(moved));
-        out.events.append(&mut said.events);
+        out.records.extend(statement.records.into_iter().map(moved));
+        out.events.append(&mut statement.events);
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {

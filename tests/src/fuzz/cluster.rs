@@ -10,10 +10,10 @@ use bts_core::time::Time;
 
 use super::faulty::Faulty;
 use crate::adversary::Adversaries;
-use crate::adversary::scripted_replica::Heard;
+use crate::adversary::scripted_replica::Received;
 use crate::check;
 use crate::kit::machine::ClientMachine;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Invocation;
 use crate::sim::cluster::{Cluster, take, template};
@@ -33,20 +33,20 @@ const FAULTY: u16 = 3;
 /// Runs a cluster. The bytes determine each step.
 pub fn cluster(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
-    let mut stage = Stage::new();
+    let mut fuzzed = FuzzedCluster::new();
     for _ in 0..STEPS_MAX {
         if rng.is_exhausted() {
             break;
         }
-        stage.step(&mut rng);
-        stage.listen();
-        stage.demand_nothing_wrong();
+        fuzzed.step(&mut rng);
+        fuzzed.listen();
+        fuzzed.assert_no_violation();
     }
-    stage.end();
+    fuzzed.end();
 }
 
 /// The cluster and its malicious processes.
-struct Stage {
+struct FuzzedCluster {
     cluster: Cluster,
     faulty: Faulty,
     correct: Vec<usize>,
@@ -55,9 +55,9 @@ struct Stage {
     operations: Vec<Handle>,
 }
 
-impl Stage {
+impl FuzzedCluster {
     fn new() -> Self {
-        let mut cluster = Cluster::of(Setup::calm(4, 1), &[FAULTY]);
+        let mut cluster = Cluster::of(Setup::fault_free(4, 1), &[FAULTY]);
         let faulty = Faulty::new(&cluster.world.setup, &[FAULTY]);
         let correct = vec![cluster.client(), cluster.client()];
         let malicious = |name: &ClientRef| {
@@ -103,7 +103,7 @@ impl Stage {
                 }
             }
             12..=14 => self.operate(rng),
-            _ => self.trouble(rng),
+            _ => self.inject_fault(rng),
         }
     }
 
@@ -113,7 +113,7 @@ impl Stage {
         let chosen = rng.byte();
         for number in (0..among).filter(|number| chosen >> number & 1 == 0) {
             let (to, message) = (replica(number), message.clone());
-            self.cluster.world.send(Flight { from, to, message });
+            self.cluster.world.send(Envelope { from, to, message });
         }
     }
 
@@ -132,7 +132,7 @@ impl Stage {
         let to = Node::Client(to);
         let (from, message) = (replica(FAULTY), Message::Reply(reply));
         self.faulty.adversaries.learn(&message);
-        self.cluster.world.send(Flight { from, to, message });
+        self.cluster.world.send(Envelope { from, to, message });
     }
 
     fn operate(&mut self, rng: &mut Rng) {
@@ -144,7 +144,7 @@ impl Stage {
         self.operations.push(self.cluster.start(client, op));
     }
 
-    fn trouble(&mut self, rng: &mut Rng) {
+    fn inject_fault(&mut self, rng: &mut Rng) {
         let nodes = self.cluster.world.nodes();
         let one = nodes[rng.index(nodes.len())];
         let other = nodes[rng.index(3)];
@@ -164,19 +164,19 @@ impl Stage {
     fn listen(&mut self) {
         for heard in self.cluster.heard(FAULTY) {
             match heard {
-                Heard::Client(client, request) => {
+                Received::Client(client, request) => {
                     self.faulty
                         .adversaries
                         .learn(&Message::Request(request.clone()));
                     self.asked.push((client, request));
                 }
-                Heard::Peer(from, message) => self.faulty.adversaries.learn_from(from, &message),
+                Received::Peer(from, message) => self.faulty.adversaries.learn_from(from, &message),
             }
         }
     }
 
-    fn demand_nothing_wrong(&mut self) {
-        self.cluster.world.object();
+    fn assert_no_violation(&mut self) {
+        self.cluster.world.collect_violations();
         let violations = self.cluster.world.violations();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
         let events = self.cluster.world.steps();
@@ -220,7 +220,7 @@ impl Stage {
         let done =
             |world: &World| world.steps() >= EVENTS_MAX || world.unfinished().all(may_be_open);
         let in_time = self.cluster.world.run_until(TIMEOUT_US, done);
-        self.demand_nothing_wrong();
+        self.assert_no_violation();
         let open: Vec<_> = self
             .cluster
             .world
@@ -244,9 +244,5 @@ impl ClientMachine for PassiveClient {
         if let Input::Reply(_, reply) = input {
             self.0.learn(&Message::Reply(reply));
         }
-    }
-
-    fn is_idle(&self) -> bool {
-        true
     }
 }

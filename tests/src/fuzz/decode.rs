@@ -59,29 +59,29 @@ pub fn frames(bytes: &[u8]) {
 
 /// Decodes a request of a client.
 pub fn request(bytes: &[u8]) {
-    if let Some(request) = same_again(bytes, codec::decode_client) {
-        shown(&Message::Request(request));
+    if let Some(request) = round_trip(bytes, codec::decode_client) {
+        assert_printable(&Message::Request(request));
     }
 }
 
 /// Decodes a reply to a client.
 pub fn reply(bytes: &[u8]) {
-    if let Some(reply) = same_again(bytes, codec::decode_client) {
-        shown(&Message::Reply(reply));
+    if let Some(reply) = round_trip(bytes, codec::decode_client) {
+        assert_printable(&Message::Reply(reply));
     }
 }
 
 /// Decodes a message between replicas.
 pub fn peer(bytes: &[u8]) {
-    if let Some(message) = same_again(bytes, codec::decode_peer) {
-        shown(&Message::Peer(message));
+    if let Some(message) = round_trip(bytes, codec::decode_peer) {
+        assert_printable(&Message::Peer(message));
     }
 }
 
 /// Decodes the Hello of a connection, and the reply to it.
 pub fn hello(bytes: &[u8]) {
-    same_again::<Hello>(bytes, codec::decode_client);
-    same_again::<HelloReply>(bytes, codec::decode_client);
+    round_trip::<Hello>(bytes, codec::decode_client);
+    round_trip::<HelloReply>(bytes, codec::decode_client);
 }
 
 /// Decodes something that is signed, stored or matched. The first byte determines the type. Well-formed values must be within the
@@ -95,20 +95,20 @@ pub fn payload(bytes: &[u8]) {
         1 => of_take(bytes),
         2 => of_statement(bytes),
         3 => {
-            if let Some(promise) = same_again::<PromisePayload>(bytes, codec::decode_payload) {
-                descend(&promise.id);
+            if let Some(promise) = round_trip::<PromisePayload>(bytes, codec::decode_payload) {
+                check_versions(&promise.id);
             }
         }
-        4 => drop(same_again::<Record>(bytes, codec::decode_payload)),
+        4 => drop(round_trip::<Record>(bytes, codec::decode_payload)),
         5 => {
-            if let Some(tuple) = same_again::<Tuple>(bytes, codec::decode_payload)
+            if let Some(tuple) = round_trip::<Tuple>(bytes, codec::decode_payload)
                 && tuple.check().is_ok()
             {
                 assert!(Template::from(tuple.clone()).matches(&tuple));
             }
         }
         _ => {
-            if let Some(template) = same_again::<Template>(bytes, codec::decode_payload) {
+            if let Some(template) = round_trip::<Template>(bytes, codec::decode_payload) {
                 let _ = template.check();
             }
         }
@@ -116,15 +116,15 @@ pub fn payload(bytes: &[u8]) {
 }
 
 fn of_entry(bytes: &[u8]) {
-    if let Some(entry) = same_again::<EntryPayload>(bytes, codec::decode_payload) {
-        descend(&entry.id);
+    if let Some(entry) = round_trip::<EntryPayload>(bytes, codec::decode_payload) {
+        check_versions(&entry.id);
         let _ = entry.well_formed(&PublicKey([0; 32]));
     }
 }
 
 fn of_take(bytes: &[u8]) {
-    if let Some(take) = same_again::<TakePayload>(bytes, codec::decode_payload) {
-        descend(&take.id);
+    if let Some(take) = round_trip::<TakePayload>(bytes, codec::decode_payload) {
+        check_versions(&take.id);
         if take.well_formed(&take.client).is_ok() {
             let _ = take.id.next();
         }
@@ -132,10 +132,10 @@ fn of_take(bytes: &[u8]) {
 }
 
 fn of_statement(bytes: &[u8]) {
-    let Some(statement) = same_again::<Statement>(bytes, codec::decode_payload) else {
+    let Some(statement) = round_trip::<Statement>(bytes, codec::decode_payload) else {
         return;
     };
-    descend(&statement.id);
+    check_versions(&statement.id);
     let kinds = [VoteKind::First, VoteKind::Prepare, VoteKind::Commit];
     for kind in kinds {
         let _ = statement.well_formed(kind);
@@ -144,7 +144,7 @@ fn of_statement(bytes: &[u8]) {
 }
 
 /// Asserts that the next version and the previous one are inverse.
-fn descend(id: &VersionId) {
+fn check_versions(id: &VersionId) {
     if id.version() < u64::MAX {
         assert_eq!(id.next().previous().as_ref(), Some(id));
     }
@@ -154,7 +154,7 @@ fn descend(id: &VersionId) {
 }
 
 /// Decodes a value. Asserts that it is the same after it is encoded and decoded again.
-pub(super) fn same_again<T: codec::Payload + PartialEq + Debug>(
+pub(super) fn round_trip<T: codec::Payload + PartialEq + Debug>(
     bytes: &[u8],
     decode: fn(&[u8]) -> Result<T, DecodeError>,
 ) -> Option<T> {
@@ -168,6 +168,6 @@ pub(super) fn same_again<T: codec::Payload + PartialEq + Debug>(
 }
 
 /// Asserts that a message can be displayed, because logs and traces contain received messages.
-fn shown(message: &Message) {
+fn assert_printable(message: &Message) {
     assert!(!message.to_string().is_empty() && !format!("{message:?}").is_empty());
 }

@@ -19,7 +19,7 @@ pub(super) const HAS_KEYS: &str = "a replica and a client can sign";
 
 /// Returns a message of a malicious process. The bytes determine it.
 pub fn message_from(bytes: &[u8]) -> Message {
-    let faulty = Faulty::new(&Setup::calm(4, 1), &[0, 1, 2, 3]);
+    let faulty = Faulty::new(&Setup::fault_free(4, 1), &[0, 1, 2, 3]);
     let rng = &mut Rng::from_input(bytes);
     match rng.below(3) {
         0 => Message::Request(faulty.request(rng)),

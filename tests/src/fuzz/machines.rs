@@ -26,7 +26,7 @@ const LIMIT: usize = 3;
 
 /// Fuzzes a replica. One of its peers and two clients are malicious, and the other two peers send nothing.
 pub fn replica(bytes: &[u8]) {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(20);
     let faulty = Faulty::new(&setup, &[3]);
     let mut options = setup.replica_options(faulty.adversaries.configuration(), 0);
@@ -112,7 +112,7 @@ impl ReplicaHost {
     }
 
     fn handle(&mut self, input: replica::Input) {
-        self.faulty.adversaries.hear(&input);
+        self.faulty.adversaries.learn_input(&input);
         let mut out = replica::Outputs::default();
         self.machine.handle(self.now, input, &mut out);
         self.last = out.records.last().map_or(self.last, |(lsn, _)| *lsn);
@@ -152,7 +152,7 @@ impl ReplicaHost {
 /// Fuzzes a client. All replicas are malicious, so its answers may be wrong. But it must not panic, and its operations must end
 /// when they are cancelled.
 pub fn client(bytes: &[u8]) {
-    let setup = Setup::calm(4, 1);
+    let setup = Setup::fault_free(4, 1);
     let faulty = Faulty::new(&setup, &[0, 1, 2, 3]);
     let configuration = Arc::clone(faulty.adversaries.configuration());
     let options = setup.client_options(&configuration, setup.client_key(0), Session(1));

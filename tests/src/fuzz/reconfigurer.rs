@@ -13,7 +13,7 @@ use bts_core::reconfiguration::{
 use bts_core::time::{Span, Time};
 use bts_test_signing::{CLUSTER, Keys, key, public};
 
-use super::decode::same_again;
+use super::decode::round_trip;
 
 /// The seed of the only operator's key.
 const OPERATOR: u8 = 9;
@@ -25,8 +25,8 @@ thread_local! {
 /// Decodes a request and a reply, and passes them to a replica that serves and to one that has stopped. Each request must get one
 /// reply, and only the approved change may be decided.
 pub fn reconfigurer(bytes: &[u8]) {
-    same_again::<Request>(bytes, codec::decode_client);
-    same_again::<Reply>(bytes, codec::decode_peer);
+    round_trip::<Request>(bytes, codec::decode_client);
+    round_trip::<Reply>(bytes, codec::decode_peer);
     let request = codec::decode_client(bytes).ok();
     let reply = codec::decode_peer(bytes).ok();
     // Replica 2 proposes in the first ballot.

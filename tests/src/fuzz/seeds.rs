@@ -28,7 +28,7 @@ const BYTES_MAX: usize = 3000;
 pub type Seeds = Vec<(&'static str, String, Vec<u8>)>;
 
 pub fn all() -> Seeds {
-    let messages = overheard();
+    let messages = simulated_messages();
     let mut seeds = Vec::new();
     for (name, message) in &messages {
         let (target, bytes) = encode(message);
@@ -46,15 +46,15 @@ pub fn all() -> Seeds {
 }
 
 /// Returns some messages of each kind, preferably those of about 750 bytes.
-fn overheard() -> Vec<(String, Message)> {
+fn simulated_messages() -> Vec<(String, Message)> {
     let kept: Arc<Mutex<BTreeMap<&str, Vec<Message>>>> = Arc::default();
     for seed in 1..=RUNS {
         let mut run = Run::new(seed);
         let kept = Arc::clone(&kept);
-        run.world.lose(move |flight| {
-            let mut kept = kept.lock().expect("nobody panics while holding it");
-            let of_kind = kept.entry(flight.message.kind()).or_default();
-            of_kind.push(flight.message.clone());
+        run.world.lose(move |envelope| {
+            let mut kept = kept.lock().expect("not poisoned");
+            let of_kind = kept.entry(envelope.message.kind()).or_default();
+            of_kind.push(envelope.message.clone());
             of_kind.sort_by_key(|message| length(message).abs_diff(BYTES_MAX / 4));
             of_kind.dedup_by_key(|message| length(message));
             of_kind.truncate(OF_A_KIND);
@@ -62,7 +62,7 @@ fn overheard() -> Vec<(String, Message)> {
         });
         run.finish();
     }
-    let mut kept = kept.lock().expect("nobody panics while holding it");
+    let mut kept = kept.lock().expect("not poisoned");
     for message in invented() {
         kept.entry(message.kind()).or_insert_with(|| vec![message]);
     }
@@ -96,10 +96,10 @@ fn length(message: &Message) -> usize {
 
 /// Returns all messages of a short run with the keys that the target `verify` uses. Clients write, read, swap and take tuples. One
 /// of them crashes before it knows that it won, so the replicas have to decide its take request.
-fn rehearsal() -> Vec<Message> {
+fn short_run() -> Vec<Message> {
     let mut cluster = Cluster::new(4, 1, &[]);
-    let heard = cluster.record(|flight| Some(flight.message.clone()));
-    let (one, two) = (cluster.client(), cluster.client());
+    let heard = cluster.record(|envelope| Some(envelope.message.clone()));
+    let [one, two] = cluster.clients();
     cluster.out(one, tuple("task 1"));
     cluster.swapp(two, template("task *"), tuple("done 1"));
     cluster.rdp(one, template("done *"));
@@ -107,11 +107,13 @@ fn rehearsal() -> Vec<Message> {
     cluster.world.crash_replica(ReplicaId(3));
     cluster.inp(one, template("log uint"));
     cluster.start(two, take(template("done uint"), false));
-    cluster.run_until("a Take", |world| world.observer.takes().count() == 3);
+    cluster.run_until("a take request", |world| {
+        world.observer.takes().count() == 3
+    });
     cluster.run_ms(2);
     cluster.crash_client(two);
     cluster.run_ms(2_000);
-    let heard = heard.lock().expect("nobody panics while holding it");
+    let heard = heard.lock().expect("not poisoned");
     heard.clone()
 }
 
@@ -120,7 +122,7 @@ fn signed() -> Seeds {
     let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();
     let mut claim = |target, kind, bytes| claims.entry((target, kind)).or_default().push(bytes);
-    for message in &Vec::from_iter(rehearsal().into_iter().chain(promises)) {
+    for message in &Vec::from_iter(short_run().into_iter().chain(promises)) {
         parts::visit(message, &mut |part| match part {
             Part::Entry(signed) => {
                 claim("payload", 0, signed.payload.clone());

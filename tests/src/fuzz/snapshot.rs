@@ -64,7 +64,7 @@ struct Fixture {
 impl Fixture {
     /// Creates a cluster in which these replicas and two clients are faulty.
     fn new(run: &RecordedRun, liars: &[u16]) -> Self {
-        let setup = Setup::calm(REPLICAS, 1);
+        let setup = Setup::fault_free(REPLICAS, 1);
         let configuration = setup.configuration();
         let faulty = Faulty::new(&setup, liars);
         for (from, message) in &run.messages {
@@ -251,15 +251,15 @@ struct RecordedRun {
 impl RecordedRun {
     /// Runs a cluster. Some entries are present, some were swapped, some were taken and forgotten, and two are about to be taken.
     fn record() -> Self {
-        let setup = Setup::calm(REPLICAS, 1);
+        let setup = Setup::fault_free(REPLICAS, 1);
         let mut cluster = Cluster::of(setup, &[]);
-        let heard = cluster.record(|flight| Some((flight.from, flight.message.clone())));
+        let heard = cluster.record(|envelope| Some((envelope.from, envelope.message.clone())));
         let lonely: Arc<AtomicBool> = Arc::default();
         let is_lonely = Arc::clone(&lonely);
-        cluster.world.lose(move |flight| {
-            flight.is("take") && is_lonely.load(Ordering::Relaxed) && flight.to != replica(1)
+        cluster.world.lose(move |envelope| {
+            envelope.is("take") && is_lonely.load(Ordering::Relaxed) && envelope.to != replica(1)
         });
-        let (one, two) = (cluster.client(), cluster.client());
+        let [one, two] = cluster.clients();
         for number in 1..=6 {
             cluster.out(one, tuple(&format!("task {number}")));
         }
@@ -275,7 +275,9 @@ impl RecordedRun {
         for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
             let takes = cluster.world.observer.takes().count();
             cluster.start(client, take(template(wanted), false));
-            cluster.run_until("a Take", |world| world.observer.takes().count() > takes);
+            cluster.run_until("a take request", |world| {
+                world.observer.takes().count() > takes
+            });
             lonely.store(true, Ordering::Relaxed);
         }
         cluster.run_ms(2);

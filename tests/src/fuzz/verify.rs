@@ -25,9 +25,9 @@ struct Keys {
 }
 
 impl Keys {
-    /// Creates the keys of [`Setup::calm`].
+    /// Creates the keys of [`Setup::fault_free`].
     fn new() -> Self {
-        let setup = Setup::calm(4, 1);
+        let setup = Setup::fault_free(4, 1);
         let configuration = setup.configuration();
         let context = *configuration.signing_context();
         let signer = |key| Signer::new(key, context);
@@ -208,10 +208,10 @@ impl Claim<'_> {
             let votes = &valid.certificate().votes;
             let voters: BTreeSet<_> = votes.iter().map(|(replica, _)| *replica).collect();
             assert!(voters.len() == votes.len() && voters.len() >= 3);
-            let said = valid.statement();
+            let statement = valid.statement();
             let prepared = self
                 .verifier
-                .prepared_certificate(valid.certificate().clone(), &said.id);
+                .prepared_certificate(valid.certificate().clone(), &statement.id);
             assert_eq!(prepared.is_ok(), valid.kind() != VoteKind::Commit);
         }
     }

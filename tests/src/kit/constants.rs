@@ -13,15 +13,15 @@ pub const RESTART_US: u64 = 25_000;
 /// Returns the space in which malicious clients have all rights.
 pub fn shared() -> SpaceName {
     // All ids contain the name of their space. Another name would therefore change the run of each seed.
-    SpaceName::new("wild").expect("a good name")
+    SpaceName::new("wild").expect("a valid name")
 }
 
 /// Returns the space in which malicious clients may only read.
 pub fn trusted() -> SpaceName {
-    SpaceName::new("tame").expect("a good name")
+    SpaceName::new("tame").expect("a valid name")
 }
 
 /// Returns the space whose policy names the clients that may use it.
 pub fn restricted() -> SpaceName {
-    SpaceName::new("guarded").expect("a good name")
+    SpaceName::new("guarded").expect("a valid name")
 }

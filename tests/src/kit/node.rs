@@ -52,13 +52,13 @@ impl Message {
 
 /// A message, its sender and its receiver.
 #[derive(Clone, Debug)]
-pub struct Flight {
+pub struct Envelope {
     pub from: Node,
     pub to: Node,
     pub message: Message,
 }
 
-impl Flight {
+impl Envelope {
     /// Returns whether this is a message of this [kind](Message::kind).
     pub fn is(&self, kind: &str) -> bool {
         self.message.kind() == kind

@@ -75,7 +75,7 @@ impl Iterator for Share {
     fn next(&mut self) -> Option<SignedBytes> {
         self.left = self.left.checked_sub(1)?;
         self.written += 1;
-        let space = SpaceName::new(SPACE).expect("a good name");
+        let space = SpaceName::new(SPACE).expect("a valid name");
         let payload = EntryPayload {
             id: VersionId::written(space, self.key, self.session, Seq(self.written)),
             tuple: tuple(self.written),

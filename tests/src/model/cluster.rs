@@ -32,7 +32,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(replicas: usize, faults: usize) -> Self {
         let keys = Keys::new(0..replicas as u8, faults);
-        let space = SpaceName::new("jobs").expect("a legal name");
+        let space = SpaceName::new("jobs").expect("a valid name");
         let writer = keys.session(100, Session(3));
         Self {
             id: writer.id(&space, 1),

@@ -73,7 +73,7 @@ enum Fate {
 }
 
 /// The signed records from which all logs are made.
-struct Material {
+struct Messages {
     keys: Keys,
     id: VersionId,
     entry: SignedBytes,
@@ -84,7 +84,7 @@ struct Material {
 /// Checks all merges. A state of the verdict is one log for each replica, and a transition is one merge.
 pub fn run(bounds: &MergeBounds) -> Verdict {
     use Take::{Remove, RemoveNext, Swap};
-    let (material, mut verdict) = (Material::new(bounds), Verdict::default());
+    let (messages, mut verdict) = (Messages::new(bounds), Verdict::default());
     let decided = [Remove, Swap].map(|take| [Fate::Fast(take), Fate::Slow(take)]);
     let collectable = [Remove, RemoveNext].map(Fate::Collectable);
     let undecided = [Fate::Acknowledged, Fate::Forbidden, Fate::Inherited];
@@ -94,7 +94,7 @@ pub fn run(bounds: &MergeBounds) -> Verdict {
         .chain(collectable)
         .chain(undecided)
     {
-        verdict.violation = material.check_fate(fate, &mut verdict).err();
+        verdict.violation = messages.check_fate(fate, &mut verdict).err();
         if verdict.violation.is_some() {
             return verdict;
         }
@@ -146,7 +146,7 @@ impl Fate {
     }
 }
 
-impl Material {
+impl Messages {
     fn new(bounds: &MergeBounds) -> Self {
         let policy = Policy {
             clients: Allow::Keys([public(&key(ADMITTED))].into()),
@@ -243,14 +243,17 @@ impl Material {
                 )
             }
             Fate::Fast(take) | Fate::Slow(take) => {
-                require(winner == Some(self.take(take)), "a decided Take is lost")?;
+                require(
+                    winner == Some(self.take(take)),
+                    "a decided take request is lost",
+                )?;
                 let is_right = present == [false, take == Take::Swap] && merged.removed.is_empty();
-                require(is_right, "a Take has the wrong effect")
+                require(is_right, "a take request has the wrong effect")
             }
             Fate::Collectable(take) => {
                 require(
                     winner.is_none_or(|it| it == self.take(take)),
-                    "a Take wins that has lost",
+                    "a take request wins that has lost",
                 )?;
                 require(present == [false; 2], "a removed entry is back")?;
                 let is_known = winner.is_some() || !merged.removed.is_empty();

@@ -29,7 +29,7 @@ const COPIED: [&str; 9] = [
 const CACHE_MARK: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
 
 /// Time between two polls of a child process.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Time that a child process may take beyond its time limit, before it is killed.
 const GRACE: Duration = Duration::from_secs(30);
@@ -63,14 +63,14 @@ impl Mutated {
         cargo(&copy_workspace()?, &["check", "--package=bts-core"])
     }
 
-    /// Tests these mutants, `jobs` at once. `told` receives each result as soon as it is known.
-    pub fn hunt_all(
+    /// Tests these mutants, `jobs` at once. `on_result` receives each result as soon as it is known.
+    pub fn test_all(
         &self,
         wanted: &[Mutant],
         jobs: usize,
         arguments: &[String],
         time: Duration,
-        mut told: impl FnMut(&Mutant, &Findings),
+        mut on_result: impl FnMut(&Mutant, &Findings),
     ) -> Vec<(Mutant, Findings)> {
         let queue = Mutex::new(wanted.iter());
         let (sender, receiver) = mpsc::channel();
@@ -80,7 +80,7 @@ impl Mutated {
                 let (sender, queue) = (sender.clone(), &queue);
                 scope.spawn(move || {
                     while let Some(next) = next_of(queue) {
-                        let findings = self.hunt(Some(next), arguments, time);
+                        let findings = self.run_checks(Some(next), arguments, time);
                         if sender.send((next.clone(), findings)).is_err() {
                             return;
                         }
@@ -89,7 +89,7 @@ impl Mutated {
             }
             drop(sender);
             for (mutant, findings) in receiver {
-                told(&mutant, &findings);
+                on_result(&mutant, &findings);
                 all.push((mutant, findings));
             }
         });
@@ -98,23 +98,28 @@ impl Mutated {
     }
 
     /// Runs the checks without any mutant. None of them should fail.
-    pub fn hunt_nobody(&self, arguments: &[String], time: Duration) -> Findings {
+    pub fn test_original(&self, arguments: &[String], time: Duration) -> Findings {
         let few = ["--most-seeds=200".to_owned()];
         let rest = arguments
             .iter()
             .filter(|argument| !argument.starts_with("--most-seeds"));
         let arguments: Vec<_> = rest.cloned().chain(few).collect();
-        self.hunt(None, &arguments, time)
+        self.run_checks(None, &arguments, time)
     }
 
     fn number(&self, mutant: &Mutant) -> Option<usize> {
         self.mutants.iter().position(|known| known == mutant)
     }
 
-    fn hunt(&self, mutant: Option<&Mutant>, arguments: &[String], time: Duration) -> Findings {
+    fn run_checks(
+        &self,
+        mutant: Option<&Mutant>,
+        arguments: &[String],
+        time: Duration,
+    ) -> Findings {
         let began = Instant::now();
         let mut command = Command::new(&self.program);
-        command.arg("--hunt").args(arguments);
+        command.arg("--run-checks").args(arguments);
         if let Some(mutant) = mutant
             && let Some(number) = self.number(mutant)
         {
@@ -217,7 +222,7 @@ fn cargo(target: &Path, what: &[&str]) -> Result<(), Failure> {
 }
 
 fn next_of<'a>(queue: &Mutex<std::slice::Iter<'a, Mutant>>) -> Option<&'a Mutant> {
-    queue.lock().expect("nobody panics while holding it").next()
+    queue.lock().expect("not poisoned").next()
 }
 
 /// Runs a child process, and kills it after the time limit.
@@ -233,7 +238,7 @@ fn run(mut command: Command, bound: Duration) -> Result<String, Failure> {
         match child.try_wait() {
             Ok(Some(status)) if status.success() => break,
             Ok(Some(status)) => return Err(format!("dies: {status}")),
-            Ok(None) if began.elapsed() < bound => thread::sleep(LOOK_EVERY),
+            Ok(None) if began.elapsed() < bound => thread::sleep(POLL_INTERVAL),
             Ok(None) => {
                 end(&mut child);
                 return Err(format!("hangs for {} s", bound.as_secs()));

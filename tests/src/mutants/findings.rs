@@ -60,7 +60,7 @@ mod tests {
     fn mutants_findings_round_trip() {
         let findings = Findings {
             schedules: vec![("a1".to_owned(), "None\nwas wrong".to_owned())],
-            seeds: Some((7, "two Takes won".to_owned())),
+            seeds: Some((7, "two take requests won".to_owned())),
             tried: 7,
             states: Some((100, "disagreement".to_owned())),
             took: Duration::ZERO,

@@ -2,14 +2,14 @@
 //! `tests/mutants.toml` lists the mutants. The command `mutants` changes a copy of the workspace, so that every rule in it can be
 //! broken, builds the copy, and runs it once for each mutant.
 
+mod checks;
 mod driver;
 mod findings;
-mod hunt;
 mod list;
 mod source;
 
+pub use checks::{SearchBudget, run_checks};
 pub use driver::{Failure, Mutated, table};
 pub use findings::Findings;
-pub use hunt::{SearchBudget, hunt};
 pub use list::{Mutant, all};
 pub use source::mutated_core;

@@ -130,7 +130,7 @@ impl Cluster {
     /// Kills these replicas at the same moment, like a power failure.
     pub fn kill(&mut self, replicas: &[u16]) {
         for replica in replicas {
-            self.node(*replica).strike();
+            self.node(*replica).kill_without_waiting();
         }
         for replica in replicas {
             self.node(*replica).kill();
@@ -168,7 +168,7 @@ impl Drop for Cluster {
             for (replica, node) in &self.nodes {
                 eprintln!(
                     "---- the end of the log of {replica} ----\n{}",
-                    node.last_words()
+                    node.end_of_log()
                 );
             }
         }

@@ -60,14 +60,14 @@ impl Deployment {
             let file = self.settings_of(replica);
             let text = fs::read_to_string(&file).expect("every replica has settings");
             let changed = text.replace("durability = \"memory\"", "durability = \"sync\"");
-            fs::write(&file, changed).expect("the folder is ours");
+            fs::write(&file, changed).expect("a writable folder");
         }
         self
     }
 
     /// Keeps the files when the deployment is dropped.
     #[must_use]
-    pub fn left_behind(mut self) -> Self {
+    pub fn keep_files(mut self) -> Self {
         self.folder.disable_cleanup(true);
         self
     }
@@ -106,7 +106,7 @@ impl Deployment {
             let file = self.settings_of(replica);
             let mut text = fs::read_to_string(&file).expect("every replica has settings");
             text.push_str(&format!("\n[{section}]\n{lines}\n"));
-            fs::write(&file, text).expect("the folder is ours");
+            fs::write(&file, text).expect("a writable folder");
         }
         self
     }
@@ -139,7 +139,7 @@ impl Deployment {
         let Identity { name, key, .. } = self.issue(&subject);
         let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
         let code = JoinCode { role, name, key };
-        add_settings(self.path(), &code).expect("the folder is ours");
+        add_settings(self.path(), &code).expect("a writable folder");
         ReplicaInfo {
             name: code.name,
             address,

@@ -44,11 +44,11 @@ async fn work(settings: &Path) -> Result<(), Failure> {
     let space = space(settings).await?;
     let hesitates = std::env::var_os(HESITATES).is_some();
     let (process, is_first) = (std::process::id(), AtomicBool::new(hesitates));
-    let stage = space.clone();
+    let shared = space.clone();
     let square = move |number: u64| {
         let stuck = is_first
             .swap(false, Ordering::Relaxed)
-            .then(|| stage.clone());
+            .then(|| shared.clone());
         async move {
             if let Some(space) = stuck {
                 space.out((STUCK, number)).await?;

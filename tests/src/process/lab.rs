@@ -22,45 +22,43 @@ const MIDDLE: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 1);
 #[derive(Debug)]
 pub struct Lab {
     name: String,
-    members: usize,
+    hosts: usize,
 }
 
 impl Lab {
-    /// Creates a network with this many members. The error says why this is not possible here.
-    pub fn new(members: usize) -> Result<Arc<Self>, String> {
+    /// Creates a network with this many hosts. The error says why this is not possible here.
+    pub fn new(hosts: usize) -> Result<Arc<Self>, String> {
         static MADE: AtomicUsize = AtomicUsize::new(0);
         let number = MADE.fetch_add(1, Ordering::Relaxed);
         if number == 0 {
             remove_left_over();
         }
         let name = format!("{PREFIX}-{}-{number}", process::id());
-        let lab = Self { name, members };
+        let lab = Self { name, hosts };
         lab.build()?;
         Ok(Arc::new(lab))
     }
 
-    pub fn address(&self, member: usize) -> IpAddr {
+    pub fn address(&self, host: usize) -> IpAddr {
         let [a, b, c, _] = MIDDLE.octets();
-        let last = u8::try_from(10 + member).expect("few members");
+        let last = u8::try_from(10 + host).expect("few hosts");
         Ipv4Addr::new(a, b, c, last).into()
     }
 
-    /// Returns a command that runs a program in the namespace of a member.
-    pub fn command(&self, member: usize, program: &Path) -> Command {
+    /// Returns a command that runs a program in the namespace of a host.
+    pub fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");
-        command
-            .args(["netns", "exec", &self.of(member)])
-            .arg(program);
+        command.args(["netns", "exec", &self.of(host)]).arg(program);
         command
     }
 
-    /// Runs `work` in the namespace of a member, in a thread with its own runtime.
-    pub fn within<T, F>(self: &Arc<Self>, member: usize, work: F) -> NamespaceThread<T>
+    /// Runs `work` in the namespace of a host, in a thread with its own runtime.
+    pub fn within<T, F>(self: &Arc<Self>, host: usize, work: F) -> NamespaceThread<T>
     where
         T: Send + 'static,
         F: AsyncFnOnce() -> T + Send + 'static,
     {
-        let namespace = Path::new(NAMES).join(self.of(member));
+        let namespace = Path::new(NAMES).join(self.of(host));
         let (done, result) = mpsc::channel();
         let thread = thread::spawn(move || {
             enter(&namespace).expect("the namespace was just made");
@@ -75,37 +73,37 @@ impl Lab {
         NamespaceThread { thread, result }
     }
 
-    /// Takes the link of a member down.
-    pub fn cut(&self, member: usize) {
-        self.demand(&format!("-n {} link set m{member} down", self.middle()));
+    /// Takes the link of a host down.
+    pub fn cut(&self, host: usize) {
+        self.must_run(&format!("-n {} link set m{host} down", self.middle()));
     }
 
-    /// Takes the link of a member up again.
-    pub fn mend(&self, member: usize) {
-        self.demand(&format!("-n {} link set m{member} up", self.middle()));
-        self.demand(&self.route_to(member));
+    /// Takes the link of a host up again.
+    pub fn mend(&self, host: usize) {
+        self.must_run(&format!("-n {} link set m{host} up", self.middle()));
+        self.must_run(&self.route_to(host));
     }
 
-    /// Drops all packets from one member to another. The sender gets no error.
+    /// Drops all packets from one host to another. The sender gets no error.
     pub fn lose(&self, from: usize, to: usize) {
-        self.demand(&self.rule("add", from, to));
+        self.must_run(&self.rule("add", from, to));
     }
 
     /// Forwards these packets again.
     pub fn pass(&self, from: usize, to: usize) {
-        self.demand(&self.rule("del", from, to));
+        self.must_run(&self.rule("del", from, to));
     }
 
-    /// Blocks the route from one member to another, so that the sender gets errors.
+    /// Blocks the route from one host to another, so that the sender gets errors.
     pub fn refuse(&self, from: usize, to: usize) {
         let (own, to) = (self.of(from), self.address(to));
-        self.demand(&format!("-n {own} route add blackhole {to}/32"));
+        self.must_run(&format!("-n {own} route add blackhole {to}/32"));
     }
 
     /// Restores this route.
     pub fn allow(&self, from: usize, to: usize) {
         let (own, to) = (self.of(from), self.address(to));
-        self.demand(&format!("-n {own} route del blackhole {to}/32"));
+        self.must_run(&format!("-n {own} route del blackhole {to}/32"));
     }
 
     fn build(&self) -> Result<(), String> {
@@ -115,22 +113,22 @@ impl Lab {
         ip(&format!("-n {middle} addr add {MIDDLE}/32 dev lo"))?;
         let forward = "echo 1 > /proc/sys/net/ipv4/ip_forward";
         run(Command::new("ip").args(["netns", "exec", &middle, "sh", "-c", forward]))?;
-        for member in 0..self.members {
-            let (own, address) = (self.of(member), self.address(member));
+        for host in 0..self.hosts {
+            let (own, address) = (self.of(host), self.address(host));
             ip(&format!("netns add {own}"))?;
             ip(&format!("-n {own} link set lo up"))?;
             ip(&format!(
-                "-n {middle} link add m{member} type veth peer name eth0 netns {own}"
+                "-n {middle} link add m{host} type veth peer name eth0 netns {own}"
             ))?;
-            ip(&format!("-n {middle} link set m{member} up"))?;
-            ip(&self.route_to(member))?;
+            ip(&format!("-n {middle} link set m{host} up"))?;
+            ip(&self.route_to(host))?;
             ip(&format!("-n {own} addr add {address}/32 dev eth0"))?;
             ip(&format!("-n {own} link set eth0 up"))?;
             ip(&format!("-n {own} route add {MIDDLE} dev eth0"))?;
             ip(&format!("-n {own} route add default via {MIDDLE}"))?;
         }
         // Check that links can be blocked, which the tests also need.
-        if self.members > 0 {
+        if self.hosts > 0 {
             ip(&self.rule("add", 0, 0))?;
             ip(&self.rule("del", 0, 0))?;
         }
@@ -141,13 +139,13 @@ impl Lab {
         format!("{}-middle", self.name)
     }
 
-    fn of(&self, member: usize) -> String {
-        format!("{}-{member}", self.name)
+    fn of(&self, host: usize) -> String {
+        format!("{}-{host}", self.name)
     }
 
-    fn route_to(&self, member: usize) -> String {
-        let (middle, address) = (self.middle(), self.address(member));
-        format!("-n {middle} route add {address} dev m{member}")
+    fn route_to(&self, host: usize) -> String {
+        let (middle, address) = (self.middle(), self.address(host));
+        format!("-n {middle} route add {address} dev m{host}")
     }
 
     fn rule(&self, verb: &str, from: usize, to: usize) -> String {
@@ -155,7 +153,7 @@ impl Lab {
         format!("-n {middle} rule {verb} from {from} to {to} blackhole")
     }
 
-    fn demand(&self, arguments: &str) {
+    fn must_run(&self, arguments: &str) {
         if let Err(error) = ip(arguments) {
             panic!("{error}");
         }
@@ -164,8 +162,8 @@ impl Lab {
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        let members = (0..self.members).map(|member| self.of(member));
-        for name in members.chain([self.middle()]) {
+        let hosts = (0..self.hosts).map(|host| self.of(host));
+        for name in hosts.chain([self.middle()]) {
             // The namespace does not exist if it could not be created.
             let _ = ip(&format!("netns del {name}"));
         }
@@ -222,8 +220,8 @@ fn run(command: &mut Command) -> Result<(), String> {
     match output.status.success() {
         true => Ok(()),
         false => {
-            let told = String::from_utf8_lossy(&output.stderr);
-            Err(format!("{command:?}: {}", told.trim()))
+            let result = String::from_utf8_lossy(&output.stderr);
+            Err(format!("{command:?}: {}", result.trim()))
         }
     }
 }

@@ -14,13 +14,13 @@ mod deployment;
 mod disk;
 pub(crate) mod farm_worker;
 mod lab;
-mod moves;
 mod node;
 mod program;
 mod proxy;
 pub(crate) mod recorded_space;
 mod recorder;
 mod scripted;
+mod take_steps;
 pub(crate) mod usage;
 mod workers;
 
@@ -29,7 +29,6 @@ pub use deployment::Deployment;
 pub(crate) use deployment::load;
 pub use disk::SmallDisk;
 pub use lab::{Lab, NamespaceThread};
-pub use moves::{Target, Votes};
 pub use node::{Node, Role};
 pub(crate) use program::positive;
 pub use program::{ProcessRole, end_with_stdin, exit_code, print_result};
@@ -37,7 +36,8 @@ pub use proxy::{NetworkConditions, Proxies};
 pub use recorded_space::{KEYS, of_key};
 pub(crate) use recorder::number_of;
 pub use recorder::{CheckedBy, ClientResult, HistoryRecorder};
-pub use scripted::{Heard, ScriptedClient};
+pub use scripted::{Received, ScriptedClient};
+pub use take_steps::{Target, Votes};
 pub use workers::{SPACE, Workers, space_name};
 
 /// Why a run with real processes failed.

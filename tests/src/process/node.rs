@@ -38,13 +38,13 @@ impl Node {
 
     /// Kills the process, like a crash or `kill -9`.
     pub fn kill(&mut self) {
-        self.strike();
+        self.kill_without_waiting();
         // This fails only if the process has already ended.
         let _ = self.0.child().wait();
     }
 
     /// Kills the process, but does not wait until it has ended.
-    pub(crate) fn strike(&mut self) {
+    pub(crate) fn kill_without_waiting(&mut self) {
         // This fails only if the process has already ended.
         let _ = self.0.child().kill();
     }
@@ -99,7 +99,7 @@ impl Node {
     }
 
     /// Returns the end of the log.
-    pub fn last_words(&self) -> String {
+    pub fn end_of_log(&self) -> String {
         self.0.end_of_log(LOG_LINES_SHOWN)
     }
 

@@ -45,7 +45,7 @@ pub enum ProcessRole {
 
 impl ProcessRole {
     /// Runs in this role until the process is told to stop.
-    pub fn play(&self) -> ExitCode {
+    pub fn run(&self) -> ExitCode {
         match self {
             Self::Replica { config } => be_replica(config, None),
             Self::Faulty { config, behavior } => be_replica(config, Some(*behavior)),
@@ -57,9 +57,9 @@ impl ProcessRole {
     }
 
     /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program to start child processes.
-    pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
+    pub fn run_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
         if let Some(role) = role {
-            return role.play();
+            return role.run();
         }
         let program = std::env::current_exe().expect("a program that runs has a file");
         let runtime = tokio::runtime::Builder::new_current_thread()

@@ -26,7 +26,7 @@ struct Lines {
     numbers: u64,
     /// The number of each replacement, with that of the tuple that it replaced.
     replaced: BTreeMap<u64, u64>,
-    told: Vec<Line>,
+    operations: Vec<Line>,
 }
 
 /// An operation: client, request, start, end, and answer.
@@ -85,24 +85,24 @@ impl HistoryRecorder {
 
     /// Returns the number of operations that have ended.
     pub fn ended(&self) -> usize {
-        self.lines().told.len()
+        self.lines().operations.len()
     }
 
     /// Returns the number of operations of this client that have ended.
     pub fn ended_by(&self, who: &str) -> usize {
         let lines = self.lines();
-        lines.told.iter().filter(|line| line.0 == who).count()
+        lines.operations.iter().filter(|line| line.0 == who).count()
     }
 
     /// Notes an operation that ends now.
-    pub fn note(&self, who: &str, call: Call, began: Moment, told: ClientResult) {
+    pub fn note(&self, who: &str, call: Call, began: Moment, result: ClientResult) {
         let ended = Some(self.moment());
-        self.write(who, call, began, ended, told);
+        self.write(who, call, began, ended, result);
     }
 
     /// Records an effect that a malicious or crashed client may have had, at any time after `began`.
-    pub fn suspect(&self, who: &str, began: Moment, told: ClientResult) {
-        self.write(who, Call::Ghost, began, None, told);
+    pub fn note_possible(&self, who: &str, began: Moment, result: ClientResult) {
+        self.write(who, Call::Ghost, began, None, result);
     }
 
     /// Checks the history, and panics if there is a violation. If clients did too much at once for the exact checker, only the
@@ -119,10 +119,10 @@ impl HistoryRecorder {
 
     /// Returns the numbers of the tuples that clients have written, and of those that they have taken, according to their
     /// answers.
-    pub fn told(&self) -> (Vec<u64>, Vec<u64>) {
+    pub fn acknowledged(&self) -> (Vec<u64>, Vec<u64>) {
         let (mut written, mut taken) = (Vec::new(), Vec::new());
-        for (_, call, _, _, told) in &self.lines().told {
-            match (call, told) {
+        for (_, call, _, _, result) in &self.lines().operations {
+            match (call, result) {
                 (Call::Out(tuple), ClientResult::Written) => written.push(number_of(tuple)),
                 (Call::Take(_), ClientResult::Found(tuple)) => taken.push(number_of(tuple)),
                 (_, ClientResult::Swapped(tuple, replacement)) => {
@@ -141,17 +141,19 @@ impl HistoryRecorder {
         call: Call,
         began: Moment,
         ended: Option<Moment>,
-        told: ClientResult,
+        result: ClientResult,
     ) {
         let mut lines = self.lines();
         if let ClientResult::Swapped(taken, replacement)
-        | ClientResult::MaybeTaken(taken, Some(replacement)) = &told
+        | ClientResult::MaybeTaken(taken, Some(replacement)) = &result
         {
             lines
                 .replaced
                 .insert(number_of(replacement), number_of(taken));
         }
-        lines.told.push((who.to_owned(), call, began, ended, told));
+        lines
+            .operations
+            .push((who.to_owned(), call, began, ended, result));
     }
 
     fn history(&self) -> Vec<Operation> {
@@ -160,16 +162,16 @@ impl HistoryRecorder {
         let found =
             |tuple: &Tuple| TupleVersion::new(self.id_of(&lines, number_of(tuple)), tuple.clone());
         // If a client surely took a tuple, no other can have taken it. So the checker need not try this.
-        let is_possible = |told: &ClientResult| match told {
+        let is_possible = |result: &ClientResult| match result {
             ClientResult::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),
             _ => true,
         };
         let possible = lines
-            .told
+            .operations
             .iter()
-            .filter(|(_, _, _, _, told)| is_possible(told));
-        let operations = possible.map(|(who, call, started, ended, told)| {
-            let answer = match (told, call) {
+            .filter(|(_, _, _, _, result)| is_possible(result));
+        let operations = possible.map(|(who, call, started, ended, result)| {
+            let answer = match (result, call) {
                 (ClientResult::Written, Call::Out(tuple)) => Answer::Written(found(tuple).id),
                 (ClientResult::Written, _) => Answer::Nothing,
                 (ClientResult::Found(tuple), _) => Answer::Found(found(tuple)),
@@ -216,13 +218,13 @@ impl HistoryRecorder {
 impl Lines {
     /// Returns the numbers of the tuples that clients have surely taken.
     fn surely_taken(&self) -> BTreeSet<u64> {
-        let taken = |(_, call, _, _, told): &Line| match (call, told) {
+        let taken = |(_, call, _, _, result): &Line| match (call, result) {
             (Call::Take(_), ClientResult::Found(tuple)) | (_, ClientResult::Swapped(tuple, _)) => {
                 Some(number_of(tuple))
             }
             _ => None,
         };
-        self.told.iter().filter_map(taken).collect()
+        self.operations.iter().filter_map(taken).collect()
     }
 }
 
@@ -318,7 +320,7 @@ mod tests {
         let recorder = recorder();
         out(&recorder, 1);
         let taken = ClientResult::MaybeTaken(tuple(1), Some(tuple(2)));
-        recorder.suspect("attacker", recorder.moment(), taken);
+        recorder.note_possible("attacker", recorder.moment(), taken);
         take(&recorder, ClientResult::Found(tuple(2)));
         take(&recorder, ClientResult::Found(tuple(1)));
         recorder.check();
@@ -345,8 +347,8 @@ mod tests {
         let why = failed.expect_err("an entry was overlooked");
         let why = why.downcast_ref::<String>().expect("a text");
         let (_, path) = why.rsplit_once("the history is in ").expect("a path");
-        let kept = lines::read(&fs::read_to_string(path).expect("it is there"));
-        fs::remove_file(path).expect("it is there");
+        let kept = lines::read(&fs::read_to_string(path).expect("it exists"));
+        fs::remove_file(path).expect("it exists");
         let [(_, history)] = kept
             .expect("a file of lines")
             .try_into()
@@ -356,18 +358,18 @@ mod tests {
 
     #[test]
     fn recorder_suspected_operation_may_or_may_not_take_effect() {
-        for told in [ClientResult::Found(tuple(1)), ClientResult::None] {
+        for result in [ClientResult::Found(tuple(1)), ClientResult::None] {
             let recorder = recorder();
             out(&recorder, 1);
             let taken = ClientResult::MaybeTaken(tuple(1), None);
-            recorder.suspect("attacker", recorder.moment(), taken);
-            take(&recorder, told);
+            recorder.note_possible("attacker", recorder.moment(), taken);
+            take(&recorder, result);
             recorder.check();
         }
     }
 
     fn recorder() -> HistoryRecorder {
-        HistoryRecorder::new(&SpaceName::new("jobs").expect("a good name"))
+        HistoryRecorder::new(&SpaceName::new("jobs").expect("a valid name"))
     }
 
     fn tuple(number: u64) -> Tuple {
@@ -383,8 +385,8 @@ mod tests {
         );
     }
 
-    fn take(recorder: &HistoryRecorder, told: ClientResult) {
+    fn take(recorder: &HistoryRecorder, result: ClientResult) {
         let all = Template(vec![Pattern::Any, Pattern::Any]);
-        recorder.note("c2", Call::Take(all), recorder.moment(), told);
+        recorder.note("c2", Call::Take(all), recorder.moment(), result);
     }
 }

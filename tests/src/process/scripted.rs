@@ -26,10 +26,10 @@ use crate::kit::messages::client_request;
 /// Time limit for the answer to a Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of answers that wait for the test.
-const HEARD_MAX: usize = 65_536;
+const RECEIVED_MAX: usize = 65_536;
 
 /// An answer, and the replica that sent it.
-pub type Heard = (ReplicaId, Reply);
+pub type Received = (ReplicaId, Reply);
 
 /// A scripted client. When it is dropped, its connections end at once.
 #[derive(Debug)]
@@ -38,8 +38,8 @@ pub struct ScriptedClient {
     cluster: Cluster,
     forge: ClientForge,
     links: BTreeMap<ReplicaId, (Dialer, FrameWriter, Closer)>,
-    hearing: mpsc::Sender<Heard>,
-    heard: mpsc::Receiver<Heard>,
+    sender: mpsc::Sender<Received>,
+    received: mpsc::Receiver<Received>,
     requests: u64,
     entries: u64,
     takes: u64,
@@ -55,14 +55,14 @@ impl ScriptedClient {
     pub(crate) fn of(local: LocalIdentity, cluster: Cluster) -> Self {
         let key = local.signing_key().clone();
         let forge = ClientForge::new(cluster.configuration(), key, new_session());
-        let (hearing, heard) = mpsc::channel(HEARD_MAX);
+        let (sender, received) = mpsc::channel(RECEIVED_MAX);
         Self {
             local,
             cluster,
             forge,
             links: BTreeMap::new(),
-            hearing,
-            heard,
+            sender,
+            received,
             requests: 0,
             entries: 0,
             takes: 0,
@@ -104,7 +104,7 @@ impl ScriptedClient {
             }
             Err(error) => return Err(error.to_string()),
         }
-        tokio::spawn(listen(replica, reader, self.hearing.clone()));
+        tokio::spawn(listen(replica, reader, self.sender.clone()));
         self.links.insert(replica, (dialer, writer, closer));
         Ok(())
     }
@@ -184,8 +184,8 @@ impl ScriptedClient {
     }
 
     /// Returns the next answer to any request.
-    pub async fn next(&mut self) -> Heard {
-        let next = timeout(TIMEOUT, self.heard.recv()).await;
+    pub async fn next(&mut self) -> Received {
+        let next = timeout(TIMEOUT, self.received.recv()).await;
         next.expect("somebody answers")
             .expect("it holds the other end itself")
     }
@@ -193,8 +193,8 @@ impl ScriptedClient {
     /// Drops all further answers as they arrive.
     pub(crate) fn ignore_answers(&mut self) {
         let (_, none) = mpsc::channel(1);
-        let mut heard = std::mem::replace(&mut self.heard, none);
-        tokio::spawn(async move { while heard.recv().await.is_some() {} });
+        let mut received = std::mem::replace(&mut self.received, none);
+        tokio::spawn(async move { while received.recv().await.is_some() {} });
     }
 
     /// Waits for answers to a request, until `count` replicas gave one that `wanted` accepts.
@@ -271,12 +271,12 @@ impl ScriptedClient {
     }
 }
 
-async fn listen(from: ReplicaId, mut reader: FrameReader, hearing: mpsc::Sender<Heard>) {
+async fn listen(from: ReplicaId, mut reader: FrameReader, sender: mpsc::Sender<Received>) {
     while let Ok(Some(frame)) = reader.next().await {
         let Ok(reply) = codec::decode_client(&frame) else {
             return;
         };
-        if hearing.send((from, reply)).await.is_err() {
+        if sender.send((from, reply)).await.is_err() {
             return;
         }
     }

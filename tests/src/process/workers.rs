@@ -73,7 +73,7 @@ impl Workers {
         let config = config.with_timeout(Some(OPERATION_TIMEOUT));
         let client = Client::connect(config).await;
         let client = client.unwrap_or_else(|error| panic!("{name}: {error}"));
-        self.spaces.push(client.space(SPACE).expect("a good name"));
+        self.spaces.push(client.space(SPACE).expect("a valid name"));
         self.clients.push(client);
     }
 
@@ -216,5 +216,5 @@ fn name(index: usize) -> String {
 }
 
 pub fn space_name() -> SpaceName {
-    SpaceName::new(SPACE).expect("a good name")
+    SpaceName::new(SPACE).expect("a valid name")
 }

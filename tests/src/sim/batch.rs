@@ -12,7 +12,7 @@ use super::run::{Report, Run};
 use crate::check::lines;
 
 /// A batch of at least this many runs must reach every required coverage mark.
-const DEMANDING_RUNS: u64 = 2_000;
+const COVERAGE_RUNS: u64 = 2_000;
 
 /// The results of many runs.
 #[derive(Clone, Debug, Default)]
@@ -43,7 +43,7 @@ impl Batch {
 
     /// Returns the required marks that no run reached. Small batches need not reach any.
     pub fn missing(&self) -> Vec<&'static str> {
-        match self.runs >= DEMANDING_RUNS {
+        match self.runs >= COVERAGE_RUNS {
             true => self.coverage.missing(),
             false => Vec::new(),
         }
@@ -90,7 +90,7 @@ impl Ended {
     pub fn of(seed: u64) -> Self {
         Self {
             seed,
-            report: quietly(|| Run::new(seed).finish().0),
+            report: catch_panic(|| Run::new(seed).finish().0),
         }
     }
 
@@ -110,10 +110,10 @@ impl Ended {
 /// Runs a seed again with a trace, and describes the result. With `print`, each event is printed as it happens.
 pub fn explain(seed: u64, print: bool) -> String {
     let mut run = Run::new(seed);
-    let mut lines = vec![run.swarm.to_string()];
+    let mut lines = vec![run.params.to_string()];
     run.world.trace.switch_on(print);
     let trace = run.world.trace.clone();
-    match quietly(|| run.finish().0) {
+    match catch_panic(|| run.finish().0) {
         Ok(report) => lines.push(report.to_string()),
         Err(panic) => lines.push(panic),
     }
@@ -127,12 +127,12 @@ pub fn explain(seed: u64, print: bool) -> String {
 }
 
 thread_local! {
-    /// The message of the last panic of this thread. `None` while no [`quietly`] runs.
+    /// The message of the last panic of this thread. `None` while no [`catch_panic`] runs.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
 /// Calls a function. If it panics, returns the message instead of printing it. Other threads are not affected.
-pub fn quietly<T>(act: impl FnOnce() -> T) -> Result<T, String> {
+pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let usual = panic::take_hook();
@@ -186,17 +186,17 @@ pub fn run(seeds: Range<u64>, jobs: usize, first: bool, tell: impl Fn(&Ended) + 
 
 #[cfg(test)]
 mod tests {
-    use super::super::coverage::DEMANDED;
+    use super::super::coverage::REQUIRED;
     use super::*;
 
     #[test]
     fn batch_fails_if_any_coverage_mark_is_missing() {
-        for unmet in DEMANDED {
+        for unmet in REQUIRED {
             let mut batch = Batch {
-                runs: DEMANDING_RUNS,
+                runs: COVERAGE_RUNS,
                 ..Batch::default()
             };
-            let met = DEMANDED.iter().filter(|mark| *mark != unmet);
+            let met = REQUIRED.iter().filter(|mark| *mark != unmet);
             met.for_each(|mark| batch.coverage.mark(mark));
             assert_eq!(batch.missing(), [*unmet]);
             assert!(!batch.is_good(), "without {unmet:?}");

@@ -65,20 +65,28 @@ impl Agreement {
         ballots: &Ballots,
         size: ClusterSize,
     ) -> Result<(), &'static str> {
-        if let Some(said) = ballots.commit.as_ref().map(|it| statement_of(&it.0)) {
-            let voters = self.commits.entry((said.ballot, said.hash)).or_default();
+        if let Some(statement) = ballots.commit.as_ref().map(|it| statement_of(&it.0)) {
+            let voters = self
+                .commits
+                .entry((statement.ballot, statement.hash))
+                .or_default();
             voters.insert(id);
         }
-        let Some(said) = ballots.prepare.as_ref().map(statement_of) else {
+        let Some(statement) = ballots.prepare.as_ref().map(statement_of) else {
             return Ok(());
         };
-        if *self.prepares.entry((said.ballot, id)).or_insert(said.hash) != said.hash {
+        if *self
+            .prepares
+            .entry((statement.ballot, id))
+            .or_insert(statement.hash)
+            != statement.hash
+        {
             return Err("gives two prepare votes in one ballot");
         }
         let mut commits = self.commits.iter();
         let contradicts = commits.any(|((ballot, hash), voters)| {
             let may_be_decided = voters.len() + size.faults() >= size.quorum();
-            may_be_decided && *ballot < said.ballot && *hash != said.hash
+            may_be_decided && *ballot < statement.ballot && *hash != statement.hash
         });
         match contradicts {
             true => Err("votes against a value that may have been decided"),

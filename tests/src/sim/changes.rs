@@ -9,9 +9,9 @@ use bts_core::reconfiguration::{ConfigurationChange, Input, Request, SignedChang
 use bts_test_signing::signer;
 
 use super::faults::plan_faults;
+use super::params::{RunParams, SIZES};
 use super::run::Run;
 use super::setup::{Setup, client_ref, public};
-use super::swarm::{SIZES, Swarm};
 use super::world::World;
 use crate::adversary::FaultKind;
 use crate::adversary::change_liar::ChangeLiar;
@@ -52,17 +52,17 @@ impl Setup {
 impl Run {
     /// Changes the configuration 1 to 3 times, in runs that do so.
     pub(super) fn reconfigure(&mut self) {
-        if !self.swarm.reconfigures {
+        if !self.params.reconfigures {
             return;
         }
         let mut rng = self.fork();
         // No configuration contains more than `f` unreliable replicas.
-        let faults = self.swarm.replica_faults.iter();
+        let faults = self.params.replica_faults.iter();
         let mut unreliable: Vec<_> = faults.map(|(number, _)| ReplicaId(*number)).collect();
         let mut absent = Vec::new();
         if rng.chance(400) {
-            unreliable.push(ReplicaId(self.swarm.setup.replicas));
-            absent = self.swarm.lasting();
+            unreliable.push(ReplicaId(self.params.setup.replicas));
+            absent = self.params.always_correct();
             absent.retain(|id| unreliable.contains(id));
         }
         let absent: Vec<_> = absent.into_iter().map(Node::Replica).collect();
@@ -79,17 +79,17 @@ impl Run {
 
     /// Checks that all connected correct replicas of the last configuration start.
     pub(super) fn end_changes(&mut self) {
-        let core = self.core();
-        self.demand("the replicas start after a change", move |world| {
+        let connected_replicas = self.connected_replicas();
+        self.require("the replicas start after a change", move |world| {
             let serves = |id| world.replicas[id].host.is_serving(&world.configuration);
-            core.iter().all(serves)
+            connected_replicas.iter().all(serves)
         });
     }
 
     /// Runs until the first replica knows the next configuration.
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
-        self.plan_trouble(rng);
+        self.plan_work_and_faults(rng);
         let stolen = self.draw_change(unreliable, rng);
         self.world.plan_theft(stolen, rng);
         self.run(rng.below(100_000), |_| false);
@@ -105,7 +105,7 @@ impl Run {
                 self.world.heal_one_way(from, to);
             }
         }
-        self.demand("an approved change completes", has_ended);
+        self.require("an approved change completes", has_ended);
         let next = Arc::clone(&self.world.configuration);
         let identity = client_ref(&self.world.setup.client_key(STALE), Session(next.number()));
         let machine = Box::new(StaleClient::new(logs.iter().flatten(), &next, rng.fork()));
@@ -115,16 +115,16 @@ impl Run {
     }
 
     /// Plans operations and faults for the time of one change.
-    fn plan_trouble(&mut self, rng: &mut Rng) {
-        let mut swarm = Swarm {
-            trouble_us: FAULTS_US,
-            ..self.swarm.clone()
+    fn plan_work_and_faults(&mut self, rng: &mut Rng) {
+        let mut params = RunParams {
+            faults_us: FAULTS_US,
+            ..self.params.clone()
         };
-        (swarm.workload.operations, swarm.workload.think_us) = (3, 80_000);
-        swarm.rates.crashes = 0;
-        plan_faults(&swarm, rng, &mut self.world);
-        self.plan_work(&swarm.workload);
-        (0..swarm.clients).for_each(|client| self.plan_keys(client));
+        (params.workload.operations, params.workload.think_us) = (3, 80_000);
+        params.rates.crashes = 0;
+        plan_faults(&params, rng, &mut self.world);
+        self.plan_work(&params.workload);
+        (0..params.clients).for_each(|client| self.plan_keys(client));
         let changes = &mut self.world.changes;
         changes.crashes_left = rng.sometimes(500, 0, 7);
         changes.commits_from = Ballot(rng.sometimes(250, 0, 4) as u32);
@@ -160,11 +160,11 @@ impl Run {
         };
         let mut policy = ending.policy().clone();
         if rng.chance(300) {
-            let workers = (0..self.swarm.clients).chain(MALICIOUS..=STALE);
+            let workers = (0..self.params.clients).chain(MALICIOUS..=STALE);
             let all = workers.chain(FINAL_CLIENTS..FINAL_CLIENTS + 2);
             let all = all.map(|number| public(&world.setup.client_key(number)));
             policy.clients = Allow::Keys(all.filter(|key| policy.admits(key)).collect());
-            let excluded = rng.index(self.swarm.clients + self.swarm.malicious_clients);
+            let excluded = rng.index(self.params.clients + self.params.malicious_clients);
             policy.remove(&world.clients[excluded].identity.key);
         }
         let members = ids.iter().take(size.0).map(member).collect();
@@ -252,7 +252,7 @@ impl Operator {
         for id in &self.replicas {
             let request = Request::Approve(Box::new(self.shown.clone()));
             let delay_us = self.rng.below(REPEAT_US / 3);
-            world.tell_host(*id, delay_us, Input::Request(self.key, request));
+            world.deliver_to_host(*id, delay_us, Input::Request(self.key, request));
         }
         let pause_us = self.rng.between(REPEAT_US / 3, REPEAT_US);
         world.after(pause_us, move |world| self.continue_in(world));

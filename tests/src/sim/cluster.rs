@@ -41,11 +41,11 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 use super::setup::Setup;
 use super::world::World;
 use crate::adversary::forge::{ClientForge, ReplicaForge};
-use crate::adversary::scripted_replica::{Heard, Inbox, ScriptedReplica};
+use crate::adversary::scripted_replica::{Inbox, Received, ScriptedReplica};
 use crate::check;
 use crate::kit::constants::MALICIOUS;
 use crate::kit::machine::ReplicaMachine;
-use crate::kit::node::{Flight, Node, replica};
+use crate::kit::node::{Envelope, Node, replica};
 
 /// How long an operation may take, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 60_000_000;
@@ -61,7 +61,7 @@ impl Cluster {
     /// Creates a cluster of `n` replicas, of which up to `f` may be faulty. The replicas in `scripted` send nothing by
     /// themselves.
     pub fn new(n: u16, f: usize, scripted: &[u16]) -> Self {
-        Self::of(Setup::calm(n, f), scripted)
+        Self::of(Setup::fault_free(n, f), scripted)
     }
 
     /// As [`new`](Self::new), but with any setup.
@@ -137,21 +137,21 @@ impl Cluster {
     }
 
     /// Returns what a scripted replica has received since the last call.
-    pub fn heard(&mut self, number: u16) -> Vec<Heard> {
+    pub fn heard(&mut self, number: u16) -> Vec<Received> {
         let inbox = self.inboxes.iter().find(|(id, _)| id.0 == number);
         let (_, inbox) = inbox.expect("a scripted replica of this cluster");
-        std::mem::take(&mut *inbox.lock().expect("nobody panics while holding it"))
+        std::mem::take(&mut *inbox.lock().expect("not poisoned"))
     }
 
     /// Records what `pick` returns for the messages that are sent from now on.
     pub fn record<T: Send + 'static>(
         &mut self,
-        pick: impl Fn(&Flight) -> Option<T> + Send + 'static,
+        pick: impl Fn(&Envelope) -> Option<T> + Send + 'static,
     ) -> Arc<Mutex<Vec<T>>> {
         let picked = Arc::new(Mutex::new(Vec::new()));
         let shared = Arc::clone(&picked);
-        self.world.lose(move |flight| {
-            shared.lock().expect("one thread").extend(pick(flight));
+        self.world.lose(move |envelope| {
+            shared.lock().expect("one thread").extend(pick(envelope));
             false
         });
         picked
@@ -160,20 +160,20 @@ impl Cluster {
     /// Drops all messages of a client after the next `count`, as if the client crashed then.
     pub fn silence_after(&mut self, client: usize, count: usize) {
         let sent = AtomicUsize::new(0);
-        self.world.lose(move |flight| {
-            flight.from == Node::Client(client) && sent.fetch_add(1, Ordering::Relaxed) >= count
+        self.world.lose(move |envelope| {
+            envelope.from == Node::Client(client) && sent.fetch_add(1, Ordering::Relaxed) >= count
         });
     }
 
     pub fn run_ms(&mut self, span_ms: u64) {
         self.world.run_for(span_ms * 1000);
-        self.demand_no_violation();
+        self.assert_no_violation();
     }
 
     /// Runs until the condition holds. Panics after a minute of virtual time.
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let held = self.world.run_until(TIMEOUT_US, holds);
-        self.demand_no_violation();
+        self.assert_no_violation();
         assert!(held, "not within a minute: {what}");
     }
 
@@ -260,7 +260,7 @@ impl Cluster {
     pub fn check_history(&mut self) {
         self.world.end_watches();
         self.world.check_keys();
-        self.demand_no_violation();
+        self.assert_no_violation();
         let history = self.world.history();
         let lines: Vec<_> = history.iter().map(ToString::to_string).collect();
         let wrong = check::check_history(&history);
@@ -279,8 +279,8 @@ impl Cluster {
         client
     }
 
-    fn demand_no_violation(&mut self) {
-        self.world.object();
+    fn assert_no_violation(&mut self) {
+        self.world.collect_violations();
         let violations = self.world.violations();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
@@ -288,7 +288,7 @@ impl Cluster {
 
 /// Returns the space that directed tests use.
 pub fn space() -> SpaceName {
-    SpaceName::new("s").expect("a good name")
+    SpaceName::new("s").expect("a valid name")
 }
 
 /// Parses a tuple such as `todo 1`.

@@ -9,7 +9,7 @@ use bts_core::replica::{Input, Outputs, Record, Room};
 use bts_core::supervisor::{Commit, Job};
 use bts_core::time::{Span, Time};
 
-use super::schedule::Event;
+use super::events::Event;
 use super::world::{ReplicaNode, World};
 
 /// Minimum time between two writes of the positions of peers.

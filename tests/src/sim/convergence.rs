@@ -10,7 +10,7 @@ use bts_core::message::ClientBody;
 use super::intercepts::Interception;
 use super::run::Run;
 use super::world::World;
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::node::{Envelope, Message, Node};
 use crate::kit::parts::mark;
 
 /// Time limit in microseconds of virtual time. Each replica compares its entries with those of all peers, some of which do not
@@ -18,7 +18,7 @@ use crate::kit::parts::mark;
 const TIMEOUT_US: u64 = 60_000_000;
 
 /// Virtual time between two checks, in microseconds.
-const LOOK_EVERY_US: u64 = 250_000;
+const POLL_INTERVAL_US: u64 = 250_000;
 
 /// The contents that replicas hold.
 type Live = BTreeSet<(VersionId, ContentHash)>;
@@ -26,11 +26,11 @@ type Live = BTreeSet<(VersionId, ContentHash)>;
 impl Run {
     /// Waits until all connected correct replicas hold the same entries. Reports a violation if that takes too long.
     pub(super) fn converge(&mut self) {
-        let ids = self.core();
+        let ids = self.connected_replicas();
         let end_us = self.world.now_us() + TIMEOUT_US;
         // Faulty replicas never stop relaying new entries, so only those that exist now are compared.
         let mut wanted = self.world.held_by(&ids);
-        forget_excess(&mut wanted);
+        skip_excess_contents(&mut wanted);
         let mut differences = self.world.differences(&ids, &wanted);
         let mark = match differences.is_empty() {
             true => "converged at once",
@@ -44,28 +44,31 @@ impl Run {
                     "no convergence: different entries after {waited} s\n    {differences}"
                 ));
             }
-            self.world.run_for(LOOK_EVERY_US);
+            self.world.run_for(POLL_INTERVAL_US);
             differences = self.world.differences(&ids, &wanted);
         }
         self.world.observer.coverage.mark(mark);
     }
 
     /// Drops the `Out` requests of some entries on their way to one correct replica, so that only anti-entropy can deliver them.
-    pub(super) fn punch_holes(&mut self) -> Option<Interception> {
-        let share = u16::try_from(self.swarm.rates.holes).unwrap_or(1000);
+    pub(super) fn drop_some_outs(&mut self) -> Option<Interception> {
+        let share = u16::try_from(self.params.rates.dropped_outs).unwrap_or(1000);
         let mut rng = self.fork();
-        let deaf = rng.pick(&self.core()).copied().filter(|_| share > 0)?;
-        let is_unheard = move |flight: &Flight| {
-            flight.to == Node::Replica(deaf)
-                && lot_of(&flight.message).is_some_and(|lot| lot < share)
+        let deaf = rng
+            .pick(&self.connected_replicas())
+            .copied()
+            .filter(|_| share > 0)?;
+        let is_unheard = move |envelope: &Envelope| {
+            envelope.to == Node::Replica(deaf)
+                && bucket_of(&envelope.message).is_some_and(|bucket| bucket < share)
         };
         Some(self.world.lose(is_unheard))
     }
 
     /// Returns the correct replicas of the newest configuration that are connected after the faults have ended.
-    pub(super) fn core(&self) -> Vec<ReplicaId> {
+    pub(super) fn connected_replicas(&self) -> Vec<ReplicaId> {
         let away = self.away();
-        let mut ids = self.swarm.lasting();
+        let mut ids = self.params.always_correct();
         let members = self.world.members(&self.world.configuration);
         ids.retain(|id| members.contains(id) && !away.contains(&Node::Replica(*id)));
         ids
@@ -73,7 +76,7 @@ impl Run {
 }
 
 /// Leaves out entries with more contents than replicas compare. Only a faulty writer signs that many.
-fn forget_excess(wanted: &mut Live) {
+fn skip_excess_contents(wanted: &mut Live) {
     let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {
         *contents.entry(id.clone()).or_default() += 1;
@@ -82,7 +85,7 @@ fn forget_excess(wanted: &mut Live) {
 }
 
 /// Maps an `Out` to a number below 1000, the same for all its copies. Returns `None` for other messages.
-fn lot_of(message: &Message) -> Option<u16> {
+fn bucket_of(message: &Message) -> Option<u16> {
     match message {
         Message::Request(request) => match &request.body {
             ClientBody::Out { entry } => {
@@ -106,7 +109,7 @@ impl World {
     fn differences(&self, ids: &[ReplicaId], wanted: &Live) -> Vec<String> {
         let mut all = self.held_by(ids);
         // Some entries may have received too many contents since `wanted` was computed.
-        forget_excess(&mut all);
+        skip_excess_contents(&mut all);
         all.retain(|content| wanted.contains(content));
         let lacks = |id: &ReplicaId| {
             let live = self.held_by(&[*id]);

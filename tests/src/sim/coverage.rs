@@ -23,14 +23,14 @@ use crate::kit::node::Message;
 pub struct Coverage(BTreeMap<&'static str, u64>);
 
 /// The marks that a large batch must reach.
-pub const DEMANDED: &[&str] = &[
-    "None proven",
+pub const REQUIRED: &[&str] = &[
+    "absence proven",
     "converged at once",
     "converged later",
     "applied",
     "choice (a): a prepared certificate",
     "choice (b): first votes",
-    "choice (c): any Take",
+    "choice (c): any take request",
     "client reports a fault",
     "commit decision in a higher ballot",
     "client closed",
@@ -39,7 +39,7 @@ pub const DEMANDED: &[&str] = &[
     "commit vote",
     "crash before a sync",
     "equivocation",
-    "crash before it takes part",
+    "crash before its log is accepted",
     "decision on a swapped entry",
     "disk lost",
     "disk lost before anybody knew it",
@@ -51,7 +51,7 @@ pub const DEMANDED: &[&str] = &[
     "end session",
     "fast decision",
     "fetch",
-    "fetch of a Take",
+    "fetch of a take request",
     "fetch of a content",
     "fetch of a decision",
     "first vote",
@@ -60,12 +60,12 @@ pub const DEMANDED: &[&str] = &[
     "left over",
     "list",
     "first start of a cluster",
-    "no room at all",
+    "no free space",
     "not held",
     "older copy that is noticed",
     "only the reserve left",
-    "older copy that may pass",
-    "nothing kept",
+    "older copy that may go unnoticed",
+    "all decisions forgotten",
     "nothing left over",
     "operation cancelled",
     "page",
@@ -107,13 +107,13 @@ pub const DEMANDED: &[&str] = &[
     "settled",
     "settled, but kept",
     "still empty",
-    "stream goes on",
+    "stream resumes",
     "take after the end of its session",
     "too many sessions",
     "voted",
     "votes",
     "waiting operation cancelled",
-    "warm take",
+    "take of a prefetched entry",
     "won",
     "write-back",
     "compare-and-swap forbidden",
@@ -153,7 +153,7 @@ impl Coverage {
 
     /// Returns the required marks that were not reached.
     pub fn missing(&self) -> Vec<&'static str> {
-        DEMANDED
+        REQUIRED
             .iter()
             .copied()
             .filter(|name| self.count(name) == 0)
@@ -189,7 +189,7 @@ impl Coverage {
             Message::Peer(PeerMessage::RangeContents(answer)) if answer.items.is_some() => {
                 self.mark("range contents differ");
             }
-            Message::Peer(PeerMessage::Resume { next }) if *next > 0 => self.mark("stream goes on"),
+            Message::Peer(PeerMessage::Resume { next }) if *next > 0 => self.mark("stream resumes"),
             Message::Peer(_) => {}
         }
     }
@@ -207,7 +207,7 @@ impl Coverage {
         } else if promises.iter().filter_map(|p| p.first).any(may_be_decided) {
             "choice (b): first votes"
         } else {
-            "choice (c): any Take"
+            "choice (c): any take request"
         });
     }
 
@@ -222,7 +222,7 @@ impl Coverage {
     fn note_fetch(&mut self, key: &FetchTarget) {
         self.mark(match key {
             FetchTarget::Content(..) => "fetch of a content",
-            FetchTarget::Take(..) => "fetch of a Take",
+            FetchTarget::Take(..) => "fetch of a take request",
             FetchTarget::Decision(_) => "fetch of a decision",
         });
     }
@@ -235,13 +235,13 @@ impl Coverage {
         });
     }
 
-    pub(super) fn note_decision(&mut self, certificate: &QuorumCertificate, said: &Statement) {
-        self.mark(match (certificate.kind, said.ballot) {
+    pub(super) fn note_decision(&mut self, certificate: &QuorumCertificate, statement: &Statement) {
+        self.mark(match (certificate.kind, statement.ballot) {
             (VoteKind::First, _) => "fast decision",
             (_, Ballot::ZERO) => "commit decision in ballot 0",
             _ => "commit decision in a higher ballot",
         });
-        if said.id.version() > 0 {
+        if statement.id.version() > 0 {
             self.mark("decision on a swapped entry");
         }
     }
@@ -274,7 +274,7 @@ impl Coverage {
     pub(super) fn note_outcome(&mut self, outcome: &Outcome, is_of_key: bool) {
         self.mark(match outcome {
             Outcome::None if is_of_key => "compare-and-swap lost",
-            Outcome::None => "None proven",
+            Outcome::None => "absence proven",
             Outcome::Swapped(_) => "swap decided",
             Outcome::Replaced(_) => "compare-and-swap won",
             Outcome::Refused(Refused::Forbidden(_)) if is_of_key => "compare-and-swap forbidden",

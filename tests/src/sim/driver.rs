@@ -13,7 +13,7 @@ use bts_core::{client, replica};
 
 use super::world::{ReplicaNode, World};
 use crate::kit::messages::client_request;
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::node::{Envelope, Message, Node};
 
 impl World {
     /// Passes an input to a replica, if its supervisor admits the input.
@@ -87,10 +87,10 @@ impl World {
                 .on_replica_events(id, &out.events, &own, &members);
             self.observer.on_records(self.moment, id, &out.records);
         }
-        let doomed = node.doomed.take_if(|_| !out.records.is_empty());
+        let crash_at_write = node.crash_at_write.take_if(|_| !out.records.is_empty());
         node.append(Time::from_micros(now_us), &mut out);
         self.start_commit(id);
-        if let Some(away_us) = doomed {
+        if let Some(away_us) = crash_at_write {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));
         }
@@ -103,7 +103,7 @@ impl World {
                 }
             };
             if let Some(to) = to {
-                self.send(Flight {
+                self.send(Envelope {
                     from: Node::Replica(id),
                     to,
                     message,
@@ -150,7 +150,7 @@ impl World {
             let message = Message::Request(Arc::unwrap_or_clone(request));
             if let Some(to) = members.get(usize::from(to.0)) {
                 let (from, to) = (Node::Client(number), Node::Replica(*to));
-                self.send(Flight { from, to, message });
+                self.send(Envelope { from, to, message });
             }
         }
         for (_, event) in &out.watched {

@@ -12,13 +12,13 @@ pub enum ReplicaFault {
     /// Crashes at this time, in microseconds.
     Crash(u64),
     /// Is correct, but stays cut off after the other faults have ended.
-    Away,
+    CutOff,
     /// Has no fault.
-    Fine,
+    Correct,
     /// Is Byzantine.
     Faulty(FaultKind),
     /// Is correct until it loses its disk, or restarts with an older copy.
-    Forgets(Loss),
+    LosesDisk(Loss),
 }
 
 /// How a replica loses its disk. Times are in microseconds.
@@ -32,8 +32,8 @@ pub struct Loss {
 }
 
 impl Loss {
-    pub fn draw(trouble_us: u64, rng: &mut Rng) -> Self {
-        let at_us = rng.between(10_000, trouble_us);
+    pub fn draw(faults_us: u64, rng: &mut Rng) -> Self {
+        let at_us = rng.between(10_000, faults_us);
         Self {
             at_us,
             copied_before_us: rng.chance(500).then(|| rng.below(at_us)),
@@ -43,17 +43,17 @@ impl Loss {
 }
 
 /// Returns those of the first `replicas` replicas that are correct until the end of a run with these faults.
-pub fn lasting(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
+pub fn always_correct(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
-        use ReplicaFault::{Crash, Faulty, Forgets};
+        use ReplicaFault::{Crash, Faulty, LosesDisk};
         let fault = replica_faults.iter().find(|(of, _)| of == number);
-        matches!(fault, Some((_, Crash(_) | Faulty(_) | Forgets(_))))
+        matches!(fault, Some((_, Crash(_) | Faulty(_) | LosesDisk(_))))
     };
     let numbers = (0..replicas).filter(|number| !ends(number));
     numbers.map(ReplicaId).collect()
 }
 
-/// Rates of faults, in events per second of the first stage.
+/// Rates of faults, in events per second of the fault stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Connections that end and begin again.
@@ -69,7 +69,7 @@ pub struct Rates {
     /// Disks that are full for a while, of one correct replica or of all at once.
     pub full_disks: u64,
     /// How many of a thousand entries one correct replica does not receive from their writers.
-    pub holes: u64,
+    pub dropped_outs: u64,
 }
 
 /// The parameters of a run that consists of phases, each with another network partition.

@@ -5,23 +5,23 @@ use bts_core::replica::{Input, Room};
 
 use super::disk::Disk;
 use super::fault_parameters::ReplicaFault;
-use super::swarm::Swarm;
+use super::params::RunParams;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
 use crate::kit::node::Node;
 use crate::kit::rng::Rng;
 
 /// Plans when replicas lose their disks, or restart with older copies.
-pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {
-    for (number, fault) in &swarm.replica_faults {
+pub(super) fn plan_losses(params: &RunParams, world: &mut World) {
+    for (number, fault) in &params.replica_faults {
         let id = ReplicaId(*number);
-        let ReplicaFault::Forgets(loss) = *fault else {
+        let ReplicaFault::LosesDisk(loss) = *fault else {
             continue;
         };
         let lose = move |world: &mut World, copy: Option<Disk>| {
             // The files of a change are never lost.
             if world.node(id).host.files.is_empty() {
-                world.lose_memory(id, copy, RESTART_US + loss.away_us);
+                world.lose_log(id, copy, RESTART_US + loss.away_us);
             }
         };
         match loss.copied_before_us {
@@ -38,41 +38,41 @@ pub(super) fn plan_losses(swarm: &Swarm, world: &mut World) {
 }
 
 /// Plans the other faults, for runs without phases.
-pub(super) fn plan_faults(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
-    for (number, fault) in swarm.replica_faults.clone() {
+pub(super) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) {
+    for (number, fault) in params.replica_faults.clone() {
         if let ReplicaFault::Crash(at_us) = fault {
             world.after(at_us, move |world| world.crash_replica(ReplicaId(number)));
         }
     }
-    let count = |rate: u64| (rate * swarm.trouble_us).div_ceil(1_000_000);
-    for _ in 0..count(swarm.rates.resets) {
+    let count = |rate: u64| (rate * params.faults_us).div_ceil(1_000_000);
+    for _ in 0..count(params.rates.resets) {
         let mut rng = rng.fork();
-        world.after(rng.below(swarm.trouble_us), move |world| {
+        world.after(rng.below(params.faults_us), move |world| {
             if let Some(link) = rng.pick(&world.network.links()) {
                 world.reset(*link);
             }
         });
     }
-    for _ in 0..count(swarm.rates.cuts) {
-        plan_cut(swarm, rng, world);
+    for _ in 0..count(params.rates.cuts) {
+        plan_cut(params, rng, world);
     }
-    for _ in 0..count(swarm.rates.pauses) {
+    for _ in 0..count(params.rates.pauses) {
         let mut rng = rng.fork();
-        world.after(rng.below(swarm.trouble_us), move |world| {
+        world.after(rng.below(params.faults_us), move |world| {
             if let Some(node) = rng.pick(&world.nodes()) {
                 world.pause(*node, rng.below(200_000));
             }
         });
     }
-    for _ in 0..count(swarm.rates.restarts) {
-        plan_restart(swarm, rng, world);
+    for _ in 0..count(params.rates.restarts) {
+        plan_restart(params, rng, world);
     }
-    for _ in 0..count(swarm.rates.full_disks) {
-        plan_full_disk(swarm, rng, world);
+    for _ in 0..count(params.rates.full_disks) {
+        plan_full_disk(params, rng, world);
     }
-    for _ in 0..count(swarm.rates.crashes).min(swarm.clients as u64) {
-        let client = rng.index(swarm.clients);
-        world.after(rng.below(swarm.trouble_us), move |world| {
+    for _ in 0..count(params.rates.crashes).min(params.clients as u64) {
+        let client = rng.index(params.clients);
+        world.after(rng.below(params.faults_us), move |world| {
             if world.is_alive(Node::Client(client)) {
                 world.crash_client(client);
             }
@@ -82,14 +82,14 @@ pub(super) fn plan_faults(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
 
 /// Plans that the disk of one correct replica, or of all, is full for a while: completely, or except for the reserve.
 /// Records that were logged before still reach the disk.
-fn plan_full_disk(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
+fn plan_full_disk(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
-    let ids = swarm.all_or_one(300, &mut rng);
+    let ids = params.all_or_one(300, &mut rng);
     let (mark, room) = match rng.chance(700) {
         true => ("only the reserve left", Room::Reserve("full".into())),
-        false => ("no room at all", Room::Nothing("full".into())),
+        false => ("no free space", Room::Nothing("full".into())),
     };
-    world.after(rng.below(swarm.trouble_us), move |world| {
+    world.after(rng.below(params.faults_us), move |world| {
         let tell = |world: &mut World, ids: &[ReplicaId], room: &Room| {
             for id in ids {
                 world.drive_replica(*id, Input::Room(room.clone()));
@@ -104,15 +104,15 @@ fn plan_full_disk(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
 }
 
 /// Plans that one correct replica, or all at once, restart.
-fn plan_restart(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
+fn plan_restart(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
-    let ids = swarm.all_or_one(200, &mut rng);
+    let ids = params.all_or_one(200, &mut rng);
     let at_a_write = rng.chance(500);
-    world.after(rng.below(swarm.trouble_us), move |world| {
+    world.after(rng.below(params.faults_us), move |world| {
         for id in ids {
             let away_us = RESTART_US + rng.below(300_000);
             match at_a_write {
-                true => world.doom(id, away_us),
+                true => world.crash_at_next_write(id, away_us),
                 false => world.crash_for(id, away_us),
             }
         }
@@ -120,9 +120,9 @@ fn plan_restart(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
 }
 
 /// Plans a cut: of one direction between two nodes, of both directions, or of one node from all others.
-fn plan_cut(swarm: &Swarm, rng: &mut Rng, world: &mut World) {
+fn plan_cut(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
-    let at_us = rng.below(swarm.trouble_us);
+    let at_us = rng.below(params.faults_us);
     world.after(at_us, move |world| {
         let nodes = world.nodes();
         let (Some(&one), Some(&other)) = (rng.pick(&nodes), rng.pick(&nodes)) else {

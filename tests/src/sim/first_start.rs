@@ -5,16 +5,16 @@ use bts_core::ids::ReplicaId;
 use bts_core::replica::Replica;
 
 use super::disk::Disk;
-use super::fault_parameters::{Loss, ReplicaFault, lasting};
+use super::fault_parameters::{Loss, ReplicaFault, always_correct};
 use super::setup::incarnation;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
 use crate::kit::rng::Rng;
 
 /// Maximum time until all replicas have started, in microseconds.
-const BIRTHS_US: u64 = 200_000;
+const STARTS_US: u64 = 200_000;
 /// Time after the start of a replica in which it may crash or lose its disk, in microseconds.
-const MOMENTS_US: u64 = 60_000;
+const EARLY_US: u64 = 60_000;
 
 /// Time after the start of a replica in which hardly any peer has connected to it, in microseconds.
 const AT_ONCE_US: u64 = 2_000;
@@ -28,38 +28,38 @@ pub struct FirstStart {
 }
 
 impl FirstStart {
-    /// Draws how `replicas` new replicas start within the first `trouble_us` microseconds. Replaces some of the `replica_faults`
+    /// Draws how `replicas` new replicas start within the first `faults_us` microseconds. Replaces some of the `replica_faults`
     /// by the loss of a disk.
     pub fn draw(
         replicas: u16,
-        trouble_us: u64,
+        faults_us: u64,
         replica_faults: &mut [(u16, ReplicaFault)],
         rng: &mut Rng,
     ) -> Self {
-        let spread_us = rng.between(1_000, BIRTHS_US.min(trouble_us));
+        let spread_us = rng.between(1_000, STARTS_US.min(faults_us));
         let starts = (0..replicas).map(|_| rng.below(spread_us));
         let starts: Vec<_> = starts.collect();
         let soon = |number: u16, rng: &mut Rng| {
-            let born_us = starts.get(usize::from(number)).copied();
-            born_us.unwrap_or_default() + rng.below(MOMENTS_US)
+            let start_us = starts.get(usize::from(number)).copied();
+            start_us.unwrap_or_default() + rng.below(EARLY_US)
         };
         for (number, fault) in replica_faults.iter_mut() {
             if rng.chance(500) {
                 let at_us = match rng.chance(500) {
                     true => starts
                         .get(usize::from(*number))
-                        .map_or(0, |born| born + rng.below(AT_ONCE_US)),
+                        .map_or(0, |start| start + rng.below(AT_ONCE_US)),
                     false => soon(*number, rng),
                 };
-                *fault = ReplicaFault::Forgets(Loss {
+                *fault = ReplicaFault::LosesDisk(Loss {
                     at_us,
-                    copied_before_us: rng.chance(200).then(|| rng.below(MOMENTS_US)),
+                    copied_before_us: rng.chance(200).then(|| rng.below(EARLY_US)),
                     away_us: rng.below(100_000),
                 });
             }
         }
         let mut crashes = Vec::new();
-        for id in lasting(replicas, replica_faults) {
+        for id in always_correct(replicas, replica_faults) {
             if rng.chance(400) {
                 let away_us = RESTART_US + rng.below(100_000);
                 crashes.push((id.0, soon(id.0, rng), away_us));
@@ -94,7 +94,10 @@ impl World {
             self.after(at_us, move |world| {
                 let node = world.replicas.get(&id);
                 if node.is_some_and(|node| node.alive && !node.disk.is_accepted()) {
-                    world.observer.coverage.mark("crash before it takes part");
+                    world
+                        .observer
+                        .coverage
+                        .mark("crash before its log is accepted");
                 }
                 world.crash_for(id, away_us);
             });
@@ -102,7 +105,7 @@ impl World {
     }
 
     /// Returns the correct replicas that remember a different incarnation of this replica's log.
-    pub(super) fn who_know_another<'a>(
+    pub(super) fn peers_with_other_log<'a>(
         &'a self,
         id: ReplicaId,
     ) -> impl Iterator<Item = ReplicaId> + 'a {

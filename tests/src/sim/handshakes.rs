@@ -4,8 +4,8 @@
 use bts_core::ids::ReplicaId;
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 
+use super::events::Event;
 use super::network::Link;
-use super::schedule::Event;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -14,10 +14,10 @@ const REDIAL_US: u64 = 250_000;
 
 impl World {
     /// Returns whether both ends accept a new connection. If not, it is tried again later.
-    pub(super) fn is_welcome(&mut self, link: Link) -> bool {
+    pub(super) fn handshake(&mut self, link: Link) -> bool {
         match link {
             (Node::Replica(from), Node::Replica(to)) => {
-                let goes_on = self.greet(from, to);
+                let goes_on = self.handshake_of_peers(from, to);
                 if !goes_on {
                     let at_us = self.now_us() + REDIAL_US;
                     self.plan(at_us, Event::Connect(link));
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// Lets both replicas check each other's log. Returns whether both accept.
-    fn greet(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
+    fn handshake_of_peers(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
         if let Err(loss) = self.check_wal(to, from) {
             self.on_refused(to, from, &loss);
             if let Some(supervisor) = &mut self.node(from).supervisor {

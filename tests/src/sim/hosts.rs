@@ -28,11 +28,11 @@ use crate::kit::node::Node;
 
 impl World {
     /// Passes an input to a reconfigurer after a delay, or when its process has resumed.
-    pub(super) fn tell_host(&mut self, id: ReplicaId, delay_us: u64, input: Input) {
+    pub(super) fn deliver_to_host(&mut self, id: ReplicaId, delay_us: u64, input: Input) {
         self.after(delay_us, move |world| {
             let now_us = world.now_us();
             match world.node(id).timing.postponed(now_us) {
-                Some(until_us) => world.tell_host(id, until_us - now_us, input),
+                Some(until_us) => world.deliver_to_host(id, until_us - now_us, input),
                 None => world.drive_host(id, input),
             }
         });
@@ -46,7 +46,7 @@ impl World {
         let wanted = deadline.map(|at| at.since(Time::ZERO).as_micros().max(now_us));
         if let Some(at_us) = wanted.filter(|at| host.tick_us.is_none_or(|planned| *at < planned)) {
             host.tick_us = wanted;
-            self.tell_host(id, at_us - now_us, Input::Tick);
+            self.deliver_to_host(id, at_us - now_us, Input::Tick);
         }
     }
 
@@ -64,7 +64,7 @@ impl World {
         match (host.shown_transition(&own), dialer) {
             (Some(transition), Node::Replica(from)) => {
                 let ended = Input::Reply(key, Reply::Ended(Box::new(transition)));
-                self.tell_host(from, 1_000, ended);
+                self.deliver_to_host(from, 1_000, ended);
                 false
             }
             (Some(transition), Node::Client(number)) => {
@@ -227,10 +227,10 @@ impl World {
     /// Sends a request or a reply. The simulated operators ignore replies.
     fn transmit(&mut self, from: ReplicaId, to: PublicKey, input: Input) {
         match self.host_of(to) {
-            Some(to) if to == from => self.tell_host(to, 0, input),
+            Some(to) if to == from => self.deliver_to_host(to, 0, input),
             Some(to) => {
                 for delay_us in self.network.delays(Node::Replica(from), Node::Replica(to)) {
-                    self.tell_host(to, delay_us, input.clone());
+                    self.deliver_to_host(to, delay_us, input.clone());
                 }
             }
             None => {}

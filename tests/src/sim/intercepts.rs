@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::kit::node::Flight;
+use crate::kit::node::Envelope;
 
 /// The handle of an interception.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,13 +12,13 @@ pub struct Interception(usize);
 #[derive(Default)]
 pub(super) struct Intercepts(Vec<Intercept>);
 
-type Filter = Box<dyn Fn(&Flight) -> bool + Send>;
+type Filter = Box<dyn Fn(&Envelope) -> bool + Send>;
 
 struct Intercept {
     /// Picks the messages. `None` if the interception has ended.
     filter: Option<Filter>,
     verdict: Verdict,
-    held: Vec<Flight>,
+    held: Vec<Envelope>,
 }
 
 /// What happens to the messages that a filter picks.
@@ -40,24 +40,24 @@ impl Intercepts {
     }
 
     /// Returns the message, unless a filter picks it.
-    pub(super) fn pass(&mut self, flight: Flight) -> Option<Flight> {
-        let picks = |i: &&mut Intercept| i.filter.as_ref().is_some_and(|filter| filter(&flight));
+    pub(super) fn pass(&mut self, envelope: Envelope) -> Option<Envelope> {
+        let picks = |i: &&mut Intercept| i.filter.as_ref().is_some_and(|filter| filter(&envelope));
         let Some(intercept) = self.0.iter_mut().find(picks) else {
-            return Some(flight);
+            return Some(envelope);
         };
         if intercept.verdict == Verdict::Hold {
-            intercept.held.push(flight);
+            intercept.held.push(envelope);
         }
         None
     }
 
     /// Returns the delayed messages so far.
-    pub(super) fn held(&self, of: Interception) -> &[Flight] {
+    pub(super) fn held(&self, of: Interception) -> &[Envelope] {
         &self.0[of.0].held
     }
 
     /// Ends an interception, and returns the messages that it delayed, in order.
-    pub(super) fn end(&mut self, of: Interception) -> Vec<Flight> {
+    pub(super) fn end(&mut self, of: Interception) -> Vec<Envelope> {
         let intercept = &mut self.0[of.0];
         intercept.filter = None;
         std::mem::take(&mut intercept.held)

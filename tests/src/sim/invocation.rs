@@ -29,7 +29,7 @@ pub struct Invocation {
     pub(super) entry: Option<VersionId>,
     /// The parts that a listing has returned so far.
     pub(super) listed: Vec<FoundEntry>,
-    pub(super) offers: Offers,
+    pub(super) swap_results: SwapResults,
     pub(super) key: Option<KeyCall>,
 }
 
@@ -54,14 +54,14 @@ impl KeyCall {
 }
 
 /// The result of a swap's function for each tuple. The history needs it to know the new tuple.
-pub(super) type Offers = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
+pub(super) type SwapResults = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
 
 impl Invocation {
     /// Derives the taken entry from the replacement in a take request. This is necessary because the observer may never have seen
     /// the entry of a malicious client.
     pub(super) fn offered(&self, take: &TakePayload) -> Option<TupleVersion> {
-        let offers = self.offers.lock().expect("nobody panics while holding it");
-        let mut tuples = offers
+        let swap_results = self.swap_results.lock().expect("not poisoned");
+        let mut tuples = swap_results
             .iter()
             .filter(|(_, replacement)| **replacement == take.replacement);
         tuples
@@ -71,8 +71,8 @@ impl Invocation {
 
     /// Returns what the swap puts in place of a tuple.
     pub(super) fn replacement_for(&self, tuple: &Tuple) -> Option<NewTuple> {
-        let offers = self.offers.lock().expect("nobody panics while holding it");
-        offers.get(tuple).cloned().flatten()
+        let swap_results = self.swap_results.lock().expect("not poisoned");
+        swap_results.get(tuple).cloned().flatten()
     }
 
     pub(super) fn answer(&self, outcome: &Outcome) -> Answer {
@@ -122,8 +122,8 @@ impl fmt::Display for Invocation {
 }
 
 /// Returns the space of an operation, its call, whether it blocks, and the operation itself. In the returned operation, the
-/// function of a swap also stores its results in `offers`.
-pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
+/// function of a swap also stores its results in `swap_results`.
+pub(super) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, bool, Op) {
     match op {
         Op::Out {
             ref space, ref new, ..
@@ -147,7 +147,7 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
                 space: space.clone(),
                 template,
                 wait,
-                with: overheard(with, offers),
+                with: record_results(with, swap_results),
             };
             (space, call, wait, op)
         }
@@ -161,7 +161,7 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
         | Op::Watch { .. }
         | Op::Inspect
         | Op::End { .. } => (
-            SpaceName::new("-").expect("a good name"),
+            SpaceName::new("-").expect("a valid name"),
             Call::Ghost,
             false,
             op,
@@ -169,15 +169,15 @@ pub(super) fn describe(op: Op, offers: &Offers) -> (SpaceName, Call, bool, Op) {
     }
 }
 
-fn overheard(with: TakeCallback, offers: &Offers) -> TakeCallback {
+fn record_results(with: TakeCallback, swap_results: &SwapResults) -> TakeCallback {
     let TakeCallback::Swap(mut swap) = with else {
         return with;
     };
-    let offers = Arc::clone(offers);
+    let swap_results = Arc::clone(swap_results);
     TakeCallback::Swap(Box::new(move |found: &FoundEntry| {
         let replacement = swap(found);
-        let mut offers = offers.lock().expect("nobody panics while holding it");
-        offers.insert(found.tuple.clone(), replacement.clone());
+        let mut swap_results = swap_results.lock().expect("not poisoned");
+        swap_results.insert(found.tuple.clone(), replacement.clone());
         replacement
     }))
 }

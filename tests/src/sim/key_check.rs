@@ -91,13 +91,13 @@ impl World {
             }
             Outcome::None => {
                 // Two operations of one client may have equal replacements.
-                let twins = self
+                let equal_calls = self
                     .invocations
                     .iter()
                     .filter(|it| it.key == invocation.key);
                 let winner = winner.ok_or("fails although the version is present")?;
                 return ensure(
-                    !is_own(winner) || twins.count() > 1,
+                    !is_own(winner) || equal_calls.count() > 1,
                     "fails although it has won",
                 );
             }

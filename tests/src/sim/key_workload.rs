@@ -19,10 +19,10 @@ use crate::kit::tuples::anything;
 impl Run {
     /// Plans the operations on keys and the watch of a client, in runs that have them.
     pub(super) fn plan_keys(&mut self, client: usize) {
-        if !self.swarm.has_keys {
+        if !self.params.has_keys {
             return;
         }
-        let (mut rng, workload) = (self.fork(), &self.swarm.workload);
+        let (mut rng, workload) = (self.fork(), &self.params.workload);
         let (space, template) = match rng.below(6) {
             0 => (shared().keys(), key::template(NAMES[0])),
             1 => (shared().keys(), anything(3)),
@@ -57,7 +57,7 @@ impl Run {
 
     /// Checks that contents with short TTLs expire and that watches are complete. Then `reader` reads all keys that were used.
     pub(super) fn end_keys(&mut self, reader: usize) {
-        let core = self.core();
+        let connected_replicas = self.connected_replicas();
         let stored = self.world.contents.stored.iter();
         let expiring = stored.filter(|(_, it)| {
             self.world
@@ -69,9 +69,9 @@ impl Run {
         for content in expiring {
             // The check of convergence shows later that the other replicas remove the content too.
             let holds = |id| self.world.replicas[id].machine.live().contains(&content);
-            if core.iter().any(holds) {
+            if connected_replicas.iter().any(holds) {
                 let is_gone = |world: &World| world.contents.removed.contains_key(&content.0);
-                self.demand(&format!("{} expires", content.0), is_gone);
+                self.require(&format!("{} expires", content.0), is_gone);
             }
         }
         self.world.end_watches();
@@ -79,7 +79,7 @@ impl Run {
         for id in calls.map(|it| it.id.at(0)).collect::<BTreeSet<_>>() {
             self.world.invoke(reader, Op::Get { id });
         }
-        self.demand("keys can be read", |world| {
+        self.require("keys can be read", |world| {
             world.unfinished().next().is_none()
         });
     }

@@ -2,11 +2,11 @@
 
 use bts_core::{client, replica};
 
+use super::events::{Event, Notice};
 use super::intercepts::Interception;
 use super::network::{Delivery, Link};
-use super::schedule::{Event, Notice};
 use super::world::World;
-use crate::kit::node::{Flight, Node};
+use crate::kit::node::{Envelope, Node};
 
 impl World {
     /// Plans the connections between all nodes, at random times within `spread_us` microseconds.
@@ -37,7 +37,7 @@ impl World {
         }
         self.trace
             .line(self.now_us(), || format!("{} -- {} reset", link.0, link.1));
-        let redial_us = self.tell_end(link) + 1 + self.rng.below(20_000);
+        let redial_us = self.close_link(link) + 1 + self.rng.below(20_000);
         self.plan(self.now_us() + redial_us, Event::Connect(link));
     }
 
@@ -76,24 +76,24 @@ impl World {
     }
 
     /// Delays messages that the filter picks, until [`World::release`].
-    pub fn hold(&mut self, filter: impl Fn(&Flight) -> bool + Send + 'static) -> Interception {
+    pub fn hold(&mut self, filter: impl Fn(&Envelope) -> bool + Send + 'static) -> Interception {
         self.intercepts.hold(Box::new(filter))
     }
 
     /// Drops messages that the filter picks.
-    pub fn lose(&mut self, filter: impl Fn(&Flight) -> bool + Send + 'static) -> Interception {
+    pub fn lose(&mut self, filter: impl Fn(&Envelope) -> bool + Send + 'static) -> Interception {
         self.intercepts.lose(Box::new(filter))
     }
 
     /// Returns the delayed messages so far.
-    pub fn held(&self, of: Interception) -> &[Flight] {
+    pub fn held(&self, of: Interception) -> &[Envelope] {
         self.intercepts.held(of)
     }
 
     /// Ends an interception, and delivers the messages that it delayed, in order.
     pub fn release(&mut self, of: Interception) {
-        for flight in self.intercepts.end(of) {
-            self.forward(flight);
+        for envelope in self.intercepts.end(of) {
+            self.forward(envelope);
         }
     }
 
@@ -103,30 +103,32 @@ impl World {
     }
 
     /// Sends a message in the name of any node.
-    pub fn send(&mut self, flight: Flight) {
-        let correct = self.is_correct(flight.from);
-        self.observer.on_flight(self.moment, &flight, correct);
-        if let (Node::Replica(_), Node::Client(number), true) = (flight.from, flight.to, correct) {
+    pub fn send(&mut self, envelope: Envelope) {
+        let correct = self.is_correct(envelope.from);
+        self.observer.on_sent(self.moment, &envelope, correct);
+        if let (Node::Replica(_), Node::Client(number), true) =
+            (envelope.from, envelope.to, correct)
+        {
             let client = self.clients[number].identity.key;
-            self.observer.on_reply(&client, &flight);
+            self.observer.on_reply(&client, &envelope);
         }
-        if let Some(flight) = self.intercepts.pass(flight) {
-            self.forward(flight);
+        if let Some(envelope) = self.intercepts.pass(envelope) {
+            self.forward(envelope);
         }
     }
 
-    fn forward(&mut self, flight: Flight) {
-        let deliveries = self.network.send(self.now_us(), flight);
+    fn forward(&mut self, envelope: Envelope) {
+        let deliveries = self.network.send(self.now_us(), envelope);
         self.plan_arrivals(deliveries);
     }
 
     fn plan_arrivals(&mut self, deliveries: Vec<Delivery>) {
         for mut delivery in deliveries {
             if self.rng.chance(self.setup.encoded_per_mille) {
-                match delivery.flight.message.over_the_wire() {
-                    Ok(message) => delivery.flight.message = message,
+                match delivery.envelope.message.over_the_wire() {
+                    Ok(message) => delivery.envelope.message = message,
                     Err(error) => {
-                        self.on_undecodable(&delivery.flight, &error.to_string());
+                        self.on_undecodable(&delivery.envelope, &error.to_string());
                         continue;
                     }
                 }
@@ -136,9 +138,9 @@ impl World {
     }
 
     /// Reports a violation if the sender is correct.
-    fn on_undecodable(&mut self, flight: &Flight, error: &str) {
-        if self.is_correct(flight.from) {
-            let Flight { from, to, message } = flight;
+    fn on_undecodable(&mut self, envelope: &Envelope, error: &str) {
+        if self.is_correct(envelope.from) {
+            let Envelope { from, to, message } = envelope;
             self.violation(format!(
                 "{from} sent {to} a message that cannot be decoded, {error}: {message}"
             ));
@@ -182,7 +184,7 @@ impl World {
             self.undialled.insert(link);
             return;
         }
-        if !self.share_configuration(link) || !self.is_welcome(link) {
+        if !self.share_configuration(link) || !self.handshake(link) {
             return;
         }
         self.network.open(link);
@@ -213,13 +215,13 @@ impl World {
     pub(super) fn end_links_of(&mut self, node: Node) {
         for link in self.network.links() {
             if link.0 == node || link.1 == node {
-                self.tell_end(link);
+                self.close_link(link);
             }
         }
     }
 
     /// Ends a connection without a new attempt. Returns the microseconds until both ends know.
-    fn tell_end(&mut self, link: Link) -> u64 {
+    fn close_link(&mut self, link: Link) -> u64 {
         self.network.close(link);
         let (dialer, listener) = link;
         let delays_us = (3_000 + self.rng.below(5_000), 3_000 + self.rng.below(5_000));

@@ -4,7 +4,7 @@
 //! * [`cluster`]: the API for directed tests. Start there.
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.
 //! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
-//! * [`run`], [`swarm`], [`workload`]: random runs, each determined by a seed.
+//! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`observer`], [`coverage`]: check and count all messages.
 
 pub mod batch;
@@ -17,10 +17,10 @@ pub mod disk;
 pub mod fault_parameters;
 pub mod network;
 pub mod observer;
+pub mod params;
 pub mod rights;
 pub mod run;
 pub mod setup;
-pub mod swarm;
 pub mod trace;
 pub mod watch_check;
 pub mod workload;
@@ -32,6 +32,7 @@ mod changes;
 mod commits;
 mod contents;
 mod driver;
+mod events;
 mod faults;
 mod first_start;
 mod handshakes;
@@ -45,7 +46,6 @@ mod links;
 mod operations;
 mod phases;
 mod power;
-mod schedule;
 mod secrets;
 mod session_ends;
 mod timing;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::node::{Envelope, Message, Node};
 use crate::kit::rng::Rng;
 
 /// How the network treats messages.
@@ -27,7 +27,7 @@ pub struct NetworkConditions {
 
 impl NetworkConditions {
     /// Delivers every message after this delay.
-    pub const fn calm(delay_us: u64) -> Self {
+    pub const fn reliable(delay_us: u64) -> Self {
         Self {
             delay_us: (delay_us, delay_us),
             slow_per_mille: 0,
@@ -51,7 +51,7 @@ pub type Link = (Node, Node);
 #[derive(Clone, Debug)]
 pub struct Delivery {
     pub at_us: u64,
-    pub flight: Flight,
+    pub envelope: Envelope,
     /// Distinguishes the connection from earlier and later ones between the same nodes.
     pub generation: u64,
 }
@@ -143,11 +143,11 @@ impl Network {
         };
         channel.blocked = false;
         let waiting = std::mem::take(&mut channel.waiting);
-        let flights = waiting
+        let envelopes = waiting
             .into_iter()
-            .map(|message| Flight { from, to, message });
-        flights
-            .flat_map(|flight| self.send(now_us, flight))
+            .map(|message| Envelope { from, to, message });
+        envelopes
+            .flat_map(|envelope| self.send(now_us, envelope))
             .collect()
     }
 
@@ -158,8 +158,11 @@ impl Network {
     }
 
     /// Sends a message. It arrives once, twice or not at all.
-    pub fn send(&mut self, now_us: u64, flight: Flight) -> Vec<Delivery> {
-        let state = self.links.get(&link_of(flight.from, flight.to)).copied();
+    pub fn send(&mut self, now_us: u64, envelope: Envelope) -> Vec<Delivery> {
+        let state = self
+            .links
+            .get(&link_of(envelope.from, envelope.to))
+            .copied();
         let Some(State {
             up: true,
             generation,
@@ -167,21 +170,24 @@ impl Network {
         else {
             return Vec::new();
         };
-        let channel = self.channels.entry((flight.from, flight.to)).or_default();
+        let channel = self
+            .channels
+            .entry((envelope.from, envelope.to))
+            .or_default();
         if channel.blocked {
-            channel.waiting.push_back(flight.message);
+            channel.waiting.push_back(envelope.message);
             return Vec::new();
         }
         if self.rng.chance(self.conditions.lose_per_mille) {
             return Vec::new();
         }
         let copies = 1 + usize::from(self.rng.chance(self.conditions.double_per_mille));
-        let arrive = |flight: Flight| Delivery {
-            at_us: self.arrival(now_us, flight.from, flight.to),
-            flight,
+        let arrive = |envelope: Envelope| Delivery {
+            at_us: self.arrival(now_us, envelope.from, envelope.to),
+            envelope,
             generation,
         };
-        std::iter::repeat_n(flight, copies).map(arrive).collect()
+        std::iter::repeat_n(envelope, copies).map(arrive).collect()
     }
 
     /// Returns the delays of the copies of a message that needs no lasting connection. A cut loses the message.
@@ -195,7 +201,7 @@ impl Network {
 
     /// Returns whether the connection of a message still exists.
     pub fn arrives(&self, delivery: &Delivery) -> bool {
-        let link = link_of(delivery.flight.from, delivery.flight.to);
+        let link = link_of(delivery.envelope.from, delivery.envelope.to);
         let state = self.links.get(&link).copied().unwrap_or_default();
         state.up && state.generation == delivery.generation
     }
@@ -229,15 +235,15 @@ mod tests {
     use bts_core::ids::VersionId;
     use bts_core::message::{FetchTarget, PeerMessage};
 
-    fn flight() -> Flight {
-        let space = bts_core::ids::SpaceName::new("s").expect("a good name");
+    fn envelope() -> Envelope {
+        let space = bts_core::ids::SpaceName::new("s").expect("a valid name");
         let id = VersionId::written(
             space,
             bts_core::ids::PublicKey([0; 32]),
             bts_core::ids::Session(1),
             bts_core::ids::Seq(1),
         );
-        Flight {
+        Envelope {
             from: replica(0),
             to: replica(1),
             message: Message::Peer(PeerMessage::Fetch(FetchTarget::Decision(id))),
@@ -252,11 +258,11 @@ mod tests {
 
     #[test]
     fn network_keeps_order_unless_told_otherwise() {
-        let mut conditions = NetworkConditions::calm(1);
+        let mut conditions = NetworkConditions::reliable(1);
         conditions.delay_us = (1, 1000);
         let arrivals = |conditions| {
             let mut network = network(conditions);
-            let sent = (0..50).flat_map(|now| network.send(now, flight()));
+            let sent = (0..50).flat_map(|now| network.send(now, envelope()));
             sent.map(|delivery| delivery.at_us).collect::<Vec<_>>()
         };
         assert!(arrivals(conditions).is_sorted());
@@ -266,31 +272,31 @@ mod tests {
 
     #[test]
     fn network_loses_messages_in_flight_when_a_connection_ends() {
-        let mut network = network(NetworkConditions::calm(5));
-        let sent = network.send(0, flight()).pop().expect("it will arrive");
+        let mut network = network(NetworkConditions::reliable(5));
+        let sent = network.send(0, envelope()).pop().expect("it will arrive");
         assert!(network.arrives(&sent));
         network.close((replica(0), replica(1)));
-        assert!(network.send(1, flight()).is_empty());
+        assert!(network.send(1, envelope()).is_empty());
         network.open((replica(0), replica(1)));
         assert!(!network.arrives(&sent), "of the connection before");
     }
 
     #[test]
     fn network_cut_holds_back_until_healed() {
-        let mut network = network(NetworkConditions::calm(5));
+        let mut network = network(NetworkConditions::reliable(5));
         network.block(replica(0), replica(1));
-        assert!(network.send(0, flight()).is_empty());
+        assert!(network.send(0, envelope()).is_empty());
         assert_eq!(network.unblock(100, replica(0), replica(1))[0].at_us, 105);
-        assert_eq!(network.send(200, flight()).len(), 1);
+        assert_eq!(network.send(200, envelope()).len(), 1);
     }
 
     #[test]
     fn network_loses_and_duplicates_as_configured() {
-        let mut conditions = NetworkConditions::calm(1);
+        let mut conditions = NetworkConditions::reliable(1);
         conditions.lose_per_mille = 1000;
-        assert!(network(conditions).send(0, flight()).is_empty());
+        assert!(network(conditions).send(0, envelope()).is_empty());
         conditions.lose_per_mille = 0;
         conditions.double_per_mille = 1000;
-        assert_eq!(network(conditions).send(0, flight()).len(), 2);
+        assert_eq!(network(conditions).send(0, envelope()).len(), 2);
     }
 }

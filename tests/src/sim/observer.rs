@@ -24,7 +24,7 @@ use bts_core::tuple::Tuple;
 use super::coverage::Coverage;
 use super::secrets::Secrets;
 use crate::check::history::{Moment, Operation, TupleVersion};
-use crate::kit::node::{Flight, Node};
+use crate::kit::node::{Envelope, Node};
 use crate::kit::parts::{self, Mark, Part};
 
 /// A take request that any node has sent.
@@ -61,7 +61,7 @@ pub struct Observer {
     votes: BTreeMap<(ReplicaId, VoteKind, VersionId, Ballot), TakeHash>,
     /// Signatures of promises that a correct replica sent.
     promised: HashSet<Mark>,
-    objections: Vec<String>,
+    violations: Vec<String>,
 }
 
 impl Observer {
@@ -81,7 +81,7 @@ impl Observer {
             decided: BTreeMap::new(),
             votes: BTreeMap::new(),
             promised: HashSet::new(),
-            objections: Vec::new(),
+            violations: Vec::new(),
         }
     }
 
@@ -136,18 +136,18 @@ impl Observer {
     }
 
     /// Returns the violations since the last call.
-    pub fn take_objections(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.objections)
+    pub fn take_violations(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.violations)
     }
 
     /// Checks a message that was sent. `correct` tells whether its sender is correct.
-    pub fn on_flight(&mut self, moment: Moment, flight: &Flight, correct: bool) {
-        self.coverage.note(&flight.message);
+    pub fn on_sent(&mut self, moment: Moment, envelope: &Envelope, correct: bool) {
+        self.coverage.note(&envelope.message);
         if correct {
-            self.coverage.note_correct(self.size, &flight.message);
+            self.coverage.note_correct(self.size, &envelope.message);
         }
-        let from = flight.from;
-        parts::visit(&flight.message, &mut |part| match part {
+        let from = envelope.from;
+        parts::visit(&envelope.message, &mut |part| match part {
             Part::Entry(entry) => self.on_entry(moment, from, entry),
             Part::Take(take) => self.on_take(moment, take),
             Part::Decision(decision) if correct => self.on_decision(from, decision),
@@ -160,11 +160,11 @@ impl Observer {
     }
 
     /// Checks that the reply of a correct replica contains only what this client may read.
-    pub fn on_reply(&mut self, client: &PublicKey, flight: &Flight) {
-        let leaks = self.secrets.leaks(client, &flight.message);
+    pub fn on_reply(&mut self, client: &PublicKey, envelope: &Envelope) {
+        let leaks = self.secrets.leaks(client, &envelope.message);
         if !leaks.is_empty() {
-            let Flight { from, to, message } = flight;
-            self.objections.push(format!(
+            let Envelope { from, to, message } = envelope;
+            self.violations.push(format!(
                 "{from} tells {to} of {}, which it may not read: {message}",
                 leaks.join(" ")
             ));
@@ -203,7 +203,7 @@ impl Observer {
     /// them.
     pub fn on_lost(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (lsn, record) in records {
-            let has_left = match record {
+            let was_sent = match record {
                 Record::FirstVote(take) => codec::decode_payload::<TakePayload>(&take.payload)
                     .is_ok_and(|take| {
                         let voting = (id, VoteKind::First, take.id, Ballot::ZERO);
@@ -222,8 +222,8 @@ impl Observer {
                 | Record::Ended(_)
                 | Record::Expired(..) => false,
             };
-            if has_left {
-                self.objections.push(format!(
+            if was_sent {
+                self.violations.push(format!(
                     "{id} sent the vote or promise of record {lsn} before it was durable: {record:?}"
                 ));
             }
@@ -245,7 +245,7 @@ impl Observer {
                 Event::Equivocation(evidence) => {
                     let accused = evidence.accused();
                     if let Err(invalid) = evidence.verify(configuration.signing_context().cluster) {
-                        self.objections
+                        self.violations
                             .push(format!("{replica} has invalid evidence: {invalid}"));
                     }
                     match configuration.replica_of(&accused) {
@@ -256,7 +256,7 @@ impl Observer {
                 Event::Refused { .. } => false,
             };
             if accused {
-                self.objections
+                self.violations
                     .push(format!("{replica} accuses a correct node: {event:?}"));
             }
         }
@@ -272,7 +272,7 @@ impl Observer {
         for (accused, what) in events {
             self.coverage.mark("client reports a fault");
             if self.trusts_place(*accused, members) {
-                self.objections.push(format!(
+                self.violations.push(format!(
                     "c{client} accuses {accused}, which is correct: {what}"
                 ));
             }
@@ -338,24 +338,30 @@ impl Observer {
     }
 
     fn on_decision(&mut self, from: Node, decision: &Decision) {
-        let Ok(said) = codec::decode_payload::<Statement>(&decision.certificate.payload) else {
+        let Ok(statement) = codec::decode_payload::<Statement>(&decision.certificate.payload)
+        else {
             return;
         };
-        self.coverage.note_decision(&decision.certificate, &said);
-        let earlier = *self.decided.entry(said.id.clone()).or_insert(said.hash);
-        if earlier != said.hash {
-            self.objections
-                .push(format!("{from} decides {said}, but {earlier} took it"));
+        self.coverage
+            .note_decision(&decision.certificate, &statement);
+        let earlier = *self
+            .decided
+            .entry(statement.id.clone())
+            .or_insert(statement.hash);
+        if earlier != statement.hash {
+            self.violations
+                .push(format!("{from} decides {statement}, but {earlier} took it"));
         }
-        let Some(SeenTake { payload: take, .. }) = self.takes.get(&said.hash) else {
+        let Some(SeenTake { payload: take, .. }) = self.takes.get(&statement.hash) else {
             return;
         };
         let attributes = self.attributes_of(take).cloned();
         self.coverage
-            .note_winner(take, attributes.as_ref(), said.ballot);
+            .note_winner(take, attributes.as_ref(), statement.ballot);
         if !self.policy.allows(take, attributes.as_ref()) {
-            self.objections
-                .push(format!("{from} decides {said}, which the policy forbids"));
+            self.violations.push(format!(
+                "{from} decides {statement}, which the policy forbids"
+            ));
         }
     }
 
@@ -378,14 +384,14 @@ impl Observer {
             return;
         }
         for (kind, payload) in &batch.votes {
-            let Ok(said) = codec::decode_payload::<Statement>(payload) else {
+            let Ok(statement) = codec::decode_payload::<Statement>(payload) else {
                 continue;
             };
-            let voting = (voter, *kind, said.id.clone(), said.ballot);
-            let earlier = *self.votes.entry(voting).or_insert(said.hash);
-            if earlier != said.hash {
-                self.objections
-                    .push(format!("{voter} votes for {said} and for {earlier}"));
+            let voting = (voter, *kind, statement.id.clone(), statement.ballot);
+            let earlier = *self.votes.entry(voting).or_insert(statement.hash);
+            if earlier != statement.hash {
+                self.violations
+                    .push(format!("{voter} votes for {statement} and for {earlier}"));
             }
         }
     }

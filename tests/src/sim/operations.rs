@@ -4,7 +4,7 @@ use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakePayload;
 use bts_core::ids::VersionId;
 
-use super::invocation::{Invocation, KeyCall, Offers, describe};
+use super::invocation::{Invocation, KeyCall, SwapResults, describe};
 use super::watch_check::WatchCheck;
 use super::world::World;
 use crate::check::history::{Answer, Call, Effect, Moment, Operation, TupleVersion};
@@ -14,8 +14,8 @@ impl World {
     /// Starts an operation.
     pub fn invoke(&mut self, client: usize, op: Op) -> Handle {
         let handle = Handle(self.invocations.len() as u64);
-        let offers = Offers::default();
-        let (space, call, waits, op) = describe(op, &offers);
+        let swap_results = SwapResults::default();
+        let (space, call, waits, op) = describe(op, &swap_results);
         let key = self.clients[client].identity.key;
         if let Some(watch) = WatchCheck::of(&op, handle, key, &self.configuration) {
             let earlier = self.watches.insert(client, watch);
@@ -37,7 +37,7 @@ impl World {
             ended: None,
             entry: None,
             listed: Vec::new(),
-            offers,
+            swap_results,
             key: KeyCall::of(&op),
         });
         let takes = self.observer.coverage.count("take");
@@ -50,7 +50,7 @@ impl World {
             new.find(|entry| matches!(&invocation.call, Call::Out(own) if *own == entry.tuple));
         invocation.entry = own.map(|entry| entry.id.clone());
         if self.observer.coverage.count("take") > takes {
-            self.observer.coverage.mark("warm take");
+            self.observer.coverage.mark("take of a prefetched entry");
         }
         handle
     }
@@ -172,7 +172,7 @@ impl World {
     pub fn history(&self) -> Vec<Operation> {
         let invocations = self.invocations.iter().filter(|i| i.call != Call::Ghost);
         let mut history: Vec<_> = invocations.clone().map(|i| self.operation(i)).collect();
-        history.extend(self.put_back(&history));
+        history.extend(self.rewritten_entries(&history));
         history.extend(self.foreign_takes());
         history.extend(self.foreign_entries(&history));
         for (operation, invocation) in history.iter_mut().zip(invocations) {
@@ -238,14 +238,14 @@ impl World {
     }
 
     /// Returns ghosts for the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
-    fn put_back(&self, history: &[Operation]) -> Vec<Operation> {
+    fn rewritten_entries(&self, history: &[Operation]) -> Vec<Operation> {
         let known: Vec<_> = history.iter().flat_map(all_written).collect();
         let own = self.observer.sent_entries().iter();
         own.filter(|entry| !known.contains(&entry.id))
             .map(|entry| {
                 let content = TupleVersion::new(entry.id.clone(), entry.tuple.clone());
                 ghost(
-                    "back",
+                    "rewrite",
                     &content.id.clone(),
                     entry.since,
                     Effect::Write(content),
@@ -269,8 +269,9 @@ impl World {
                 foreign.push(content);
             }
         }
-        let write =
-            |content: &TupleVersion| ghost("evil", &content.id, 0, Effect::Write(content.clone()));
+        let write = |content: &TupleVersion| {
+            ghost("malicious", &content.id, 0, Effect::Write(content.clone()))
+        };
         foreign.into_iter().map(write).collect()
     }
 
@@ -284,7 +285,12 @@ impl World {
         });
         let ghosts = foreign.filter_map(|(id, take)| {
             let taken = self.content_of(&take.payload)?;
-            Some(ghost("evil", id, take.since, replace(&take.payload, taken)))
+            Some(ghost(
+                "malicious",
+                id,
+                take.since,
+                replace(&take.payload, taken),
+            ))
         });
         ghosts.collect()
     }

@@ -10,7 +10,7 @@ use super::network::link_of;
 use super::run::Run;
 use super::world::World;
 use crate::kit::constants::RESTART_US;
-use crate::kit::node::{Flight, Node, replica};
+use crate::kit::node::{Envelope, Node, replica};
 use crate::kit::rng::Rng;
 
 impl Run {
@@ -20,18 +20,18 @@ impl Run {
         self.world.connect_all(1);
         self.run(10_000, |_| false);
         let faulty: Vec<_> = self.faulty();
-        let restart_per_mille = 250 * u64::from(self.swarm.rates.restarts > 0);
+        let restart_per_mille = 250 * u64::from(self.params.rates.restarts > 0);
         let mut held: Option<Interception> = None;
         for _ in 0..phases.count {
             if rng.chance(restart_per_mille) {
                 self.restart_some(&mut rng);
             }
-            let client = rng.index(self.swarm.clients);
+            let client = rng.index(self.params.clients);
             let reached = self.reached(&faulty, &mut rng);
             isolate(&mut self.world, client, &reached, &faulty, phases, &mut rng);
             let number = self.next_number();
-            let op = self.swarm.workload.next(&mut rng, number);
-            if self.swarm.workload.wanders && rng.chance(300) {
+            let op = self.params.workload.next(&mut rng, number);
+            if self.params.workload.moves_one_tuple && rng.chance(300) {
                 held.into_iter().for_each(|held| self.world.release(held));
                 held = Some(self.hold_decisions(&mut rng));
             }
@@ -44,18 +44,18 @@ impl Run {
 
     /// Delays all decisions but those to one replica. So this replica is ahead of the others.
     fn hold_decisions(&mut self, rng: &mut Rng) -> Interception {
-        let one = replica(rng.below(u64::from(self.swarm.setup.replicas)) as u16);
-        let is_late = move |flight: &Flight| flight.is("decide") && flight.to != one;
+        let one = replica(rng.below(u64::from(self.params.setup.replicas)) as u16);
+        let is_late = move |envelope: &Envelope| envelope.is("decide") && envelope.to != one;
         self.world.hold(is_late)
     }
 
     /// Restarts one correct replica, or all of them.
     fn restart_some(&mut self, rng: &mut Rng) {
-        let ids = self.swarm.all_or_one(300, rng);
+        let ids = self.params.all_or_one(300, rng);
         if rng.chance(500) {
             return ids
                 .into_iter()
-                .for_each(|id| self.world.doom(id, RESTART_US));
+                .for_each(|id| self.world.crash_at_next_write(id, RESTART_US));
         }
         ids.into_iter()
             .for_each(|id| self.world.crash_for(id, RESTART_US));
@@ -63,7 +63,7 @@ impl Run {
     }
 
     fn faulty(&self) -> Vec<ReplicaId> {
-        let replica_faults = self.swarm.replica_faults.iter();
+        let replica_faults = self.params.replica_faults.iter();
         let faulty = replica_faults.filter(|(_, fault)| matches!(fault, ReplicaFault::Faulty(_)));
         faulty.map(|(number, _)| ReplicaId(*number)).collect()
     }
@@ -71,7 +71,7 @@ impl Run {
     /// Chooses the correct replicas that a client reaches. Usually they just suffice for a quorum with the faulty ones.
     fn reached(&self, faulty: &[ReplicaId], rng: &mut Rng) -> Vec<Node> {
         let size = self.world.configuration.size();
-        let mut correct: Vec<_> = (0..self.swarm.setup.replicas)
+        let mut correct: Vec<_> = (0..self.params.setup.replicas)
             .filter(|number| !faulty.contains(&ReplicaId(*number)))
             .map(replica)
             .collect();

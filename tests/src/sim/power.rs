@@ -7,9 +7,9 @@ use bts_core::peer_wals::{KnownWal, WalVerdict};
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
+use super::events::Event;
 use super::host::Host;
 use super::network::Link;
-use super::schedule::Event;
 use super::setup::incarnation;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
@@ -27,9 +27,9 @@ impl World {
     }
 
     /// Crashes a replica at about the time when its next write is synced, and restarts it after `away_us`.
-    pub fn doom(&mut self, id: ReplicaId, away_us: u64) {
+    pub fn crash_at_next_write(&mut self, id: ReplicaId, away_us: u64) {
         if let Some(node) = self.replicas.get_mut(&id) {
-            node.doomed = Some(away_us);
+            node.crash_at_write = Some(away_us);
         }
     }
 
@@ -126,11 +126,11 @@ impl World {
 
     /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on it counts
     /// as faulty, unless its peers must notice the loss.
-    pub(super) fn lose_memory(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
+    pub(super) fn lose_log(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
         let is_whole = copy.is_none();
         let disk = copy.unwrap_or_else(|| Disk::new(Incarnation(self.rng.number())));
-        let who_know = self.who_know_more(id, disk.position()).count();
-        let is_noticed = is_whole || who_know >= self.configuration.size().weak_quorum();
+        let witnesses = self.peers_with_longer_log(id, disk.position()).count();
+        let is_noticed = is_whole || witnesses >= self.configuration.size().weak_quorum();
         self.crash_replica(id);
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
@@ -139,20 +139,24 @@ impl World {
         if !is_noticed {
             self.observer.distrust_replica(id);
         }
-        if is_whole && self.who_know_another(id).next().is_none() {
+        if is_whole && self.peers_with_other_log(id).next().is_none() {
             let mark = "disk lost before anybody knew it";
             self.observer.coverage.mark(mark);
         }
         self.observer.coverage.mark(match (is_whole, is_noticed) {
             (true, _) => "disk lost",
             (false, true) => "older copy that is noticed",
-            (false, false) => "older copy that may pass",
+            (false, false) => "older copy that may go unnoticed",
         });
         self.after(away_us, move |world| world.restart_replica(id));
     }
 
     /// Returns the correct replicas that durably remember a longer log of this replica.
-    fn who_know_more(&self, id: ReplicaId, position: Lsn) -> impl Iterator<Item = ReplicaId> {
+    fn peers_with_longer_log(
+        &self,
+        id: ReplicaId,
+        position: Lsn,
+    ) -> impl Iterator<Item = ReplicaId> {
         let knows = move |node: &ReplicaNode| {
             let known = node.disk.peers().get(&id);
             known.is_some_and(|known| known.position > position)
@@ -165,7 +169,7 @@ impl World {
 
     /// Returns whether each replica that lost records knows that its peers reject its log. Ignores losses that fewer than `f + 1`
     /// of the `reached` replicas can notice.
-    pub(super) fn has_told_the_lost(&self, reached: &[ReplicaId]) -> bool {
+    pub(super) fn rejects_lost_logs(&self, reached: &[ReplicaId]) -> bool {
         let mut lost = self
             .replicas
             .iter()
@@ -173,8 +177,8 @@ impl World {
             .filter(|(_, node)| node.host.is_serving(&self.configuration));
         lost.all(|(id, node)| {
             let position = node.disk.position();
-            let more = self.who_know_more(*id, position);
-            let who: BTreeSet<_> = more.chain(self.who_know_another(*id)).collect();
+            let more = self.peers_with_longer_log(*id, position);
+            let who: BTreeSet<_> = more.chain(self.peers_with_other_log(*id)).collect();
             let count = who.iter().filter(|who| reached.contains(who)).count();
             let is_bound = count >= self.configuration.size().weak_quorum();
             !is_bound || node.wal_verdict() == WalVerdict::Rejected

@@ -18,7 +18,7 @@ const RIGHTS_PER_MILLE: u64 = 300;
 
 /// The parameters from which the access lists of entries are drawn.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lists {
+pub struct AccessLists {
     /// How many of 1000 entries have access lists.
     pub per_mille: u64,
     /// The number of entries that are written first and that only the final clients may see.
@@ -29,7 +29,7 @@ pub struct Lists {
     final_clients: Vec<PublicKey>,
 }
 
-impl Lists {
+impl AccessLists {
     /// Returns the attributes of the next entry.
     pub fn draw(&self, rng: &mut Rng) -> Option<Attributes> {
         if self.per_mille == 0 || !rng.chance(self.per_mille) {
@@ -65,14 +65,14 @@ pub(super) fn draw_rights(
     setup: &Setup,
     clients: usize,
     malicious_clients: usize,
-) -> Option<(SpacePolicy, Lists)> {
+) -> Option<(SpacePolicy, AccessLists)> {
     let mut rng = Rng::new(setup.seed ^ RIGHTS);
     if !rng.chance(RIGHTS_PER_MILLE) {
         return None;
     }
     let key = |number| public(&setup.client_key(number));
     let malicious = (0..malicious_clients).map(|number| MALICIOUS + number);
-    let lists = Lists {
+    let lists = AccessLists {
         per_mille: rng.one_of([200, 600, 900]),
         hidden: rng.sometimes(500, 2, 8),
         clients: (0..clients).chain(malicious).map(key).collect(),

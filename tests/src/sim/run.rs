@@ -17,13 +17,13 @@ use super::coverage::Coverage;
 use super::fault_parameters::ReplicaFault;
 use super::faults::{plan_faults, plan_losses};
 use super::network::NetworkConditions;
+use super::params::RunParams;
 use super::setup::client_ref;
-use super::swarm::Swarm;
 use super::workload::Workload;
 use super::world::World;
 use crate::adversary::Adversaries;
 use crate::adversary::client::MaliciousClient;
-use crate::adversary::costly::Costly;
+use crate::adversary::costly::CostlyClient;
 use crate::adversary::forge::ClientForge;
 use crate::check;
 use crate::check::history::Operation;
@@ -64,7 +64,7 @@ pub struct Report {
 /// A run in progress.
 #[derive(Debug)]
 pub struct Run {
-    pub swarm: Swarm,
+    pub params: RunParams,
     pub world: World,
     rng: Rng,
     numbers: u64,
@@ -74,15 +74,15 @@ pub struct Run {
 impl Run {
     /// Prepares the run of a seed.
     pub fn new(seed: u64) -> Self {
-        Self::of(Swarm::draw(seed))
+        Self::of(RunParams::draw(seed))
     }
 
     /// Prepares a run with these parameters.
-    pub fn of(swarm: Swarm) -> Self {
-        let mut rng = Rng::new(swarm.setup.seed ^ 0x5eed);
-        let world = populate(&swarm, &mut rng);
+    pub fn of(params: RunParams) -> Self {
+        let mut rng = Rng::new(params.setup.seed ^ 0x5eed);
+        let world = build_world(&params, &mut rng);
         Self {
-            swarm,
+            params,
             world,
             rng,
             numbers: 0,
@@ -92,26 +92,26 @@ impl Run {
 
     /// Executes the run, and checks its result.
     pub fn finish(mut self) -> (Report, World) {
-        let holes = self.punch_holes();
-        self.trouble();
+        let dropped_outs = self.drop_some_outs();
+        self.fault_stage();
         self.reconfigure();
-        if let Some(holes) = holes {
-            self.world.discard(holes);
+        if let Some(dropped_outs) = dropped_outs {
+            self.world.discard(dropped_outs);
         }
         self.heal();
         self.end_changes();
         self.end_operations();
         self.converge();
-        let reached = self.core();
-        self.demand("lost logs are rejected", move |world| {
-            world.has_told_the_lost(&reached)
+        let reached = self.connected_replicas();
+        self.require("lost logs are rejected", move |world| {
+            world.rejects_lost_logs(&reached)
         });
         let left = self.drain();
         self.converge();
-        if self.swarm.successors > 0 {
+        if self.params.successors > 0 {
             self.end_sessions();
         }
-        self.world.object();
+        self.world.collect_violations();
         if self.world.violations().is_empty() {
             self.world.check_keys();
         }
@@ -141,43 +141,43 @@ impl Run {
         (report, self.world)
     }
 
-    fn trouble(&mut self) {
-        plan_losses(&self.swarm, &mut self.world);
+    fn fault_stage(&mut self) {
+        plan_losses(&self.params, &mut self.world);
         self.write_hidden();
-        (0..self.swarm.clients).for_each(|client| self.plan_keys(client));
-        match self.swarm.phases {
+        (0..self.params.clients).for_each(|client| self.plan_keys(client));
+        match self.params.phases {
             Some(phases) => self.phases(phases),
-            None => self.free_trouble(),
+            None => self.unphased_faults(),
         }
     }
 
     /// Writes the hidden entries, before all others.
     fn write_hidden(&mut self) {
-        let lists = self.swarm.workload.lists.clone();
+        let lists = self.params.workload.lists.clone();
         for _ in 0..lists.hidden {
             let number = self.next_number();
             let mut rng = self.fork();
             let space = if rng.chance(500) { trusted() } else { shared() };
-            let workload = &self.swarm.workload;
+            let workload = &self.params.workload;
             let op = workload.write(&mut rng, space, number, Some(lists.hide()));
             self.world.invoke(0, op);
         }
     }
 
-    fn free_trouble(&mut self) {
-        if let Some(first_start) = &self.swarm.first_start {
+    fn unphased_faults(&mut self) {
+        if let Some(first_start) = &self.params.first_start {
             self.world.plan_first_starts(first_start);
         }
         self.world.connect_all(5_000);
-        self.plan_work(&self.swarm.workload.clone());
-        plan_faults(&self.swarm, &mut self.rng, &mut self.world);
+        self.plan_work(&self.params.workload.clone());
+        plan_faults(&self.params, &mut self.rng, &mut self.world);
         self.plan_successors();
-        self.run(self.swarm.trouble_us, |_| false);
+        self.run(self.params.faults_us, |_| false);
     }
 
     /// Plans the operations of all clients on tuples.
     pub(super) fn plan_work(&mut self, workload: &Workload) {
-        for client in 0..self.swarm.clients {
+        for client in 0..self.params.clients {
             let plan = ClientPlan {
                 client,
                 workload: workload.clone(),
@@ -196,7 +196,7 @@ impl Run {
         let lossy = self.world.network.conditions.loses();
         self.world.network.conditions = NetworkConditions {
             delay_us: (100, 3_000),
-            ..NetworkConditions::calm(0)
+            ..NetworkConditions::reliable(0)
         };
         self.world.heal_all();
         if lossy {
@@ -214,10 +214,10 @@ impl Run {
     /// Returns the correct replicas that stay cut off after the faults have ended.
     pub(super) fn away(&self) -> Vec<Node> {
         let away = self
-            .swarm
+            .params
             .replica_faults
             .iter()
-            .filter(|(_, fault)| *fault == ReplicaFault::Away);
+            .filter(|(_, fault)| *fault == ReplicaFault::CutOff);
         away.map(|(number, _)| replica(*number)).collect()
     }
 
@@ -231,12 +231,12 @@ impl Run {
 
     /// Checks that all operations end. Those that wait for a tuple get one, or are cancelled.
     fn end_operations(&mut self) {
-        self.demand("operations that need not wait end", |world| {
+        self.require("operations that need not wait end", |world| {
             world.unfinished().all(|invocation| invocation.waits)
         });
         let cancelled = self.rng.chance(300);
         let waiting = self.world.unfinished().count();
-        let feeder = self.add_final_client();
+        let writer = self.add_final_client();
         for _ in 0..=waiting + THEFTS_MAX {
             let open: Vec<_> = self.world.unfinished().map(|i| i.handle).collect();
             if open.is_empty() || !self.world.violations().is_empty() {
@@ -246,10 +246,10 @@ impl Run {
             for handle in open {
                 match cancelled {
                     true => self.world.cancel(handle),
-                    false => self.feed(feeder, handle),
+                    false => self.write_match(writer, handle),
                 }
             }
-            self.demand(
+            self.require(
                 "an operation ends after a match or a cancellation",
                 move |world| {
                     let waiting = world.unfinished().filter(|i| i.waits).count();
@@ -258,11 +258,11 @@ impl Run {
                 },
             );
         }
-        self.demand("every operation ends", |world| {
+        self.require("every operation ends", |world| {
             world.unfinished().next().is_none()
         });
-        self.end_keys(feeder);
-        self.demand(
+        self.end_keys(writer);
+        self.require(
             "clients finish what is left in the background",
             World::clients_are_idle,
         );
@@ -280,8 +280,8 @@ impl Run {
     }
 
     /// Lets a client write a tuple that matches a blocked operation.
-    fn feed(&mut self, feeder: usize, hungry: Handle) {
-        let invocation = self.world.invocation(hungry);
+    fn write_match(&mut self, writer: usize, blocked: Handle) {
+        let invocation = self.world.invocation(blocked);
         let space = invocation.space.clone();
         let template = invocation
             .call
@@ -290,25 +290,25 @@ impl Run {
             .clone();
         self.numbers += 2;
         let new = tuples::matching(&template, 500_000 + self.numbers * 2).into();
-        self.world.invoke(feeder, Op::Out { space, new });
+        self.world.invoke(writer, Op::Out { space, new });
     }
 
     /// Takes all remaining tuples with a new client, and returns their number.
     fn drain(&mut self) -> usize {
         let client = self.add_final_client();
         let mut spaces: Vec<SpaceName> = vec![trusted(), shared()];
-        spaces.extend(self.swarm.workload.restricted.then(restricted));
+        spaces.extend(self.params.workload.restricted.then(restricted));
         let mut left = 0;
         for space in spaces {
             while left < LEFT_OVER_MAX && self.world.violations().is_empty() {
                 let take = Op::Take {
                     space: space.clone(),
-                    template: tuples::anything(self.swarm.workload.fields),
+                    template: tuples::anything(self.params.workload.fields),
                     wait: false,
                     with: TakeCallback::any(),
                 };
                 let handle = self.world.invoke(client, take);
-                self.demand("the final client takes what is left", move |world| {
+                self.require("the final client takes what is left", move |world| {
                     world.outcome(handle).is_some()
                 });
                 match self.world.outcome(handle) {
@@ -333,7 +333,7 @@ impl Run {
     }
 
     /// Runs until the condition holds. Reports a liveness violation if that takes too long.
-    pub(super) fn demand(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
+    pub(super) fn require(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         if !self.world.violations().is_empty() {
             return;
         }
@@ -350,13 +350,14 @@ impl Run {
 
     /// As [`World::run_until`], but reports a violation if there are too many events.
     pub(super) fn run(&mut self, span_us: u64, holds: impl Fn(&World) -> bool) -> bool {
-        let matter = |world: &World| world.steps() - world.spam();
-        let storms = |world: &World| matter(world) > STEPS_MAX || world.steps() > EVENTS_MAX;
-        let stop = |world: &World| storms(world) || holds(world);
+        let counted = |world: &World| world.steps() - world.malicious_steps();
+        let has_too_many_events =
+            |world: &World| counted(world) > STEPS_MAX || world.steps() > EVENTS_MAX;
+        let stop = |world: &World| has_too_many_events(world) || holds(world);
         let stopped = self.world.run_until(span_us, stop);
-        if storms(&self.world) {
-            let (all, matter) = (self.world.steps(), matter(&self.world));
-            let what = format!("too many events: {all}, or {matter} without malicious clients");
+        if has_too_many_events(&self.world) {
+            let (all, counted) = (self.world.steps(), counted(&self.world));
+            let what = format!("too many events: {all}, or {counted} without malicious clients");
             self.world.violation(what);
         }
         stopped
@@ -370,7 +371,7 @@ fn stolen(world: &World) -> usize {
     foreign.count()
 }
 
-/// The remaining work of a client in the first stage.
+/// The remaining work of a client in the fault stage.
 #[derive(Debug)]
 struct ClientPlan {
     client: usize,
@@ -414,16 +415,16 @@ impl ClientPlan {
 }
 
 /// Creates a world with all replicas and clients of a run.
-fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
-    let mut setup = swarm.setup.clone();
-    if swarm.reconfigures {
+fn build_world(params: &RunParams, rng: &mut Rng) -> World {
+    let mut setup = params.setup.clone();
+    if params.reconfigures {
         setup.add_operators();
     }
     let mut world = World::new(setup);
     let configuration = Arc::clone(&world.configuration);
-    let adversaries = Adversaries::new(configuration).of_fields(swarm.workload.fields);
-    for number in 0..swarm.setup.replicas {
-        let fault = swarm
+    let adversaries = Adversaries::new(configuration).with_fields(params.workload.fields);
+    for number in 0..params.setup.replicas {
+        let fault = params
             .replica_faults
             .iter()
             .find(|(faulty, _)| *faulty == number);
@@ -434,17 +435,17 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
                 world.add_replica_machine(number, machine, false);
                 world.add_change_liar(number, kind);
             }
-            _ if swarm.first_start.is_some() => world.add_unstarted(number),
+            _ if params.first_start.is_some() => world.add_unstarted(number),
             _ => world.add_replica(number),
         }
     }
-    (swarm.setup.replicas..swarm.hosts()).for_each(|number| world.add_spare(number));
-    for _ in 0..swarm.clients {
+    (params.setup.replicas..params.hosts()).for_each(|number| world.add_spare(number));
+    for _ in 0..params.clients {
         world.add_client();
     }
     // The costly client has the key number `malicious_clients`, so the attacker of keys gets the next one.
-    let against_keys = (swarm.has_keys && rng.chance(500)).then_some(swarm.malicious_clients + 1);
-    for number in (0..swarm.malicious_clients).chain(against_keys) {
+    let against_keys = (params.has_keys && rng.chance(500)).then_some(params.malicious_clients + 1);
+    for number in (0..params.malicious_clients).chain(against_keys) {
         let key = world.setup.client_key(MALICIOUS + number);
         let identity = client_ref(&key, Session(1));
         let forge = ClientForge::new(&world.configuration, key, Session(1));
@@ -455,18 +456,18 @@ fn populate(swarm: &Swarm, rng: &mut Rng) -> World {
         }
         world.add_client_machine(Box::new(machine), identity, false);
     }
-    if swarm.costly > 0 {
-        add_costly(swarm, &mut world);
+    if params.costly > 0 {
+        add_costly(params, &mut world);
     }
     world
 }
 
-fn add_costly(swarm: &Swarm, world: &mut World) {
-    let key = world.setup.client_key(MALICIOUS + swarm.malicious_clients);
+fn add_costly(params: &RunParams, world: &mut World) {
+    let key = world.setup.client_key(MALICIOUS + params.malicious_clients);
     let identity = client_ref(&key, Session(1));
     let forge = ClientForge::new(&world.configuration, key, Session(1));
-    let rng = Rng::new(!swarm.setup.seed ^ swarm.costly);
-    let machine = Costly::new(forge, swarm.workload.fields, swarm.costly, rng);
+    let rng = Rng::new(!params.setup.seed ^ params.costly);
+    let machine = CostlyClient::new(forge, params.workload.fields, params.costly, rng);
     world.add_client_machine(Box::new(machine), identity, false);
 }
 

@@ -23,11 +23,11 @@ const OPERATIONS: u64 = 4;
 /// Time limit for replicas to forget the decisions, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
 /// Virtual time between two checks, in microseconds.
-const LOOK_EVERY_US: u64 = 500_000;
+const POLL_INTERVAL_US: u64 = 500_000;
 
 /// The plan to end the process of a client, and to start a successor with the same key.
 #[derive(Debug)]
-struct Line {
+struct Succession {
     client: usize,
     successor: u64,
     workload: Workload,
@@ -39,18 +39,18 @@ struct Line {
 impl Run {
     /// Plans that clients end, and that other processes with their keys succeed them.
     pub(super) fn plan_successors(&mut self) {
-        let trouble_us = self.swarm.trouble_us;
-        for successor in 0..self.swarm.successors {
+        let faults_us = self.params.faults_us;
+        for successor in 0..self.params.successors {
             let mut rng = self.fork();
-            let line = Line {
-                client: rng.index(self.swarm.clients),
+            let line = Succession {
+                client: rng.index(self.params.clients),
                 successor,
-                workload: self.swarm.workload.clone(),
+                workload: self.params.workload.clone(),
                 rng: rng.fork(),
-                until_us: self.world.now_us() + trouble_us,
+                until_us: self.world.now_us() + faults_us,
             };
             self.world
-                .after(rng.below(trouble_us), move |world| line.follow(world));
+                .after(rng.below(faults_us), move |world| line.follow(world));
         }
     }
 
@@ -58,19 +58,22 @@ impl Run {
     /// keep a decision that these clients won.
     pub(super) fn end_sessions(&mut self) {
         let keys: BTreeSet<_> = self.world.correct_keys().collect();
-        let (core, wanted) = (self.core(), keys.clone());
+        let (connected_replicas, wanted) = (self.connected_replicas(), keys.clone());
         let end_us = self.world.now_us() + TIMEOUT_US;
-        let executors: Vec<_> = keys.iter().filter_map(|key| self.executor(*key)).collect();
-        for executor in &executors {
-            self.end(*executor, false);
+        let clients: Vec<_> = keys
+            .iter()
+            .filter_map(|key| self.client_with(*key))
+            .collect();
+        for client_with in &clients {
+            self.end(*client_with, false);
         }
         for number in self.world.living() {
             self.end(number, true);
         }
         while self.world.violations().is_empty() {
-            let kept = self.world.kept_of(&core, &wanted);
+            let kept = self.world.kept_of(&connected_replicas, &wanted);
             if kept.is_empty() {
-                return self.world.observer.coverage.mark("nothing kept");
+                return self.world.observer.coverage.mark("all decisions forgotten");
             }
             if self.world.now_us() > end_us {
                 let kept = kept.join("\n    ");
@@ -78,11 +81,11 @@ impl Run {
                     format!("decisions are kept although their sessions have ended\n    {kept}");
                 return self.world.violation(what);
             }
-            self.world.run_for(LOOK_EVERY_US);
+            self.world.run_for(POLL_INTERVAL_US);
             // A replica may apply a decision late, and then needs to hear again that the session has ended.
             for key in &keys {
-                if let Some(executor) = self.executor(*key) {
-                    self.end(executor, false);
+                if let Some(client_with) = self.client_with(*key) {
+                    self.end(client_with, false);
                 }
             }
         }
@@ -90,13 +93,13 @@ impl Run {
 
     fn end(&mut self, client: usize, own: bool) {
         let handle = self.world.invoke(client, Op::End { own });
-        self.demand("sessions end", move |world| {
+        self.require("sessions end", move |world| {
             world.outcome(handle).is_some() || !world.is_alive(Node::Client(client))
         });
     }
 
     /// Returns a running client with this key. Starts one if there is none.
-    fn executor(&mut self, key: PublicKey) -> Option<usize> {
+    fn client_with(&mut self, key: PublicKey) -> Option<usize> {
         // The take requests of an excluded client count as settled, although nobody ends its sessions.
         if !self.world.configuration.policy().admits(&key) {
             return None;
@@ -116,7 +119,7 @@ impl Run {
     }
 }
 
-impl Line {
+impl Succession {
     /// Stops the present process of the key, with or without ending its session, and starts a successor later.
     fn follow(mut self, world: &mut World) {
         let key = world.clients[self.client].identity.key;

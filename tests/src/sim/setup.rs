@@ -44,18 +44,18 @@ pub struct Setup {
     /// Candidates in one read.
     pub candidates: u8,
     /// How long clients wait to sign several messages together.
-    pub gathers: Span,
+    pub batch_delay: Span,
 }
 
 impl Setup {
     /// Returns the setup of a cluster without faults. Each message takes 1 ms, and each sync 0.5 ms.
-    pub fn calm(replicas: u16, faults: usize) -> Self {
+    pub fn fault_free(replicas: u16, faults: usize) -> Self {
         Self {
             seed: 0,
             replicas,
             faults,
             policy: Policy::default(),
-            conditions: NetworkConditions::calm(1000),
+            conditions: NetworkConditions::reliable(1000),
             sync_us: (500, 500),
             encoded_per_mille: 1000,
             skew_per_mille: 0,
@@ -66,7 +66,7 @@ impl Setup {
             limits: replica::Limits::default(),
             roots: VerifiedRoots::default(),
             candidates: 4,
-            gathers: Span::from_micros(0),
+            batch_delay: Span::from_micros(0),
         }
     }
 

@@ -35,7 +35,7 @@ impl Trace {
         if self.print {
             eprintln!("{line}");
         }
-        let mut lines = self.lines.lock().expect("nobody panics while holding it");
+        let mut lines = self.lines.lock().expect("not poisoned");
         if lines.len() == LINES_KEPT {
             lines.pop_front();
         }
@@ -43,7 +43,7 @@ impl Trace {
     }
 
     pub fn last(&self) -> Vec<String> {
-        let lines = self.lines.lock().expect("nobody panics while holding it");
+        let lines = self.lines.lock().expect("not poisoned");
         lines.iter().cloned().collect()
     }
 }

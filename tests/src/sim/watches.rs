@@ -4,7 +4,7 @@ use bts_core::client::{Input, WatchEvent};
 use bts_core::ids::ReplicaId;
 use bts_core::message::JournalPage;
 
-use super::schedule::{Event, Notice};
+use super::events::{Event, Notice};
 use super::watch_check::WatchCheck;
 use super::world::World;
 use crate::kit::node::Node;

@@ -7,7 +7,7 @@ use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
-use super::rights::Lists;
+use super::rights::AccessLists;
 use crate::kit::constants::{restricted, shared, trusted};
 use crate::kit::keys::draw_expiry;
 use crate::kit::rng::Rng;
@@ -35,7 +35,7 @@ pub struct Workload {
     /// Whether clients use the space [`restricted`], in which their rights differ.
     pub restricted: bool,
     /// The access lists of entries.
-    pub lists: Lists,
+    pub lists: AccessLists,
     /// How many of a thousand tuples have a TTL.
     pub expiring_per_mille: u64,
     /// Fields of each tuple, at least two.
@@ -43,7 +43,7 @@ pub struct Workload {
     /// Additional letters of each key.
     pub padding: usize,
     /// Whether there is only one tuple. Swaps move it between two keys, and reads look for it at one of them.
-    pub wanders: bool,
+    pub moves_one_tuple: bool,
     pub weights: Weights,
 }
 
@@ -88,19 +88,19 @@ impl Workload {
             trusted,
             shared: !trusted || rng.chance(300),
             restricted: false,
-            lists: Lists::default(),
+            lists: AccessLists::default(),
             expiring_per_mille: 0,
             fields: 2,
             padding: 0,
-            wanders: false,
+            moves_one_tuple: false,
             weights,
         }
     }
 
     /// Draws an operation. `number` makes its tuple unique.
     pub fn next(&self, rng: &mut Rng, number: u64) -> Op {
-        if self.wanders {
-            return self.wander(rng, number);
+        if self.moves_one_tuple {
+            return self.move_or_read(rng, number);
         }
         let space = self.space(rng);
         let Weights {
@@ -141,7 +141,7 @@ impl Workload {
         }
     }
 
-    fn wander(&self, rng: &mut Rng, number: u64) -> Op {
+    fn move_or_read(&self, rng: &mut Rng, number: u64) -> Op {
         let (space, fields) = (trusted(), self.fields);
         let place = |place: u64| Field::from(format!("k{}", place % 2));
         if number == 1 {

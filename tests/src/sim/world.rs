@@ -23,19 +23,19 @@ use super::change_state::Changes;
 use super::clock::Clock;
 use super::contents::Contents;
 use super::disk::Disk;
+use super::events::{Event, EventQueue, Notice};
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
-use super::schedule::{Event, EventQueue, Notice};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
 use super::watch_check::WatchCheck;
 use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::node::{Envelope, Message, Node};
 use crate::kit::rng::Rng;
 
 /// A replica, its disk, its timing, and the server around it.
@@ -57,7 +57,7 @@ pub struct ReplicaNode {
     /// Whether it restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
-    pub(super) doomed: Option<u64>,
+    pub(super) crash_at_write: Option<u64>,
 }
 
 impl ReplicaNode {
@@ -109,7 +109,7 @@ pub struct World {
     now_us: u64,
     steps: u64,
     /// How many of the steps concerned malicious clients.
-    spam: u64,
+    malicious_steps: u64,
     schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
@@ -135,7 +135,7 @@ impl World {
             intercepts: Intercepts::default(),
             now_us: 0,
             steps: 0,
-            spam: 0,
+            malicious_steps: 0,
             schedule: EventQueue::new(),
             violations: Vec::new(),
             healing: false,
@@ -174,7 +174,7 @@ impl World {
             disk,
             timing: self.timing(),
             work_limits: WorkLimits::default(),
-            doomed: None,
+            crash_at_write: None,
         };
         self.replicas.insert(ReplicaId(number), node);
         if correct {
@@ -194,7 +194,7 @@ impl World {
         let identity = client_ref(&key, session);
         let options = self.setup.client_options(&self.first, key, session);
         let client = client::Client::new(options);
-        let machine = Box::new(BatchingClient::new(client, self.setup.gathers));
+        let machine = Box::new(BatchingClient::new(client, self.setup.batch_delay));
         self.observer.trust_client(identity);
         self.add_client_machine(machine, identity, true)
     }
@@ -231,8 +231,8 @@ impl World {
     }
 
     /// Returns how many of the events concerned malicious clients.
-    pub fn spam(&self) -> u64 {
-        self.spam
+    pub fn malicious_steps(&self) -> u64 {
+        self.malicious_steps
     }
 
     /// Returns whether the faults have ended.
@@ -272,9 +272,9 @@ impl World {
     }
 
     /// Records the violations that the observer has found.
-    pub fn object(&mut self) {
-        for objection in self.observer.take_objections() {
-            self.violation(objection);
+    pub fn collect_violations(&mut self) {
+        for violation in self.observer.take_violations() {
+            self.violation(violation);
         }
     }
 
@@ -316,7 +316,7 @@ impl World {
         }
         self.steps += 1;
         if let Some(Node::Client(number)) = event.node() {
-            self.spam += u64::from(!self.clients[number].correct);
+            self.malicious_steps += u64::from(!self.clients[number].correct);
         }
         match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
@@ -326,7 +326,7 @@ impl World {
             Event::Tick(node) => self.on_tick(node),
             Event::Act(act) => act(self),
         }
-        self.object();
+        self.collect_violations();
     }
 
     pub(super) fn plan(&mut self, at_us: u64, event: Event<Self>) {
@@ -343,7 +343,7 @@ impl World {
         if !self.network.arrives(&delivery) {
             return;
         }
-        let Flight { from, to, message } = delivery.flight;
+        let Envelope { from, to, message } = delivery.envelope;
         self.trace
             .line(self.now_us, || format!("{from} => {to} {message}"));
         match (from, to, message) {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientRef, ReplicaId, RequestId, Session, TakeNumber};
+use bts_core::ids::{ClientRef, ReplicaId, Session};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};

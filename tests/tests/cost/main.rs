@@ -10,13 +10,13 @@ use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
-use count::{Counted, Counts, PerOp};
+use count::{Counted, Counts};
 
 /// Number of operations of each kind. It is large enough that rare background work does not matter.
 const OPERATIONS: u64 = 64;
 
 fn space() -> SpaceName {
-    SpaceName::new("jobs").expect("a good name")
+    SpaceName::new("jobs").expect("a valid name")
 }
 
 /// Returns a tuple of about 64 encoded bytes.

@@ -11,10 +11,10 @@ async fn away_replica_catches_up() {
         at_once: 32,
     };
     let mut seen = Vec::new();
-    let told = |_, what: &str| seen.push(what.to_owned());
-    let back = away::run(NODE.as_ref(), &plan, told).await;
+    let result = |_, what: &str| seen.push(what.to_owned());
+    let back = away::run(NODE.as_ref(), &plan, result).await;
     let back = back.expect("it comes back");
-    assert!(back.is_well(), "{back}");
+    assert!(back.is_good(), "{back}");
     assert!(back.seen > 0 && back.fetched > 0, "{back}");
     let last = seen.last().expect("it was looked at");
     assert_eq!(last.matches(": done").count(), 3, "{last}");

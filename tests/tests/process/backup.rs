@@ -4,13 +4,13 @@ use bts_client::backup::{RestoreOptions, restore, save};
 use bts_client::{SIZE_LIMIT, template};
 use bts_tests::faulty::Behavior;
 
-use crate::large::{Outcome, beside, random};
+use crate::large::{Outcome, random, with_faulty_replica};
 
 #[tokio::test]
 async fn backup_has_exactly_the_data_beside_a_forging_replica() -> Outcome {
     let folder = tempfile::tempdir()?;
     let (path, large) = (folder.path().join("backup"), random(100_000));
-    let (old, [writer, maker, _]) = beside(Behavior::Liar).await;
+    let (old, [writer, maker, _]) = with_faulty_replica(Behavior::Liar).await;
     let space = writer.space("jobs")?;
     space.out_all((0..50).map(|it| ("job", it))).await?;
     space.take(template!["job", 49]).await?;
@@ -21,7 +21,7 @@ async fn backup_has_exactly_the_data_beside_a_forging_replica() -> Outcome {
     assert_eq!((saved.tuples, saved.keys), (50, 1), "{saved:?}");
     drop(old);
 
-    let (_new, [reader, restorer, _]) = beside(Behavior::Inventor).await;
+    let (_new, [reader, restorer, _]) = with_faulty_replica(Behavior::Inventor).await;
     let restored = restore(&restorer, &path, &RestoreOptions::default()).await?;
     assert!(restored.problems.is_empty(), "{restored:?}");
     let space = reader.space("jobs")?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bts_client::{Client, Config, template};
+use bts_client::template;
 use bts_core::counters;
 use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::tuple::Tuple;
@@ -65,25 +65,25 @@ async fn die_after(
     );
     scripted.begin_inp(of_key(key)).await;
     let began = recorder.moment();
-    match engage(votes, &mut scripted, &target, replacement.clone()).await {
+    match request_votes(votes, &mut scripted, &target, replacement.clone()).await {
         CrashPoint::Nothing => {}
         CrashPoint::Begun => {
-            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement))
+            recorder.note_possible("dying", began, ClientResult::MaybeTaken(taken, replacement))
         }
         CrashPoint::Lost => {
-            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement));
+            recorder.note_possible("dying", began, ClientResult::MaybeTaken(taken, replacement));
             return false;
         }
         // From here on a program may know that it won, so nobody else may get the tuple.
         CrashPoint::Won => {
-            let (call, told) = match replacement {
+            let (call, result) = match replacement {
                 None => (Call::Take(of_key(key)), ClientResult::Found(taken)),
                 Some(replacement) => (
                     Call::Swap(of_key(key)),
                     ClientResult::Swapped(taken, replacement),
                 ),
             };
-            recorder.note("dying", call, began, told);
+            recorder.note("dying", call, began, result);
         }
     }
     true
@@ -98,7 +98,7 @@ enum CrashPoint {
 }
 
 /// Sends a take request to this many replicas, and waits for their replies.
-async fn engage(
+async fn request_votes(
     votes: usize,
     scripted: &mut ScriptedClient,
     target: &Target,
@@ -165,7 +165,7 @@ async fn clients_r69_end_their_session_when_they_close() {
             .connect(number)
             .await
             .expect("a quorum");
-        let space = client.space("jobs").expect("a good name");
+        let space = client.space("jobs").expect("a valid name");
         space.out(("job", 1u64)).await.expect("written");
         if takes {
             let (_, number) = space.take(template!["job", ?u64]).await.expect("taken");

@@ -1,7 +1,7 @@
 //! Replicas that crash, are paused, or come back without their log.
 
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{Cluster, Deployment, ScriptedClient, Workers, of_key, until};
+use bts_tests::process::{Cluster, Deployment, ScriptedClient, Workers, of_key};
 use tokio::time::{Duration, sleep};
 
 use crate::NODE;

@@ -113,7 +113,7 @@ async fn durable_a8_replica_with_a_wiped_disk_is_excluded() {
     workers.operations(25).await;
     cluster.node(3).kill();
     let data = cluster.deployment().data_of(ReplicaId(3));
-    fs::remove_dir_all(&data).expect("it is there");
+    fs::remove_dir_all(&data).expect("it exists");
     cluster.restart(3);
     cluster
         .wait_for_log(3, "THIS REPLICA HAS LOST RECORDS")
@@ -148,7 +148,7 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     // The peers store each second how far the log of the replica is durable.
     sleep(Duration::from_millis(2_500)).await;
     cluster.node(3).kill();
-    fs::remove_dir_all(&data).expect("it is there");
+    fs::remove_dir_all(&data).expect("it exists");
     copy_dir(&copy, &data);
     cluster.restart(3);
     assert_old_copy_is_rejected(&mut cluster).await;
@@ -167,7 +167,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
     // The replica announces the length of its log after half a second, and the peers store it within a second.
     sleep(Duration::from_secs(4)).await;
     cluster.kill(&[0, 1, 2, 3]);
-    fs::remove_dir_all(&data).expect("it is there");
+    fs::remove_dir_all(&data).expect("it exists");
     copy_dir(&copy, &data);
     for replica in 0..4 {
         cluster.restart(replica);
@@ -177,7 +177,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
 
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a folder");
-    for file in fs::read_dir(from).expect("it is there") {
+    for file in fs::read_dir(from).expect("it exists") {
         let file = file.expect("it can be read");
         fs::copy(file.path(), to.join(file.file_name())).expect("copied");
     }
@@ -210,17 +210,17 @@ async fn durable_directory_of_another_replica_is_refused() {
     );
     cluster.node(0).kill();
     cluster.node(1).kill();
-    fs::remove_dir_all(&own).expect("it is there");
+    fs::remove_dir_all(&own).expect("it exists");
     copy_dir(&other, &own);
     let said = second();
     assert!(said.contains("holds the store of replica s1"), "{said}");
     assert!(said.contains("this is replica s0"), "{said}");
-    for file in fs::read_dir(&own).expect("it is there") {
-        let log = file.expect("it is there").path();
+    for file in fs::read_dir(&own).expect("it exists") {
+        let log = file.expect("it exists").path();
         let mut bytes = fs::read(&log).expect("it can be read");
         if bytes.starts_with(b"bts log") {
             bytes.iter_mut().skip(40).for_each(|byte| *byte ^= 0x55);
-            fs::write(&log, bytes).expect("the folder is ours");
+            fs::write(&log, bytes).expect("a writable folder");
         }
     }
     let said = second();
@@ -230,7 +230,7 @@ async fn durable_directory_of_another_replica_is_refused() {
 
 /// another program fills the disk of a replica.
 #[tokio::test]
-async fn durable_replica_without_room_answers_reads_and_recovers() {
+async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     let deployment = Deployment::new(4, 1, 4).durable();
     let data = deployment.data_of(ReplicaId(2));
     let Some(_disk) = SmallDisk::mount(&data, 100) else {
@@ -251,7 +251,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
             bytes /= 2;
         }
     }
-    let filled = fs::metadata(&hog).expect("it is there").len();
+    let filled = fs::metadata(&hog).expect("it exists").len();
     assert!(filled > 1 << 20, "{filled}");
     cluster.wait_for_log(2, "Until there is room").await;
     workers.operations(20).await;
@@ -261,7 +261,7 @@ async fn durable_replica_without_room_answers_reads_and_recovers() {
     let report = scripted.report(ReplicaId(2)).await;
     let trouble = report.trouble.expect("it says so");
     assert!(trouble.contains(" is full"), "{trouble}");
-    fs::remove_file(&hog).expect("it is there");
+    fs::remove_file(&hog).expect("it exists");
     cluster.wait_for_log(2, "the disk has room again").await;
     workers.finish().await;
     stop_and_start(&mut cluster, 2).await;

@@ -1,6 +1,6 @@
 //! Keys, logs, watches, expiry and locks, while one replica lies and the others are killed and restarted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -235,7 +235,7 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
     proxies.set(0..4, slow);
     let space = client
         .space("tools")
-        .expect("a good name")
+        .expect("a valid name")
         .with_lease_ttl(Duration::from_secs(2));
     assert!(matches!(
         space.hold(("worker",)).await,
@@ -273,7 +273,7 @@ async fn connect(cluster: &Cluster, number: u64) -> (Client, Space) {
         .connect(number as usize)
         .await
         .expect("a quorum");
-    let space = client.space("tools").expect("a good name");
+    let space = client.space("tools").expect("a valid name");
     (client, space.with_timeout(Duration::from_secs(120)))
 }
 

@@ -13,7 +13,7 @@ use crate::NODE;
 pub(crate) type Outcome = Result<(), Box<dyn std::error::Error>>;
 
 /// Starts four replicas, one of which misbehaves, and connects three clients.
-pub(crate) async fn beside(behavior: Behavior) -> (Cluster, [Client; 3]) {
+pub(crate) async fn with_faulty_replica(behavior: Behavior) -> (Cluster, [Client; 3]) {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[(1, behavior)]).await;
     let clients = [
         cluster.client(1).await,
@@ -53,7 +53,7 @@ async fn until_pieces(client: &Client, count: u64) {
 
 #[tokio::test]
 async fn large_value_of_100_mb_arrives_intact_beside_a_liar() -> Outcome {
-    let (mut cluster, [writer, reader, _]) = beside(Behavior::Altered).await;
+    let (mut cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Altered).await;
     let value = Field::Bytes(random(100_000_000));
     writer.space("files")?.out(("image", &value)).await?;
     let (_, taken) = reader.space("files")?.take(template!["image", _]).await?;
@@ -63,7 +63,7 @@ async fn large_value_of_100_mb_arrives_intact_beside_a_liar() -> Outcome {
 
 #[tokio::test]
 async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
-    let (_cluster, [writer, reader, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Liar).await;
     let (text, bytes) = ("\u{e9}".repeat(50_000), random(200_000));
     let mut events = files(&reader).watch(template!["file", _, _]).await?;
     files(&writer).out(("file", &text, &bytes)).await?;
@@ -85,7 +85,7 @@ async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
 
 #[tokio::test]
 async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
-    let (_cluster, [writer, reader, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Liar).await;
     let space = files(&writer);
     let writing =
         tokio::spawn(async move { space.out(("image", Field::Bytes(random(50_000_000)))).await });
@@ -103,7 +103,7 @@ async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
 
 #[tokio::test]
 async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
-    let (_cluster, [master, worker, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [master, worker, _]) = with_faulty_replica(Behavior::Liar).await;
     let queue = files(&master).tasks::<Vec<u8>, Vec<u8>>("doubles");
     let tasks = BTreeSet::from([10, 40_000, 60_000, 500_000].map(random));
     queue.push_all(tasks.clone()).await?;
@@ -125,7 +125,7 @@ async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
 
 #[tokio::test]
 async fn large_value_returns_if_its_consumer_fails_and_the_caller_stops_waiting() -> Outcome {
-    let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
     let (value, query) = (random(500_000), template!["file", ?Vec<u8>]);
     files(&writer).out(("file", &value)).await?;
     let (space, (fail, failed)) = (files(&taker), tokio::sync::oneshot::channel());
@@ -142,7 +142,7 @@ async fn large_value_returns_if_its_consumer_fails_and_the_caller_stops_waiting(
 /// `bts load` writes tasks with `out`, and workers then swap them without touching their references.
 #[tokio::test]
 async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
-    let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
     let (value, query) = (random(70_000), template!["file", ?Vec<u8>]);
     files(&writer)
         .out_all((0..40).map(|_| ("file", &value)))
@@ -178,7 +178,7 @@ async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
 
 #[tokio::test]
 async fn large_value_resists_a_malicious_client() -> Outcome {
-    let (_cluster, [writer, reader, evil]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, reader, evil]) = with_faulty_replica(Behavior::Liar).await;
     let (value, query) = (random(100_000), template!["file", ?Vec<u8>]);
     let readers = Access {
         read: Some(vec![reader.public_key()]),
@@ -236,7 +236,7 @@ async fn large_value_resists_a_malicious_client() -> Outcome {
 
 #[tokio::test]
 async fn many_tuples_are_listed_counted_and_taken_once_with_their_authors() -> Outcome {
-    let (_cluster, [writer, one, other]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, one, other]) = with_faulty_replica(Behavior::Liar).await;
     let query = || template!["job", ?u64];
     let ids = files(&writer)
         .out_all((0..700).map(|number| ("job", number)))

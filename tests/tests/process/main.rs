@@ -9,6 +9,7 @@ mod crash;
 mod durable;
 mod farm;
 mod faulty;
+mod full_disks;
 mod join;
 mod keys;
 mod killed;
@@ -17,7 +18,6 @@ mod logged;
 mod malicious_clients;
 mod namespaces;
 mod network;
-mod room;
 mod sealed;
 
 const NODE: &str = env!("CARGO_BIN_EXE_bts-node");

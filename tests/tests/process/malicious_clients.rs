@@ -7,8 +7,8 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeMessage};
+use bts_core::ids::{Ballot, ReplicaId};
+use bts_core::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
@@ -26,7 +26,7 @@ const ATTACKED: usize = 8;
 
 #[tokio::test]
 async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
@@ -73,7 +73,7 @@ async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: Cl
 
 #[tokio::test]
 async fn malicious_client_with_two_contents_for_one_id_is_reported() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
@@ -83,7 +83,7 @@ async fn malicious_client_with_two_contents_for_one_id_is_reported() {
             let tuple = Tuple(vec![key.into(), number.into()]);
             let entry = scripted.entry(id.clone(), tuple.clone());
             let recorder = workers.recorder();
-            recorder.suspect(
+            recorder.note_possible(
                 "malicious",
                 recorder.moment(),
                 ClientResult::MaybeWritten(tuple),
@@ -105,7 +105,7 @@ async fn malicious_client_with_two_contents_for_one_id_is_reported() {
 /// The proof of a replacement is the decision of its swap.
 #[tokio::test]
 async fn malicious_client_with_forged_decisions_is_reported() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
@@ -148,7 +148,7 @@ async fn malicious_client_with_forged_decisions_is_reported() {
 
 #[tokio::test]
 async fn malicious_client_that_replays_old_messages_changes_nothing() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     let mut old = Vec::new();
@@ -178,7 +178,7 @@ async fn malicious_client_that_replays_old_messages_changes_nothing() {
 
 #[tokio::test]
 async fn malicious_client_that_never_finishes_does_not_block_others() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
@@ -199,17 +199,17 @@ async fn malicious_client_that_never_finishes_does_not_block_others() {
 
 #[tokio::test]
 async fn malicious_client_that_floods_does_not_block_others() {
-    let (cluster, mut workers, scripted) = scene().await;
+    let (cluster, mut workers, scripted) = start().await;
     let replicas = cluster.correct();
     let flood = Flood::start(cluster.deployment());
     workers.start(6);
     workers.finish().await;
     flood.stop();
     drop(scripted);
-    let mut calm = ScriptedClient::new(cluster.deployment(), 1)
+    let mut observer = ScriptedClient::new(cluster.deployment(), 1)
         .connect_to(&replicas)
         .await;
-    let report = calm.report(replicas[0]).await;
+    let report = observer.report(replicas[0]).await;
     let checked = report.signatures_checked;
     assert!(checked > 500, "the flood did not arrive: {report:?}");
 }
@@ -260,7 +260,7 @@ impl Flood {
     }
 }
 
-async fn scene() -> (Cluster, Workers, ScriptedClient) {
+async fn start() -> (Cluster, Workers, ScriptedClient) {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
     let workers = Workers::connect(cluster.deployment(), 1..=3).await;
     let scripted = cluster.scripted_client().await;
@@ -285,8 +285,8 @@ async fn write(
 }
 
 fn suspect(recorder: &HistoryRecorder, taken: &Tuple, replacement: Option<Tuple>) {
-    let told = ClientResult::MaybeTaken(taken.clone(), replacement);
-    recorder.suspect("malicious", recorder.moment(), told);
+    let result = ClientResult::MaybeTaken(taken.clone(), replacement);
+    recorder.note_possible("malicious", recorder.moment(), result);
 }
 
 /// Returns a certificate with enough votes, all of them signed by the malicious client.
@@ -297,12 +297,12 @@ fn forged(
     kind: VoteKind,
     ballot: Ballot,
 ) -> QuorumCertificate {
-    let said = Statement {
+    let statement = Statement {
         id: target.id.clone(),
         ballot,
         hash: take_hash_of(scripted.configuration(), take),
     };
-    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &said);
+    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &statement);
     let votes: Vec<_> = scripted.configuration().replicas().map(vote).collect();
     certificate(&votes).expect("a cluster has replicas")
 }

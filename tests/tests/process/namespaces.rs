@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bts_client::Config;
 use bts_tests::process::{
     Cluster, Deployment, HistoryRecorder, Lab, NamespaceThread, Workers, space_name, until,
 };
@@ -22,22 +21,22 @@ const REST: Duration = Duration::from_millis(60);
 
 #[test]
 fn namespaces_links_cut_one_after_the_other_are_survived() {
-    with_lab(async |stage| {
+    with_lab(async |testbed| {
         for replica in 0..REPLICAS {
-            stage.lab.cut(replica);
-            stage.operations(8).await;
-            stage.lab.mend(replica);
+            testbed.lab.cut(replica);
+            testbed.operations(8).await;
+            testbed.lab.mend(replica);
         }
         // A client without any connection only waits.
-        stage.lab.cut(REPLICAS);
-        stage.operations(8).await;
-        stage.lab.mend(REPLICAS);
+        testbed.lab.cut(REPLICAS);
+        testbed.operations(8).await;
+        testbed.lab.mend(REPLICAS);
     });
 }
 
 #[test]
 fn namespaces_one_way_cuts_are_survived() {
-    with_lab(async |stage| {
+    with_lab(async |testbed| {
         for replica in 0..REPLICAS {
             let others = (0..REPLICAS + CLIENTS).filter(|other| *other != replica);
             // The replica receives all messages but can send none, or the other way round.
@@ -47,39 +46,39 @@ fn namespaces_one_way_cuts_are_survived() {
             };
             closed
                 .iter()
-                .for_each(|(from, to)| stage.lab.lose(*from, *to));
-            stage.operations(8).await;
+                .for_each(|(from, to)| testbed.lab.lose(*from, *to));
+            testbed.operations(8).await;
             closed
                 .iter()
-                .for_each(|(from, to)| stage.lab.pass(*from, *to));
+                .for_each(|(from, to)| testbed.lab.pass(*from, *to));
         }
         // These senders get errors from their own system.
-        stage.lab.refuse(1, 2);
-        stage.lab.refuse(REPLICAS + 1, 1);
-        stage.operations(8).await;
-        stage.lab.allow(1, 2);
-        stage.lab.allow(REPLICAS + 1, 1);
+        testbed.lab.refuse(1, 2);
+        testbed.lab.refuse(REPLICAS + 1, 1);
+        testbed.operations(8).await;
+        testbed.lab.allow(1, 2);
+        testbed.lab.allow(REPLICAS + 1, 1);
     });
 }
 
 #[test]
 fn namespaces_split_in_halves_delays_operations() {
-    with_lab(async |stage| {
+    with_lab(async |testbed| {
         let between = |act: fn(&Lab, usize, usize)| {
             for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
-                act(&stage.lab, one, other);
-                act(&stage.lab, other, one);
+                act(&testbed.lab, one, other);
+                act(&testbed.lab, other, one);
             }
             for client in REPLICAS..REPLICAS + CLIENTS {
-                act(&stage.lab, client, 3);
-                act(&stage.lab, 2, client);
+                act(&testbed.lab, client, 3);
+                act(&testbed.lab, 2, client);
             }
         };
         between(Lab::lose);
-        let before = stage.recorder.ended();
+        let before = testbed.recorder.ended();
         // This is long enough to repeat all requests in vain.
         sleep(Duration::from_secs(2)).await;
-        let ended = stage.recorder.ended() - before;
+        let ended = testbed.recorder.ended() - before;
         assert!(
             ended <= 2 * CLIENTS,
             "{ended} operations ended without a quorum"
@@ -90,30 +89,30 @@ fn namespaces_split_in_halves_delays_operations() {
 
 #[test]
 fn namespaces_stop_cut_and_kill_together_are_survived() {
-    with_lab(async |stage| {
-        stage.cluster.node(0).pause();
-        stage.operations(6).await;
-        stage.lab.cut(0);
-        stage.cluster.node(0).resume();
-        stage.operations(6).await;
-        stage.lab.mend(0);
-        stage.cluster.wait_ready(0).await;
-        stage.lab.lose(1, 2);
-        stage.operations(6).await;
-        stage.lab.pass(1, 2);
-        stage.cluster.node(3).kill();
+    with_lab(async |testbed| {
+        testbed.cluster.node(0).pause();
+        testbed.operations(6).await;
+        testbed.lab.cut(0);
+        testbed.cluster.node(0).resume();
+        testbed.operations(6).await;
+        testbed.lab.mend(0);
+        testbed.cluster.wait_ready(0).await;
+        testbed.lab.lose(1, 2);
+        testbed.operations(6).await;
+        testbed.lab.pass(1, 2);
+        testbed.cluster.node(3).kill();
     });
 }
 
 /// A cluster in a network of its own, with clients at work.
-struct Stage {
+struct Testbed {
     lab: Arc<Lab>,
     cluster: Cluster,
     recorder: Arc<HistoryRecorder>,
     clients: Vec<NamespaceThread<()>>,
 }
 
-impl Stage {
+impl Testbed {
     /// Waits until this many further operations have ended.
     async fn operations(&self, count: usize) {
         let wanted = self.recorder.ended() + count;
@@ -149,7 +148,7 @@ fn at_work(
 /// Runs `faults` while clients work, and checks their history.
 fn with_lab<F>(faults: F)
 where
-    F: AsyncFnOnce(&mut Stage) + Send + 'static,
+    F: AsyncFnOnce(&mut Testbed) + Send + 'static,
 {
     // The last host is the test itself.
     let lab = match Lab::new(REPLICAS + CLIENTS + 1) {
@@ -163,25 +162,25 @@ where
         let deployment = Deployment::at(&addresses, 1, CLIENTS + 1);
         let cluster = Cluster::start_in(&inner, NODE, deployment).await;
         let recorder = Arc::new(HistoryRecorder::new(&space_name()));
-        let mut stage = Stage {
+        let mut testbed = Testbed {
             clients: at_work(&inner, cluster.deployment(), &recorder),
             lab: inner,
             cluster,
             recorder,
         };
-        stage.operations(10).await;
-        faults(&mut stage).await;
-        for client in std::mem::take(&mut stage.clients) {
+        testbed.operations(10).await;
+        faults(&mut testbed).await;
+        for client in std::mem::take(&mut testbed.clients) {
             until("the end of a client's work", async || {
                 client.is_over().then_some(())
             })
             .await;
             client.join();
         }
-        let mut last = Workers::writing(Arc::clone(&stage.recorder), CLIENTS);
-        last.join(stage.cluster.deployment().config(0)).await;
+        let mut last = Workers::writing(Arc::clone(&testbed.recorder), CLIENTS);
+        last.join(testbed.cluster.deployment().config(0)).await;
         last.finish().await;
-        assert!(stage.cluster.node(1).stop(), "a correct replica ends well");
+        assert!(testbed.cluster.node(1).stop(), "unclean exit");
     };
     lab.within(REPLICAS + CLIENTS, test).join();
 }

@@ -1,10 +1,8 @@
 //! An unreliable network between one client and the replicas. The other clients are not affected.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bts_client::Config;
-use bts_core::ids::ReplicaId;
 use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, Workers};
 use tokio::time::sleep;
 

@@ -7,11 +7,11 @@ use bts_client::seal::SealingKeyError;
 use bts_client::{Error, Query, template};
 use bts_tests::faulty::Behavior;
 
-use crate::large::{Outcome, beside, random};
+use crate::large::{Outcome, random, with_faulty_replica};
 
 #[tokio::test]
 async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
-    let (_cluster, clients) = beside(Behavior::Liar).await;
+    let (_cluster, clients) = with_faulty_replica(Behavior::Liar).await;
     let [founder, bob_key, carol_key] = clients.each_ref().map(|it| it.public_key());
     let [alice, bob, carol] = clients
         .each_ref()
@@ -83,7 +83,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
 
 #[tokio::test]
 async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
-    let (cluster, clients) = beside(Behavior::Liar).await;
+    let (cluster, clients) = with_faulty_replica(Behavior::Liar).await;
     let [founder, bob, carol] = clients.each_ref().map(|it| it.public_key());
     let dave = [cluster.client(0).await.public_key()];
     let one = clients[0]
@@ -105,7 +105,7 @@ async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
 /// A tuple that is put back has a new author, so the client must seal it again.
 #[tokio::test]
 async fn sealed_cancelled_takes_lose_no_tuple() -> Outcome {
-    let (_cluster, [writer, taker, _]) = beside(Behavior::Liar).await;
+    let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
     let key = writer
         .space("jobs")?
         .create_sealing_key(&[Open], &[taker.public_key()])

@@ -153,12 +153,12 @@ impl RandomMessages<'_> {
         let known: Vec<_> = knowledge
             .votes
             .keys()
-            .filter(|said| said.id == *id)
+            .filter(|statement| statement.id == *id)
             .collect();
-        let known = self.rng.pick(&known).map(|said| (*said).clone());
+        let known = self.rng.pick(&known).map(|statement| (*statement).clone());
         drop(knowledge);
-        if let (Some(said), true) = (known, self.rng.chance(700)) {
-            return Some(said);
+        if let (Some(statement), true) = (known, self.rng.chance(700)) {
+            return Some(statement);
         }
         Some(Statement {
             id: id.clone(),
@@ -173,8 +173,8 @@ impl RandomMessages<'_> {
         let count = 1 + self.rng.below(4);
         let votes = (0..count).filter_map(|_| {
             let other = self.rng.chance(200).then(|| self.id()).flatten();
-            let said = self.statement(other.as_ref().unwrap_or(id))?;
-            Some((self.vote_kind(), said))
+            let statement = self.statement(other.as_ref().unwrap_or(id))?;
+            Some((self.vote_kind(), statement))
         });
         let votes: Vec<_> = votes.collect();
         let own = self
@@ -194,7 +194,7 @@ impl RandomMessages<'_> {
             self.alter(&mut batch.signature);
         }
         let other = self.statement(id).filter(|_| self.rng.chance(50));
-        let other = other.map(|said| own.vote(VoteKind::Commit, &said));
+        let other = other.map(|statement| own.vote(VoteKind::Commit, &statement));
         Some(VoteBatch {
             signature: other.map_or(batch.signature, |other| other.signature.of_root),
             ..batch
@@ -236,21 +236,27 @@ impl RandomMessages<'_> {
             .rng
             .pick(&known)
             .map(|(certificate, _)| certificate.clone());
-        let voted = knowledge.votes.keys().filter(|said| said.id == *id);
+        let voted = knowledge
+            .votes
+            .keys()
+            .filter(|statement| statement.id == *id);
         let mut voted: Vec<_> = voted.cloned().collect();
         drop(knowledge);
         self.rng.shuffle(&mut voted);
         if let (Some(known), true) = (known, self.rng.chance(500)) {
             return Some(known);
         }
-        let said = match self.is_invented(&voted.first(), 2) {
+        let statement = match self.is_invented(&voted.first(), 2) {
             true => self.statement(id)?,
             false => voted.first()?.clone(),
         };
         let knowledge = self.adversaries.knowledge();
-        let seen = knowledge.votes.get(&said).into_iter().flatten();
+        let seen = knowledge.votes.get(&statement).into_iter().flatten();
         let of_kind = seen.map(|(_, vote)| vote).filter(|vote| vote.kind == kind);
-        let own = knowledge.replicas.iter().map(|own| own.vote(kind, &said));
+        let own = knowledge
+            .replicas
+            .iter()
+            .map(|own| own.vote(kind, &statement));
         let mut votes: Vec<_> = of_kind.cloned().chain(own).collect();
         if !self.wide_once_in(8) {
             votes.sort_by_key(|vote| vote.replica);

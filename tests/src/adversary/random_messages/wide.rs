@@ -98,7 +98,7 @@ impl RandomMessages<'_> {
     /// Returns the space that the correct clients of the fuzz targets use, or another one.
     pub(crate) fn space(&mut self) -> SpaceName {
         let name = if self.rng.once_in(8) { "t" } else { "s" };
-        SpaceName::new(name).expect("a good name")
+        SpaceName::new(name).expect("a valid name")
     }
 
     /// Returns one of five tuples, so that templates often match.

@@ -49,7 +49,7 @@ pub(super) struct TakeEvidence<'a> {
     /// It was gone by this moment.
     pub(super) gone_by: Moment,
     /// The operation that proves this.
-    pub(super) gone_for: Option<&'a Operation>,
+    pub(super) proven_by: Option<&'a Operation>,
 }
 
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub(super) struct Evidence<'a> {
     pub(super) changes: Vec<Change<'a>>,
     /// Sorted by id, so that an entry comes before those that replaced it.
     pub(super) contents: BTreeMap<(VersionId, Tuple), Content<'a>>,
-    pub(super) takings: BTreeMap<VersionId, TakeEvidence<'a>>,
+    pub(super) takes: BTreeMap<VersionId, TakeEvidence<'a>>,
 }
 
 impl<'a> Evidence<'a> {
@@ -67,13 +67,13 @@ impl<'a> Evidence<'a> {
             history,
             changes: history.iter().enumerate().flat_map(changes).collect(),
             contents: BTreeMap::new(),
-            takings: BTreeMap::new(),
+            takes: BTreeMap::new(),
         };
         evidence.collect();
-        evidence.date_births();
-        evidence.look_back();
-        evidence.name_takers();
-        evidence.look_ahead();
+        evidence.infer_earliest_writes();
+        evidence.infer_from_replacements();
+        evidence.narrow_takers();
+        evidence.infer_from_absences();
         evidence
     }
 
@@ -90,9 +90,9 @@ impl<'a> Evidence<'a> {
 
     /// Returns the moment until which a content was certainly present: the latest start of an operation that saw it, or the
     /// earliest start of an operation that can have taken it, whichever is later.
-    pub(super) fn there_until(&self, content: &Content<'_>) -> Moment {
+    pub(super) fn present_until(&self, content: &Content<'_>) -> Moment {
         let seen = content.observers.iter().map(|seen| seen.started).max();
-        let takers = self.takings[&content.found.id].changes.iter();
+        let takers = self.takes[&content.found.id].changes.iter();
         let taken = takers
             .map(|change| self.changes[*change].operation.started)
             .min();
@@ -113,13 +113,11 @@ impl<'a> Evidence<'a> {
                 written_by: NEVER,
                 written_after: 0,
             });
-            self.takings
-                .entry(found.id.clone())
-                .or_insert(TakeEvidence {
-                    is_possible: true,
-                    gone_by: NEVER,
-                    ..TakeEvidence::default()
-                });
+            self.takes.entry(found.id.clone()).or_insert(TakeEvidence {
+                is_possible: true,
+                gone_by: NEVER,
+                ..TakeEvidence::default()
+            });
         }
         for (number, change) in self.changes.iter().enumerate() {
             for replacement in &change.puts {
@@ -130,7 +128,7 @@ impl<'a> Evidence<'a> {
                 }
             }
             if let Some(taken) = &change.taken {
-                let taking = self.takings.get_mut(&taken.id).expect("mentioned");
+                let taking = self.takes.get_mut(&taken.id).expect("mentioned");
                 taking.changes.insert(number);
             }
         }
@@ -146,27 +144,27 @@ impl<'a> Evidence<'a> {
 
     /// Computes the earliest moment at which each content can have been written: after the start of the writing operation, and
     /// after the write of the entry that this operation took.
-    fn date_births(&mut self) {
-        let mut born = BTreeMap::new();
+    fn infer_earliest_writes(&mut self) {
+        let mut earliest = BTreeMap::new();
         for (name, content) in &self.contents {
             let after = content.writers.iter().map(|change| {
                 let change = &self.changes[*change];
                 let taken = change
                     .taken
                     .as_ref()
-                    .and_then(|taken| born.get(&key(taken)));
+                    .and_then(|taken| earliest.get(&key(taken)));
                 change.operation.started.max(taken.copied().unwrap_or(0))
             });
-            born.insert(name.clone(), after.min().unwrap_or(0));
+            earliest.insert(name.clone(), after.min().unwrap_or(0));
         }
-        for (name, after) in born {
+        for (name, after) in earliest {
             let content = self.contents.get_mut(&name).expect("named");
             content.written_after = after;
         }
     }
 
     /// Concludes from each replacement that the entry before it had been written, and is gone. Starts with the latest versions.
-    fn look_back(&mut self) {
+    fn infer_from_replacements(&mut self) {
         let names: Vec<_> = self.contents.keys().rev().cloned().collect();
         for name in names {
             let replacement = &self.contents[&name];
@@ -211,7 +209,7 @@ impl<'a> Evidence<'a> {
 
     /// Limits which operations can have taken each id, because an id is taken only once. An answer can prove a take directly, or
     /// by a replacement that was seen.
-    fn name_takers(&mut self) {
+    fn narrow_takers(&mut self) {
         let mut proofs: Vec<(VersionId, BTreeSet<usize>)> = Vec::new();
         for (number, change) in self
             .changes
@@ -231,7 +229,7 @@ impl<'a> Evidence<'a> {
             }
         }
         for (id, by) in proofs {
-            let taking = self.takings.get_mut(&id).expect("taken");
+            let taking = self.takes.get_mut(&id).expect("taken");
             taking.changes.retain(|change| by.contains(change));
             taking.is_possible = !taking.changes.is_empty();
         }
@@ -239,13 +237,13 @@ impl<'a> Evidence<'a> {
 
     /// Concludes from "none" and from listings by when entries were gone. If all possible takers of such an entry write the same
     /// replacement, the replacement was written by that time. Starts with the earliest versions.
-    fn look_ahead(&mut self) {
+    fn infer_from_absences(&mut self) {
         let names: Vec<_> = self.contents.keys().cloned().collect();
-        let blind: Vec<_> = self.history.iter().filter(|o| is_blind(o)).collect();
+        let absences: Vec<_> = self.history.iter().filter(|o| proves_absence(o)).collect();
         for name in names {
             let content = &self.contents[&name];
             let by = content.written_by;
-            let missed = blind.iter().filter(|operation| {
+            let missed = absences.iter().filter(|operation| {
                 let seen = operation.saw(&content.found.id);
                 operation.finds(&content.found) && !seen && operation.started > by
             });
@@ -253,12 +251,12 @@ impl<'a> Evidence<'a> {
             if let Some(ended) = first.and_then(|operation| operation.ended) {
                 self.note_gone(&name.0, ended, first);
             }
-            self.date_replacements(&name.0);
+            self.infer_replacement_writes(&name.0);
         }
     }
 
-    fn date_replacements(&mut self, id: &VersionId) {
-        let taking = &self.takings[id];
+    fn infer_replacement_writes(&mut self, id: &VersionId) {
+        let taking = &self.takes[id];
         let changes = || taking.changes.iter().map(|change| &self.changes[*change]);
         let Some(first) = changes().next() else {
             return;
@@ -276,16 +274,16 @@ impl<'a> Evidence<'a> {
     }
 
     fn note_gone(&mut self, id: &VersionId, by: Moment, shown_by: Option<&'a Operation>) {
-        let taking = self.takings.get_mut(id).expect("mentioned");
+        let taking = self.takes.get_mut(id).expect("mentioned");
         if by < taking.gone_by {
             taking.gone_by = by;
-            taking.gone_for = shown_by;
+            taking.proven_by = shown_by;
         }
     }
 }
 
 /// Returns whether the answer proves that entries were absent.
-pub(super) fn is_blind(operation: &Operation) -> bool {
+pub(super) fn proves_absence(operation: &Operation) -> bool {
     matches!(operation.answer, Answer::None | Answer::Listed(_))
 }
 

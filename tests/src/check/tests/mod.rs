@@ -1,17 +1,17 @@
 //! Tests of the checkers. They use histories that are correct by construction, the same histories with injected faults, and a
 //! brute-force checker that tries every order.
 
-mod planted;
-mod right;
-mod twin;
+mod brute_force;
+mod correct;
+mod injected;
 
 use super::fast;
 use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use super::linearize::{self, Verdict};
 use crate::kit::rng::Rng;
-use planted::{FAULTS, shake};
-use right::{HistoryShape, all, found, only, op, out, read, replacement, right, show};
-use twin::any_order;
+use brute_force::any_order;
+use correct::{HistoryShape, all, correct_history, found, only, op, out, read, replacement, show};
+use injected::{FAULTS, perturb};
 
 /// Numbers of short histories, for which all orders are tried, and of long ones, for which the two checkers are compared.
 const SHORT: u64 = 6_000;
@@ -20,11 +20,11 @@ const LONG: u64 = 1_000;
 #[test]
 fn check_correct_histories_pass() {
     for seed in 0..600 {
-        let history = right(&mut Rng::new(seed), HistoryShape::of(40));
+        let history = correct_history(&mut Rng::new(seed), HistoryShape::of(40));
         let verdict = linearize::check(&history);
         assert_eq!(verdict, Verdict::Linearizable, "{}", show(&history));
-        let objections = fast::violations(&history);
-        assert_eq!(objections, Vec::<String>::new(), "{}", show(&history));
+        let violations = fast::violations(&history);
+        assert_eq!(violations, Vec::<String>::new(), "{}", show(&history));
     }
 }
 
@@ -40,19 +40,19 @@ fn check_agrees_with_every_order_tried() {
             lists: rng.chance(200),
             ..HistoryShape::of(3 + rng.below(4))
         };
-        let mut history = right(&mut rng, style);
-        shake(&mut rng, &mut history);
+        let mut history = correct_history(&mut rng, style);
+        perturb(&mut rng, &mut history);
         if history.len() > 6 || history.is_empty() {
             continue;
         }
         let possible = any_order(&history);
         let right = linearize::check(&history) == Verdict::Linearizable;
         assert_eq!(right, possible, "seed {seed}\n{}", show(&history));
-        let objections = fast::violations(&history);
-        let sound = objections.is_empty() || !possible;
-        assert!(sound, "seed {seed} {objections:?}\n{}", show(&history));
+        let violations = fast::violations(&history);
+        let sound = violations.is_empty() || !possible;
+        assert!(sound, "seed {seed} {violations:?}\n{}", show(&history));
         bad += usize::from(!possible);
-        fast_found += usize::from(!objections.is_empty());
+        fast_found += usize::from(!violations.is_empty());
     }
     assert!(bad * 12 > SHORT as usize, "only {bad} are wrong");
     assert!(
@@ -66,16 +66,16 @@ fn check_fast_rejects_only_histories_that_exact_rejects() {
     let (mut bad, mut fast_found) = (0, 0);
     for seed in 0..LONG {
         let mut rng = Rng::new(seed);
-        let mut history = right(&mut rng, HistoryShape::of(30));
+        let mut history = correct_history(&mut rng, HistoryShape::of(30));
         for _ in 0..=rng.below(3) {
-            shake(&mut rng, &mut history);
+            perturb(&mut rng, &mut history);
         }
         let exact = linearize::check(&history);
-        let objections = fast::violations(&history);
-        let agree = objections.is_empty() || matches!(exact, Verdict::Violation(_));
-        assert!(agree, "seed {seed} {objections:?}\n{}", show(&history));
+        let violations = fast::violations(&history);
+        let agree = violations.is_empty() || matches!(exact, Verdict::Violation(_));
+        assert!(agree, "seed {seed} {violations:?}\n{}", show(&history));
         bad += usize::from(matches!(exact, Verdict::Violation(_)));
-        fast_found += usize::from(!objections.is_empty());
+        fast_found += usize::from(!violations.is_empty());
     }
     assert!(
         fast_found * 100 / bad >= 90,
@@ -85,9 +85,9 @@ fn check_fast_rejects_only_histories_that_exact_rejects() {
 
 /// The exact checker detects each fault, and the fast one reports it by its name.
 #[test]
-fn check_planted_faults_are_seen_by_both() {
+fn check_injected_faults_are_found_by_both() {
     for fault in FAULTS {
-        let mut planted = 0;
+        let mut injected = 0;
         for seed in 0..300 {
             let mut rng = Rng::new(seed);
             let length = rng.between(6, 30);
@@ -95,22 +95,24 @@ fn check_planted_faults_are_seen_by_both() {
                 unknown_per_mille: 50,
                 ..HistoryShape::of(length)
             };
-            let history = right(&mut rng, style);
-            let Some(wrong) = fault.plant(&mut rng, &history) else {
+            let history = correct_history(&mut rng, style);
+            let Some(wrong) = fault.inject(&mut rng, &history) else {
                 continue;
             };
-            planted += 1;
+            injected += 1;
             let exact = linearize::check(&wrong);
             let text = show(&wrong);
             assert!(
                 matches!(exact, Verdict::Violation(_)),
                 "{fault:?} {seed}\n{text}"
             );
-            let objections = fast::violations(&wrong);
-            let called = objections.iter().any(|o| o.starts_with(fault.called));
-            assert!(called, "{fault:?} {seed} {objections:?}\n{text}");
+            let violations = fast::violations(&wrong);
+            let violation_name = violations
+                .iter()
+                .any(|o| o.starts_with(fault.violation_name));
+            assert!(violation_name, "{fault:?} {seed} {violations:?}\n{text}");
         }
-        assert!(planted > 50, "{fault:?} was planted {planted} times only");
+        assert!(injected > 50, "{fault:?} was planted {injected} times only");
     }
 }
 
@@ -122,14 +124,14 @@ fn check_a_tuple_taken_twice_is_a_violation() {
         op(3, Some(6), Call::Take(all()), Answer::Found(taken.clone())),
         op(4, Some(5), Call::Take(all()), Answer::Found(taken)),
     ];
-    demand_violation(&history, "taken twice");
+    assert_violation(&history, "taken twice");
 }
 
 #[test]
 fn check_none_beside_a_present_entry_is_a_violation() {
     let there = found(1, "a");
     let history = [out(1, &there), read(3, Answer::None)];
-    demand_violation(&history, "overlooked");
+    assert_violation(&history, "overlooked");
 }
 
 #[test]
@@ -150,7 +152,7 @@ fn check_none_beside_a_hidden_entry_is_right() {
 #[test]
 fn check_an_entry_nobody_wrote_is_a_violation() {
     let history = [read(3, Answer::Found(found(1, "a")))];
-    demand_violation(&history, "never written");
+    assert_violation(&history, "never written");
 }
 
 #[test]
@@ -184,7 +186,7 @@ fn check_unanswered_operations_may_or_may_not_take_effect() {
     ];
     assert_eq!(linearize::check(&none_then_found), Verdict::Linearizable);
     let found_then_none = [out, read(3, Answer::Found(new)), read(5, Answer::None)];
-    demand_violation(&found_then_none, "");
+    assert_violation(&found_then_none, "");
 }
 
 #[test]
@@ -197,7 +199,7 @@ fn check_half_a_swap_is_a_violation() {
         op(4, Some(5), Call::Read(only("new")), Answer::Found(new)),
         op(6, Some(7), Call::Read(only("old")), Answer::Found(old)),
     ];
-    demand_violation(&history, "seen after it was gone");
+    assert_violation(&history, "seen after it was gone");
 }
 
 #[test]
@@ -213,19 +215,19 @@ fn check_contents_of_one_id_are_removed_together() {
         op(1, Some(2), Call::Take(all()), Answer::Found(one.clone())),
         read(3, Answer::Found(other.clone())),
     ];
-    demand_violation(&history, "");
+    assert_violation(&history, "");
 }
 
-fn demand_violation(history: &[Operation], words: &str) {
+fn assert_violation(history: &[Operation], words: &str) {
     assert!(
         matches!(linearize::check(history), Verdict::Violation(_)),
         "{}",
         show(history)
     );
-    let objections = fast::violations(history);
+    let violations = fast::violations(history);
     assert!(
-        words.is_empty() || objections.iter().any(|o| o.contains(words)),
-        "{objections:?}"
+        words.is_empty() || violations.iter().any(|o| o.contains(words)),
+        "{violations:?}"
     );
 }
 

@@ -25,23 +25,29 @@ const EVENTS_MAX: usize = 100_000;
 impl World {
     /// Checks a state, and counts the situations that it shows.
     pub(super) fn check_all(&mut self, state: &State) -> Result<(), Violation> {
-        let facts = self.facts(state);
-        let stands = |fetch_answer| {
-            move |facts: &&ObservedState| facts.fetch_answer(Entry::X) == fetch_answer
+        let observed = self.observed(state);
+        let answering = |fetch_answer| {
+            move |observed: &&ObservedState| observed.fetch_answer(Entry::X) == fetch_answer
         };
-        let forgot = facts.iter().filter(stands(FetchAnswer::Forgotten)).count();
-        let dropped = facts.iter().filter(stands(FetchAnswer::Dropped)).count();
+        let forgot = observed
+            .iter()
+            .filter(answering(FetchAnswer::Forgotten))
+            .count();
+        let dropped = observed
+            .iter()
+            .filter(answering(FetchAnswer::Dropped))
+            .count();
         self.forgotten += usize::from(forgot + dropped == CORRECT);
         self.dropped += usize::from(dropped > 0);
         for entry in self.entries().filter(|_| self.bounds.strict) {
-            self.check_forgotten(state, &facts, entry)?;
+            self.check_forgotten(state, &observed, entry)?;
         }
         for entry in self.entries() {
-            check_removed(&facts, entry)?;
+            check_removed(&observed, entry)?;
         }
-        self.check_readers(state, &facts)?;
+        self.check_readers(state, &observed)?;
         self.finish(state)?;
-        match self.finished.insert((facts, state.environment)) {
+        match self.finished.insert((observed, state.environment)) {
             true => self.finish_for_real(state),
             false => Ok(()),
         }
@@ -51,21 +57,21 @@ impl World {
     fn check_forgotten(
         &self,
         state: &State,
-        facts: &[ObservedState; CORRECT],
+        observed: &[ObservedState; CORRECT],
         entry: Entry,
     ) -> Result<(), Violation> {
         let at = entry as usize;
-        let stands = |fetch_answer| {
-            facts
+        let answering = |fetch_answer| {
+            observed
                 .iter()
                 .filter(move |it| it.fetch_answer(entry) == fetch_answer)
         };
-        let is_dropped = stands(FetchAnswer::Dropped).count() > 0;
+        let is_dropped = answering(FetchAnswer::Dropped).count() > 0;
         require(
-            !is_dropped || self.was_forgotten(state, facts, entry),
+            !is_dropped || self.was_forgotten(state, observed, entry),
             "an entry is dropped that no correct replica has forgotten",
         )?;
-        if stands(FetchAnswer::Forgotten).count() == 0 {
+        if answering(FetchAnswer::Forgotten).count() == 0 {
             return Ok(());
         }
         let Environment { knows, taken, .. } = state.environment;
@@ -74,14 +80,17 @@ impl World {
             is_settled,
             "a decision is forgotten before its winner knows",
         )?;
-        let logged = facts.iter().filter(|facts| facts.said.decided[at]).count();
+        let logged = observed
+            .iter()
+            .filter(|observed| observed.said.decided[at])
+            .count();
         require(
             logged >= CORRECT - 1,
             "a decision is forgotten that too few have logged",
         )?;
         let with_replacement = self.with_replacement() && entry == Entry::X;
         let holds_replacement =
-            stands(FetchAnswer::Forgotten).any(|facts| facts.live[Entry::Y as usize]);
+            answering(FetchAnswer::Forgotten).any(|observed| observed.live[Entry::Y as usize]);
         require(
             !with_replacement || (taken && !holds_replacement),
             "a decision is forgotten while its replacement is there",
@@ -90,12 +99,18 @@ impl World {
 
     /// Returns whether a correct replica that had the decision has ever said that it forgot it. After a restart, this replica may
     /// have the decision again.
-    fn was_forgotten(&self, state: &State, facts: &[ObservedState; CORRECT], entry: Entry) -> bool {
-        (0..).zip(facts).any(|(by, facts)| {
+    fn was_forgotten(
+        &self,
+        state: &State,
+        observed: &[ObservedState; CORRECT],
+        entry: Entry,
+    ) -> bool {
+        (0..).zip(observed).any(|(by, observed)| {
             let all = Action::Forgotten(by, entry).place();
             let one = Action::ForgottenX(by).place().filter(|_| entry == Entry::X);
             let mut said = all.into_iter().chain(one);
-            facts.said.decided[entry as usize] && said.any(|place| state.network >> place & 1 == 1)
+            observed.said.decided[entry as usize]
+                && said.any(|place| state.network >> place & 1 == 1)
         })
     }
 
@@ -103,10 +118,12 @@ impl World {
     fn check_readers(
         &self,
         state: &State,
-        facts: &[ObservedState; CORRECT],
+        observed: &[ObservedState; CORRECT],
     ) -> Result<(), Violation> {
         let is_none = |entry: Entry| {
-            let empty = facts.iter().filter(|facts| facts.empty[entry as usize]);
+            let empty = observed
+                .iter()
+                .filter(|observed| observed.empty[entry as usize]);
             empty.count() >= CORRECT - 1
         };
         require(
@@ -156,13 +173,13 @@ impl World {
             }
             state.network = 0;
             if state == before {
-                let facts = self.facts(&state);
-                let removed = facts.iter().any(|facts| facts.removed(Entry::Y));
-                self.check_alike(facts.map(|facts| facts.live), removed)?;
+                let observed = self.observed(&state);
+                let removed = observed.iter().any(|observed| observed.removed(Entry::Y));
+                self.check_alike(observed.map(|observed| observed.live), removed)?;
                 let tells =
-                    |facts: &ObservedState| facts.fetch_answer(Entry::X) == FetchAnswer::Kept;
+                    |observed: &ObservedState| observed.fetch_answer(Entry::X) == FetchAnswer::Kept;
                 require(
-                    state.environment.knows || facts.iter().any(tells),
+                    state.environment.knows || observed.iter().any(tells),
                     "nobody can tell the winner any more",
                 )?;
                 break;
@@ -176,10 +193,7 @@ impl World {
     /// taken.
     fn check_alike(&self, live: [[bool; 2]; CORRECT], y_removed: bool) -> Result<(), Violation> {
         let wanted = [false, self.with_replacement() && !y_removed];
-        require(
-            live == [wanted; CORRECT],
-            "correct replicas never come to hold the same",
-        )
+        require(live == [wanted; CORRECT], "correct replicas never converge")
     }
 
     /// Checks that real replicas converge, with fetches and anti-entropy.
@@ -223,28 +237,31 @@ impl World {
                 replica.feed(Input::Tick);
             }
         }
-        Err("correct replicas never come to hold the same")
+        Err("correct replicas never converge")
     }
 }
 
 /// Checks that a removed entry does not return.
-fn check_removed(facts: &[ObservedState; CORRECT], entry: Entry) -> Result<(), Violation> {
-    let is_live = |facts: &&ObservedState| facts.live[entry as usize];
-    let live = || facts.iter().filter(is_live);
-    let has_stopped = facts.iter().any(|facts| facts.stopped);
-    require(!has_stopped, "a replica stops at an assertion of its own")?;
-    let is_back = live().any(|facts| facts.removed(entry));
+fn check_removed(observed: &[ObservedState; CORRECT], entry: Entry) -> Result<(), Violation> {
+    let is_live = |observed: &&ObservedState| observed.live[entry as usize];
+    let live = || observed.iter().filter(is_live);
+    let has_stopped = observed.iter().any(|observed| observed.stopped);
+    require(!has_stopped, "a replica fails an assertion")?;
+    let is_back = live().any(|observed| observed.removed(entry));
     require(!is_back, "a removed entry is there again")?;
     // Two votes of correct replicas make a quorum with that of the faulty one.
-    let voted = facts.iter().filter(|facts| facts.said.voted).count();
-    let voted_late = facts.iter().any(|facts| facts.said.voted_late);
+    let voted = observed
+        .iter()
+        .filter(|observed| observed.said.voted)
+        .count();
+    let voted_late = observed.iter().any(|observed| observed.said.voted_late);
     require(
         voted < CORRECT - 1 && !voted_late,
         "a removed entry is taken again",
     )?;
-    let forgot = facts
+    let forgot = observed
         .iter()
-        .any(|facts| facts.fetch_answer(entry) == FetchAnswer::Forgotten);
+        .any(|observed| observed.fetch_answer(entry) == FetchAnswer::Forgotten);
     let is_shown = live().count() >= CORRECT - 1;
     require(
         !forgot || !is_shown,

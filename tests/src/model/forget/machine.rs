@@ -10,7 +10,7 @@ use bts_core::time::{Span, Time};
 use super::messages::{Action, Entry, Messages};
 use crate::model::automaton::{Machine, strip};
 use crate::model::cluster::{BEGIN, handle, sync};
-use crate::sim::batch::quietly;
+use crate::sim::batch::catch_panic;
 
 /// Long enough for a replica to forget decisions.
 const A_MOMENT: Span = Span::from_millis(200);
@@ -268,8 +268,8 @@ impl RealReplica {
     }
 
     /// Queries what others can observe. The queries change the state of the replica.
-    pub(super) fn facts(&mut self) -> ObservedState {
-        let mut facts = ObservedState {
+    pub(super) fn observed(&mut self) -> ObservedState {
+        let mut observed = ObservedState {
             fetch_answer: [FetchAnswer::Unknown; 2],
             answers: 0,
             live: [false; 2],
@@ -278,15 +278,15 @@ impl RealReplica {
             stopped: self.stopped,
         };
         if self.stopped {
-            return facts;
+            return observed;
         }
         for entry in Entry::ALL {
             let at = entry as usize;
-            facts.live[at] = self.holds(entry);
+            observed.live[at] = self.holds(entry);
             let answers = self.answers(entry);
-            facts.fetch_answer[at] = self.fetch_answer(entry, &answers);
+            observed.fetch_answer[at] = self.fetch_answer(entry, &answers);
             let places = answers.into_iter().filter_map(Action::place);
-            facts.answers |= places.fold(0, |all, place| all | 1 << place);
+            observed.answers |= places.fold(0, |all, place| all | 1 << place);
         }
         for entry in Entry::ALL {
             self.told.clear();
@@ -295,9 +295,9 @@ impl RealReplica {
                 matches!(told, ReplyBody::Found { candidates, check: Some(_) }
                     if candidates.is_empty())
             };
-            facts.empty[entry as usize] = self.told.iter().any(is_empty);
+            observed.empty[entry as usize] = self.told.iter().any(is_empty);
         }
-        facts
+        observed
     }
 
     pub(super) fn holds(&self, entry: Entry) -> bool {
@@ -382,7 +382,7 @@ impl Machine for RealReplica {
 
     /// Handles an event. If that panics, the replica counts as stopped.
     fn take(&mut self, act: &Action) -> Vec<()> {
-        if !self.stopped && quietly(|| self.act(*act)).is_err() {
+        if !self.stopped && catch_panic(|| self.act(*act)).is_err() {
             self.stopped = true;
         }
         Vec::new()

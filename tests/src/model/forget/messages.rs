@@ -376,7 +376,7 @@ fn won(
 ) -> Won {
     let client = cluster.client(seed);
     let take = client.take(NUMBER, id.clone(), hash, replacement);
-    let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");
+    let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a take request");
     let vote = |by| cluster.keys.batch(by, VoteKind::Commit, said.clone());
     Won {
         id: id.clone(),

@@ -81,7 +81,7 @@ pub(super) struct World {
     places: u32,
     pub(super) replicas: Vec<Automaton<RealReplica, ()>>,
     /// For each replica what others can observe in each of its states.
-    facts: [Vec<ObservedState>; CORRECT],
+    observed: [Vec<ObservedState>; CORRECT],
     /// States from which the correct replicas can finish.
     pub(super) good: HashSet<u128>,
     /// The kinds of states from which real replicas have continued.
@@ -141,9 +141,11 @@ impl Model for World {
     }
 
     fn steps(&mut self, state: &State) -> Vec<Step> {
-        let facts = self.facts(state);
+        let observed = self.observed(state);
         // The replicas that vote for the take request of the replacement hold the replacement.
-        let is_held = facts[..2].iter().all(|facts| facts.live[Entry::Y as usize]);
+        let is_held = observed[..2]
+            .iter()
+            .all(|observed| observed.live[Entry::Y as usize]);
         let is_takable =
             self.bounds.in_place == Replacement::Taken && !state.environment.taken && is_held;
         let mut steps = Vec::new();
@@ -151,7 +153,7 @@ impl Model for World {
         steps.extend(is_takable.then_some(Step::Taken));
         for to in 0..CORRECT as u8 {
             let acts = (0..).zip(&self.acts);
-            let acts = acts.filter(|(_, act)| self.may(state, &facts, to, **act));
+            let acts = acts.filter(|(_, act)| self.may(state, &observed, to, **act));
             steps.extend(acts.map(|(number, _)| Step::At(to, number)));
         }
         steps
@@ -179,7 +181,7 @@ impl Model for World {
     }
 
     fn show(&self, state: &State) -> Option<String> {
-        let fetch_answer = self.facts(state).map(|facts| facts.fetch_answer);
+        let fetch_answer = self.observed(state).map(|observed| observed.fetch_answer);
         Some(format!(
             "X and Y: {fetch_answer:?}, {:?}",
             state.environment
@@ -231,7 +233,7 @@ impl World {
         };
         let replicas: Vec<_> = (0..CORRECT).map(replica).collect();
         Self {
-            facts: [0, 1, 2].map(|i| vec![replicas[i].machine(0).facts()]),
+            observed: [0, 1, 2].map(|i| vec![replicas[i].machine(0).observed()]),
             replicas,
             bounds: *bounds,
             good: HashSet::new(),
@@ -255,8 +257,8 @@ impl World {
                 let input = number as u16;
                 let (replica, _) =
                     self.replicas[at].step(state.replicas[at], input, |()| Vec::new());
-                if replica as usize == self.facts[at].len() {
-                    self.facts[at].push(self.replicas[at].machine(replica).facts());
+                if replica as usize == self.observed[at].len() {
+                    self.observed[at].push(self.replicas[at].machine(replica).observed());
                 }
                 next.replicas[at] = replica;
                 next.environment.restarts += u8::from(matches!(act, Action::Restarted { .. }));
@@ -281,12 +283,12 @@ impl World {
         place.expect("an act of this model")
     }
 
-    pub(super) fn facts(&self, state: &State) -> [ObservedState; CORRECT] {
-        [0, 1, 2].map(|i| self.facts[i][state.replicas[i] as usize])
+    pub(super) fn observed(&self, state: &State) -> [ObservedState; CORRECT] {
+        [0, 1, 2].map(|i| self.observed[i][state.replicas[i] as usize])
     }
 
-    fn may(&self, state: &State, facts: &[ObservedState; CORRECT], to: u8, act: Action) -> bool {
-        let own = &facts[usize::from(to)];
+    fn may(&self, state: &State, observed: &[ObservedState; CORRECT], to: u8, act: Action) -> bool {
+        let own = &observed[usize::from(to)];
         if act.by() == Some(to) {
             return false;
         }
@@ -307,7 +309,7 @@ impl World {
             // Only correct replicas send decisions, because the faulty one cannot forge them.
             Action::DecisionFrom(..) => false,
             Action::Restarted { .. } => state.environment.restarts < self.restarts(),
-            Action::Forgets => self.may_forget(state, facts, to),
+            Action::Forgets => self.may_forget(state, observed, to),
             // The faulty replica has made its announcements in the first state.
             Action::Told(..) => false,
             Action::Decided(Entry::X)
@@ -325,12 +327,12 @@ impl World {
     }
 
     /// Reimplements, except the condition that the broken rule leaves out.
-    fn may_forget(&self, state: &State, facts: &[ObservedState; CORRECT], to: u8) -> bool {
-        let own = &facts[usize::from(to)];
+    fn may_forget(&self, state: &State, observed: &[ObservedState; CORRECT], to: u8) -> bool {
+        let own = &observed[usize::from(to)];
         let left_out = |broken| self.bounds.broken == Some(broken);
-        let logged = facts
+        let logged = observed
             .iter()
-            .filter(|facts| facts.said.decided[Entry::X as usize]);
+            .filter(|observed| observed.said.decided[Entry::X as usize]);
         let is_logged = logged.count() >= CORRECT - 1;
         let replacement_is_gone = !own.live[Entry::Y as usize];
         own.fetch_answer(Entry::X) == FetchAnswer::Kept
@@ -341,16 +343,16 @@ impl World {
 
     /// Returns the messages that a replica can send, by bit.
     pub(super) fn says(&self, state: &State, by: u8) -> u32 {
-        let facts = &self.facts(state)[usize::from(by)];
+        let observed = &self.observed(state)[usize::from(by)];
         let broken = self.bounds.broken;
-        let mut says = facts.answers;
+        let mut says = observed.answers;
         let mut say = |act: Action| says |= act.place().map_or(0, |place| 1 << place);
         if broken == Some(BrokenForgetRule::UnknownForgotten) {
-            let unknown = |entry: &Entry| facts.fetch_answer(*entry) == FetchAnswer::Unknown;
+            let unknown = |entry: &Entry| observed.fetch_answer(*entry) == FetchAnswer::Unknown;
             let unknown = self.entries().filter(unknown);
             unknown.for_each(|entry| say(Action::Forgotten(by, entry)));
         }
-        let kept = Entry::ALL.map(|entry| facts.fetch_answer(entry) == FetchAnswer::Kept);
+        let kept = Entry::ALL.map(|entry| observed.fetch_answer(entry) == FetchAnswer::Kept);
         match kept {
             [true, true] => say(Action::Told(by, Batch::Both)),
             [true, false] => say(Action::Told(by, Batch::X)),
@@ -369,7 +371,7 @@ impl World {
             return false;
         }
         let at = usize::from(to);
-        let [before, after] = [state, next].map(|state| self.facts(state)[at]);
+        let [before, after] = [state, next].map(|state| self.observed(state)[at]);
         // No record says that a swap was forgotten, so the replica may find its decision again.
         let [x, y] = after.fetch_answer;
         let is_back = self.with_replacement()

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bts_core::consensus::acceptor::Acceptor;
 use bts_core::ids::{Ballot, TakeHash};
 
-use super::material::{Material, ReportedVotes};
+use super::messages::{Messages, ReportedVotes};
 use super::restart::Restarts;
 use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick};
@@ -32,13 +32,13 @@ pub(super) struct Table {
     numbers: BTreeMap<AcceptorKey, u16>,
     steps: BTreeMap<(u16, Action), Option<u16>>,
     alike: BTreeMap<(u16, u8), u16>,
-    material: Rc<Material>,
+    messages: Rc<Messages>,
     restarts: Restarts,
     restarted: BTreeMap<u16, bool>,
 }
 
 impl Table {
-    pub(super) fn new(bounds: &Bounds, material: &Rc<Material>) -> Self {
+    pub(super) fn new(bounds: &Bounds, messages: &Rc<Messages>) -> Self {
         let mut table = Self {
             takes: bounds.takes,
             ballots: bounds.ballots,
@@ -46,8 +46,8 @@ impl Table {
             numbers: BTreeMap::new(),
             steps: BTreeMap::new(),
             alike: BTreeMap::new(),
-            material: Rc::clone(material),
-            restarts: Restarts::new(bounds, material),
+            messages: Rc::clone(messages),
+            restarts: Restarts::new(bounds, messages),
             restarted: BTreeMap::new(),
         };
         table.number(Acceptor::default(), Vec::new());
@@ -87,7 +87,7 @@ impl Table {
         }
         let mut acceptor = self.row(number).acceptor.clone();
         let done = catch_unwind(AssertUnwindSafe(|| {
-            take_step(&mut acceptor, &self.material, act);
+            take_step(&mut acceptor, &self.messages, act);
             acceptor
         }));
         let path = [self.row(number).path.as_slice(), &[act]].concat();
@@ -124,7 +124,7 @@ impl Table {
             return *number;
         }
         let set = |allowed: &dyn Fn(TakeHash) -> bool| {
-            let picks = (0..self.takes).filter(|pick| allowed(self.material.hash(*pick)));
+            let picks = (0..self.takes).filter(|pick| allowed(self.messages.hash(*pick)));
             picks.fold(0, |set, pick| set | 1 << pick)
         };
         let (promised, told, _) = known;
@@ -152,7 +152,7 @@ impl Table {
     }
 
     fn known(&self, acceptor: &Acceptor) -> AcceptorKey {
-        let pick = |hash| self.material.pick(hash);
+        let pick = |hash| self.messages.pick(hash);
         let prepared = acceptor.prepared().map(|prepared| prepared.statement());
         let told = ReportedVotes {
             first: acceptor.first().map(pick),
@@ -164,13 +164,13 @@ impl Table {
     }
 }
 
-fn take_step(acceptor: &mut Acceptor, material: &Material, act: Action) {
+fn take_step(acceptor: &mut Acceptor, messages: &Messages, act: Action) {
     match act {
-        Action::First(pick) => acceptor.first_vote(material.hash(pick)),
+        Action::First(pick) => acceptor.first_vote(messages.hash(pick)),
         Action::Enter(ballot) => acceptor.enter(Ballot(u32::from(ballot))),
         Action::Prepare(ballot, pick) => {
-            acceptor.prepare_vote(Ballot(u32::from(ballot)), material.hash(pick));
+            acceptor.prepare_vote(Ballot(u32::from(ballot)), messages.hash(pick));
         }
-        Action::Commit(ballot, pick) => acceptor.commit_vote(material.prepared(ballot, pick)),
+        Action::Commit(ballot, pick) => acceptor.commit_vote(messages.prepared(ballot, pick)),
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use bts_core::consensus::choose::choose;
 
-use super::material::{Material, ReportedVotes};
+use super::messages::{Messages, ReportedVotes};
 use super::{Bounds, Picks};
 use crate::model::search::BuildFx;
 
@@ -16,18 +16,18 @@ pub(super) type Code = u8;
 /// The take requests that the proposers of ballots can propose.
 pub(super) struct Choices {
     bounds: Bounds,
-    material: Rc<Material>,
+    messages: Rc<Messages>,
     promises: usize,
     by_set: HashMap<(u8, Vec<Code>), Picks, BuildFx>,
     by_all: HashMap<(u8, u64, u64), Picks, BuildFx>,
 }
 
 impl Choices {
-    pub(super) fn new(bounds: &Bounds, material: &Rc<Material>) -> Self {
+    pub(super) fn new(bounds: &Bounds, messages: &Rc<Messages>) -> Self {
         Self {
             bounds: bounds.clone(),
-            material: Rc::clone(material),
-            promises: material.size().all_but_f(),
+            messages: Rc::clone(messages),
+            promises: messages.size().all_but_f(),
             by_set: HashMap::default(),
             by_all: HashMap::default(),
         }
@@ -138,11 +138,11 @@ impl Choices {
         }
         let told: Vec<_> = key.1.iter().map(|code| self.told(*code)).collect();
         let replicas = (0..).zip(&told);
-        let promises = replicas.map(|(i, told)| self.material.promise(i, ballot, *told));
-        let choice = choose(self.material.size(), &promises.collect::<Vec<_>>());
+        let promises = replicas.map(|(i, told)| self.messages.promise(i, ballot, *told));
+        let choice = choose(self.messages.size(), &promises.collect::<Vec<_>>());
         let choice = choice.expect("P valid promises of distinct replicas for one ballot");
         let permitted = self.bounds.picks();
-        let permitted = permitted.filter(|pick| choice.permits(self.material.hash(*pick)));
+        let permitted = permitted.filter(|pick| choice.permits(self.messages.hash(*pick)));
         let picks = permitted.fold(0, |set, pick| set | 1 << pick);
         self.by_set.insert(key, picks);
         picks

@@ -10,7 +10,7 @@
 
 mod acceptor;
 mod choice;
-mod material;
+mod messages;
 mod reader;
 mod restart;
 mod state;

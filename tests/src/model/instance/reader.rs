@@ -11,21 +11,21 @@ use bts_core::message::{Candidate, Disclosed, EntryStatus, Reply, ReplyBody};
 use bts_core::time::Span;
 
 use super::Bounds;
-use super::material::Material;
+use super::messages::Messages;
 use crate::model::cluster::{BEGIN, tuple};
 
 /// Whether clients return the entry, by the number of correct replicas that name it.
 pub(super) struct Readers {
     bounds: Bounds,
-    material: Rc<Material>,
+    messages: Rc<Messages>,
     returned: BTreeMap<usize, bool>,
 }
 
 impl Readers {
-    pub(super) fn new(bounds: &Bounds, material: &Rc<Material>) -> Self {
+    pub(super) fn new(bounds: &Bounds, messages: &Rc<Messages>) -> Self {
         Self {
             bounds: bounds.clone(),
-            material: Rc::clone(material),
+            messages: Rc::clone(messages),
             returned: BTreeMap::new(),
         }
     }
@@ -37,28 +37,28 @@ impl Readers {
 
     /// Returns whether a client returns the entry if `correct` correct replicas and all faulty ones name it.
     pub(super) fn is_misled(&mut self, correct: usize) -> bool {
-        let (bounds, material) = (&self.bounds, &self.material);
+        let (bounds, messages) = (&self.bounds, &self.messages);
         let uncontested = correct + bounds.faults;
-        let returns = || (0..bounds.contents).any(|content| reads(material, content, uncontested));
+        let returns = || (0..bounds.contents).any(|content| reads(messages, content, uncontested));
         *self.returned.entry(correct).or_insert_with(returns)
     }
 }
 
 /// Returns whether a client that reads this content gets it if `uncontested` replicas report it as uncontested, and the others as
 /// contested.
-fn reads(material: &Material, content: u8, uncontested: usize) -> bool {
-    let (mut client, mut out) = (material.cluster.reader(), Outputs::default());
+fn reads(messages: &Messages, content: u8, uncontested: usize) -> bool {
+    let (mut client, mut out) = (messages.cluster.reader(), Outputs::default());
     let op = Op::Read {
-        space: material.cluster.space.clone(),
+        space: messages.cluster.space.clone(),
         template: tuple(content).into(),
         wait: false,
     };
     client.handle(BEGIN, Input::Invoke(Handle(1), op), &mut out);
     let (_, read) = out.send.first().cloned().expect("a read is sent");
     let mut now = BEGIN + Span::from_millis(1);
-    for replica in 0..material.size().replicas() {
+    for replica in 0..messages.size().replicas() {
         let body = ReplyBody::Found {
-            candidates: vec![candidate(material, content, replica >= uncontested)],
+            candidates: vec![candidate(messages, content, replica >= uncontested)],
             check: None,
         };
         let reply = Reply {
@@ -83,14 +83,14 @@ fn reads(material: &Material, content: u8, uncontested: usize) -> bool {
         .any(|(_, outcome)| matches!(outcome, Outcome::Found(_)))
 }
 
-fn candidate(material: &Material, content: u8, is_contested: bool) -> Candidate {
-    let (hash, entry) = &material.contents[usize::from(content)];
+fn candidate(messages: &Messages, content: u8, is_contested: bool) -> Candidate {
+    let (hash, entry) = &messages.contents[usize::from(content)];
     Candidate {
-        id: material.cluster.id.clone(),
+        id: messages.cluster.id.clone(),
         hash: *hash,
         full: Some(Disclosed(Content::Signed(entry.clone()))),
         status: EntryStatus {
-            contents: material.contents.iter().map(|(hash, _)| *hash).collect(),
+            contents: messages.contents.iter().map(|(hash, _)| *hash).collect(),
             is_contested,
             is_reserved: false,
         },

@@ -17,7 +17,7 @@ use bts_core::message::{
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Span;
 
-use super::material::{Material, ReportedVotes};
+use super::messages::{Messages, ReportedVotes};
 use super::steps::{Action, Answers};
 use super::{BALLOTS_MAX, Bounds, Pick};
 use crate::kit::messages::client_request;
@@ -29,14 +29,14 @@ pub(super) struct Restarts {
     ballots: u8,
     /// A replica that proposes in no ballot of the model, so that all proposals come from others.
     me: ReplicaId,
-    material: Rc<Material>,
+    messages: Rc<Messages>,
 }
 
 impl Restarts {
-    pub(super) fn new(bounds: &Bounds, material: &Rc<Material>) -> Self {
+    pub(super) fn new(bounds: &Bounds, messages: &Rc<Messages>) -> Self {
         let proposes = |replica: &ReplicaId| {
             let mut ballots = 1..=bounds.ballots;
-            ballots.any(|ballot| material.proposer(ballot) == *replica)
+            ballots.any(|ballot| messages.proposer(ballot) == *replica)
         };
         let mut replicas = (0..bounds.replicas as u16).map(ReplicaId);
         let me = replicas.find(|replica| !proposes(replica));
@@ -44,7 +44,7 @@ impl Restarts {
             takes: bounds.takes,
             ballots: bounds.ballots,
             me: me.expect("f + 1 own ballots"),
-            material: Rc::clone(material),
+            messages: Rc::clone(messages),
         }
     }
 
@@ -52,10 +52,10 @@ impl Restarts {
     pub(super) fn answers(&self, path: &[Action]) -> Answers {
         let replica = Restarted {
             me: self.me,
-            material: &self.material,
+            messages: &self.messages,
             log: self.log(path),
         };
-        let said = replica.tell(vec![Input::PeerConnected(self.material.proposer(1), 0)]);
+        let said = replica.tell(vec![Input::PeerConnected(self.messages.proposer(1), 0)]);
         let mut answers = Answers {
             promised: said.promised,
             told: ReportedVotes {
@@ -85,7 +85,7 @@ impl Restarts {
     }
 
     fn log(&self, path: &[Action]) -> Vec<(Lsn, Record)> {
-        let contents = self.material.contents.iter();
+        let contents = self.messages.contents.iter();
         let entries = contents.map(|(_, entry)| Record::Entry(entry.clone(), None));
         let mut log: Vec<_> = entries.collect();
         let mut told = ReportedVotes::default();
@@ -101,20 +101,20 @@ impl Restarts {
     }
 
     fn record(&self, told: ReportedVotes, act: Action) -> Record {
-        let material = &self.material;
+        let messages = &self.messages;
         match act {
-            Action::First(pick) => Record::FirstVote(material.take(pick)),
+            Action::First(pick) => Record::FirstVote(messages.take(pick)),
             Action::Enter(ballot) => {
-                let promise = material.promise(self.me.0, ballot, told);
-                Record::Entered(promise.signed().clone(), material.takes())
+                let promise = messages.promise(self.me.0, ballot, told);
+                Record::Entered(promise.signed().clone(), messages.takes())
             }
             Action::Prepare(ballot, pick) => {
-                let said = material.statement(ballot, pick);
+                let said = messages.statement(ballot, pick);
                 Record::PrepareVote(said.id, said.ballot, said.hash)
             }
             Action::Commit(ballot, pick) => {
-                let prepared = material.prepared(ballot, pick);
-                Record::CommitVote(prepared.certificate().clone(), material.take(pick))
+                let prepared = messages.prepared(ballot, pick);
+                Record::CommitVote(prepared.certificate().clone(), messages.take(pick))
             }
         }
     }
@@ -123,7 +123,7 @@ impl Restarts {
 /// A replica that restarts from this log before each question.
 struct Restarted<'a> {
     me: ReplicaId,
-    material: &'a Material,
+    messages: &'a Messages,
     log: Vec<(Lsn, Record)>,
 }
 
@@ -131,7 +131,7 @@ impl Restarted<'_> {
     /// Returns whether the replica names the entry to a reader at once.
     fn names_entry(&self) -> bool {
         let read = ReadRequest {
-            space: self.material.cluster.space.clone(),
+            space: self.messages.cluster.space.clone(),
             template: tuple(0).into(),
             mode: ReadMode::Rdp,
             start: 0,
@@ -150,29 +150,29 @@ impl Restarted<'_> {
     }
 
     fn votes_first(&self, pick: Pick) -> bool {
-        let replies = self.ask(pick, take_message(self.material.take(pick), None));
+        let replies = self.ask(pick, take_message(self.messages.take(pick), None));
         replies.contains(&ReplyBody::Voted)
     }
 
     /// Returns whether the replica votes for this proposal, or repeats its vote for it. The promises contain no votes and no
     /// prepared certificates, so any take request may be proposed.
     fn votes_for_proposal(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
-        let size = self.material.size();
+        let size = self.messages.size();
         let others = (0..size.replicas() as u16).filter(|replica| *replica != self.me.0);
         let promises = others.take(size.all_but_f()).map(|replica| {
             let promise = self
-                .material
+                .messages
                 .promise(replica, ballot, ReportedVotes::default());
             promise.signed().clone()
         });
         let proposal = PeerMessage::Propose(Proposal {
-            id: self.material.cluster.id.clone(),
+            id: self.messages.cluster.id.clone(),
             ballot: Ballot(u32::from(ballot)),
-            hash: self.material.hash(pick),
+            hash: self.messages.hash(pick),
             promises: promises.collect(),
-            takes: self.material.takes(),
+            takes: self.messages.takes(),
         });
-        let said = self.tell(vec![Input::Peer(self.material.proposer(ballot), proposal)]);
+        let said = self.tell(vec![Input::Peer(self.messages.proposer(ballot), proposal)]);
         let wanted = Some((ballot, pick));
         said.prepared == wanted && (before.prepared != wanted || before.promised == ballot)
     }
@@ -180,7 +180,7 @@ impl Restarted<'_> {
     /// Returns whether the replica gives a commit vote, or repeats it, when it has received the votes that make this prepared
     /// certificate.
     fn accepts_prepared_certificate(&self, before: &SentVotes, ballot: u8, pick: Pick) -> bool {
-        let size = self.material.size();
+        let size = self.messages.size();
         let kind = match ballot {
             0 => VoteKind::First,
             _ => VoteKind::Prepare,
@@ -191,8 +191,8 @@ impl Restarted<'_> {
         let others: Vec<_> = others.filter(|replica| *replica != self.me).collect();
         let voters = &others[..size.quorum() - own];
         let vote = |from: &ReplicaId, kind| {
-            let said = self.material.statement(ballot, pick);
-            let vote = self.material.cluster.keys.batch(from.0, kind, said);
+            let said = self.messages.statement(ballot, pick);
+            let vote = self.messages.cluster.keys.batch(from.0, kind, said);
             Input::Peer(*from, PeerMessage::Votes(vote))
         };
         // Without connections, the replica would expect no further votes, and enter ballot 1.
@@ -201,7 +201,7 @@ impl Restarted<'_> {
         // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
         // votes. It may not know the take request, and then asks its peers for it.
         let commit = vote(&voters[0], VoteKind::Commit);
-        let fetched = PeerMessage::FetchReply(FetchReply::Take(self.material.take(pick)));
+        let fetched = PeerMessage::FetchReply(FetchReply::Take(self.messages.take(pick)));
         let fetched = Input::Peer(voters[0], fetched);
         let said = self.tell(connected.chain(votes).chain([commit, fetched]).collect());
         let wanted = Some((ballot, pick));
@@ -210,7 +210,7 @@ impl Restarted<'_> {
 
     /// Returns the replies to a request of the client of a take request.
     fn ask(&self, pick: Pick, body: ClientBody) -> Vec<ReplyBody> {
-        let client = self.material.taker(pick);
+        let client = self.messages.taker(pick);
         let request = Input::Client(client, client_request(1, body));
         let sent = self.restart(vec![Input::ClientConnected(client), request]);
         let replies = sent.into_iter().filter_map(|message| match message {
@@ -225,7 +225,7 @@ impl Restarted<'_> {
         let mut said = SentVotes::default();
         for message in self.restart(inputs) {
             if let Outgoing::Peer(_, message) = message {
-                said.add(self.material, &message);
+                said.add(self.messages, &message);
             }
         }
         said
@@ -235,7 +235,7 @@ impl Restarted<'_> {
         let ballot_timeout = Span::from_millis(1000);
         let options = Options {
             run: 2,
-            ..self.material.cluster.options(self.me.0, ballot_timeout)
+            ..self.messages.cluster.options(self.me.0, ballot_timeout)
         };
         let mut out = Outputs::default();
         let replica = Replica::restore(options, BEGIN, self.log.iter().cloned(), &mut out);
@@ -257,7 +257,7 @@ struct SentVotes {
 }
 
 impl SentVotes {
-    fn add(&mut self, material: &Material, message: &PeerMessage) {
+    fn add(&mut self, messages: &Messages, message: &PeerMessage) {
         if let PeerMessage::Promise { promise, .. } = message {
             let promise = codec::decode_payload::<PromisePayload>(&promise.payload);
             self.promised = promise.expect("a promise").ballot.0 as u8;
@@ -267,7 +267,7 @@ impl SentVotes {
         };
         for (kind, payload) in &batch.votes {
             let vote: Statement = codec::decode_payload(payload).expect("a statement");
-            let vote = (vote.ballot.0 as u8, material.pick(vote.hash));
+            let vote = (vote.ballot.0 as u8, messages.pick(vote.hash));
             match kind {
                 VoteKind::First => self.first = Some(vote.1),
                 VoteKind::Prepare => self.prepared = self.prepared.max(Some(vote)),

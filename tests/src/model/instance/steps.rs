@@ -1,6 +1,6 @@
 //! The steps of an acceptor, and what others can observe of it.
 
-use super::material::ReportedVotes;
+use super::messages::ReportedVotes;
 use super::{BALLOTS_MAX, Pick, Picks};
 
 /// A step of an acceptor.

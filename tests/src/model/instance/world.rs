@@ -13,7 +13,7 @@ use std::rc::Rc;
 
 use super::acceptor::Table;
 use super::choice::Choices;
-use super::material::{Material, ReportedVotes, Thresholds};
+use super::messages::{Messages, ReportedVotes, Thresholds};
 use super::reader::Readers;
 use super::state::{Packing, ReplicaState, SentVotes, State};
 use super::steps::{Action, Answers};
@@ -128,7 +128,7 @@ impl Model for World {
             .permitted(self.bounds.ballots + 1, promised, certificates);
         require(
             permitted & !(1 << decided) == 0,
-            "the next ballot may propose another Take than the decided one",
+            "the next ballot may propose another take request than the decided one",
         )
     }
 
@@ -157,13 +157,13 @@ impl Model for World {
 
 impl World {
     pub(super) fn new(bounds: &Bounds) -> Self {
-        let material = Rc::new(Material::new(bounds));
+        let messages = Rc::new(Messages::new(bounds));
         Self {
-            enough: material.enough(),
+            enough: messages.enough(),
             packing: Packing::new(bounds),
-            table: Table::new(bounds, &material),
-            choices: Choices::new(bounds, &material),
-            readers: Readers::new(bounds, &material),
+            table: Table::new(bounds, &messages),
+            choices: Choices::new(bounds, &messages),
+            readers: Readers::new(bounds, &messages),
             bounds: bounds.clone(),
             fast: 0,
             slow: 0,
@@ -233,7 +233,7 @@ impl World {
 
     fn log(&mut self, local: &mut ReplicaState, act: Action) -> Result<(), Violation> {
         let next = self.table.step(local.acceptor, act);
-        local.acceptor = next.ok_or("an acceptor stops at an assertion of its own")?;
+        local.acceptor = next.ok_or("an acceptor fails an assertion")?;
         Ok(())
     }
 
@@ -276,9 +276,10 @@ impl World {
                 let commits = count(&|said| has(said.commits[ballot]));
                 decided |= Picks::from(commits >= self.enough.slow) << pick;
             }
-            *certificate = single(prepared).ok_or("two Takes are prepared in one ballot")?;
+            *certificate =
+                single(prepared).ok_or("two take requests are prepared in one ballot")?;
         }
-        state.made.decided = single(decided).ok_or("two Takes are decided")?;
+        state.made.decided = single(decided).ok_or("two take requests are decided")?;
         state.made.certificates = certificates;
         Ok(())
     }
@@ -294,7 +295,7 @@ impl World {
         let named = state.locals().iter().filter(|local| local.has_named);
         require(
             !self.readers.is_misled(named.count()),
-            "a read that began after a Take was decided returns the entry",
+            "a read that began after a take request was decided returns the entry",
         )
     }
 

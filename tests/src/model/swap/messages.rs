@@ -72,10 +72,11 @@ impl Messages {
         let swapper = cluster.client(101);
         let replacement = NewTuple::from(tuple(Read::Y as u8));
         let take = swapper.take(1, id.clone(), hash, Some(replacement));
-        let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");
-        let certificate = |kind| cluster.keys.certificate(kind, &said, [0, 1, LIAR]);
+        let statement =
+            forge::first_statement(&cluster.keys.configuration, &take).expect("a take request");
+        let certificate = |kind| cluster.keys.certificate(kind, &statement, [0, 1, LIAR]);
         Self {
-            y: (id.next(), ContentHash(said.hash.0)),
+            y: (id.next(), ContentHash(statement.hash.0)),
             rival: swapper.take(2, id.clone(), hash, None),
             x: (id, hash, entry),
             swapper: session_of(&swapper),

@@ -221,7 +221,7 @@ impl Model for Swap {
             }
             Step::Reply(input) => format!("the client gets {:?}", self.client.input(*input)),
             Step::Decided(to) => format!("s{to} gets the decision"),
-            Step::Votes(to) => format!("s{to} gets the Take and gives its first vote"),
+            Step::Votes(to) => format!("s{to} gets the take request and gives its first vote"),
             Step::Begin => "the client begins its next read".to_owned(),
         }
     }

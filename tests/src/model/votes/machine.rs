@@ -99,8 +99,10 @@ impl SignedMessages {
         let takes: Vec<_> = (0..takes).map(take).collect();
         let lies = takes.iter().map(|(take, _)| {
             [VoteKind::First, VoteKind::Commit].map(|kind| {
-                let said = forge::first_statement(&cluster.keys.configuration, take);
-                let votes = cluster.keys.batch(LIAR, kind, said.expect("a Take"));
+                let statement = forge::first_statement(&cluster.keys.configuration, take);
+                let votes = cluster
+                    .keys
+                    .batch(LIAR, kind, statement.expect("a take request"));
                 Event::Message(ReplicaId(LIAR), PeerMessage::Votes(votes).into())
             })
         });
@@ -118,7 +120,7 @@ impl SignedMessages {
             .takes
             .iter()
             .position(|(take, _)| self.hash_of(take) == hash);
-        found.expect("one of the Takes")
+        found.expect("one of the take requests")
     }
 
     fn hash_of(&self, take: &SignedBytes) -> Digest {
@@ -131,8 +133,9 @@ impl SignedMessages {
             return None;
         };
         let (_, payload) = batch.votes.iter().find(|vote| vote.0 == VoteKind::Commit)?;
-        let said: Statement = codec::decode_payload(payload).expect("a vote");
-        (said.ballot == Ballot::ZERO).then(|| ReplicaOutput::Committed(self.number_of(said.hash.0)))
+        let statement: Statement = codec::decode_payload(payload).expect("a vote");
+        (statement.ballot == Ballot::ZERO)
+            .then(|| ReplicaOutput::Committed(self.number_of(statement.hash.0)))
     }
 
     fn answer_with(&self, content: Option<Content>) -> Answer {
@@ -230,7 +233,9 @@ impl Voter {
         for (_, record) in out.records {
             if let Record::Decided(decision) = record {
                 let take = takes().position(|(take, _)| *take == decision.take);
-                done.push(ReplicaOutput::Decided(take.expect("one of the Takes")));
+                done.push(ReplicaOutput::Decided(
+                    take.expect("one of the take requests"),
+                ));
             }
         }
         for sent in out.send {

@@ -77,11 +77,12 @@ pub(super) fn check(
 /// Returns a reply with the value of a take request. Its decision has `q` votes, or only that of the faulty replica.
 fn current(signed: &SignedMessages, take: usize, is_proven: bool) -> ReplyBody {
     let (cluster, take) = (&signed.cluster, signed.takes[take].0.clone());
-    let said = forge::first_statement(&cluster.keys.configuration, &take).expect("a Take");
+    let statement =
+        forge::first_statement(&cluster.keys.configuration, &take).expect("a take request");
     let first_voter = if is_proven { 1 } else { LIAR };
     let certificate = cluster
         .keys
-        .certificate(VoteKind::Commit, &said, first_voter..=LIAR);
+        .certificate(VoteKind::Commit, &statement, first_voter..=LIAR);
     let content = Content::Replacement(Box::new(Decision { certificate, take }));
     ReplyBody::Current(Some((1, Disclosed(content))))
 }

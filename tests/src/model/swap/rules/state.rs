@@ -80,13 +80,13 @@ impl Replica {
 
 impl fmt::Display for Replica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let facts = [
+        let observed = [
             (self.has_x, "has x, "),
             (self.has_z, "has z, "),
             (self.has_commit_vote, "has given a commit vote, "),
             (self.has_applied, "has applied the swap, "),
         ];
-        for (_, fact) in facts.iter().filter(|(is_so, _)| *is_so) {
+        for (_, fact) in observed.iter().filter(|(is_so, _)| *is_so) {
             f.write_str(fact)?;
         }
         write!(f, "first vote: {:?}", self.vote)

@@ -37,7 +37,7 @@ pub(super) const SIZES: &[(u16, usize)] = &[
 
 /// The parameters of a run.
 #[derive(Clone, Debug)]
-pub struct Swarm {
+pub struct RunParams {
     pub setup: Setup,
     /// The replicas that may be faulty, and what happens to them.
     pub replica_faults: Vec<(u16, ReplicaFault)>,
@@ -47,11 +47,11 @@ pub struct Swarm {
     pub malicious_clients: usize,
     pub workload: Workload,
     pub rates: Rates,
-    /// How the first stage is divided into phases, if it is.
+    /// How the fault stage is divided into phases, if it is.
     pub phases: Option<Phases>,
-    /// Length of the first stage, in microseconds.
-    pub trouble_us: u64,
-    /// Whether the configuration changes after the first stage.
+    /// Length of the fault stage, in microseconds.
+    pub faults_us: u64,
+    /// Whether the configuration changes after the fault stage.
     pub reconfigures: bool,
     /// How often a [costly client](crate::adversary::costly) acts.
     pub costly: u64,
@@ -72,17 +72,17 @@ const SUCCESSORS_PER_MILLE: u64 = 300;
 /// Runs in 1000 that change their configuration.
 const RECONFIGURATIONS_PER_MILLE: u64 = 60;
 
-const NEWBORN: u64 = 0xbab1;
+const NEW_CLUSTER: u64 = 0xbab1;
 /// Runs in 1000 that begin with a new cluster.
-const NEWBORN_PER_MILLE: u64 = 60;
+const NEW_CLUSTER_PER_MILLE: u64 = 60;
 
-const SPARED: u64 = 0x59a4;
+const THRIFTY: u64 = 0x59a4;
 /// Runs in 1000 in which reads ask a quorum first.
-const SPARED_PER_MILLE: u64 = 300;
+const THRIFTY_PER_MILLE: u64 = 300;
 
-const SLICED: u64 = 0x1d3c;
+const SMALL_INDEX_STEPS: u64 = 0x1d3c;
 /// Runs in 1000 in which replicas build indexes in small steps.
-const SLICED_PER_MILLE: u64 = 300;
+const SMALL_INDEX_STEPS_PER_MILLE: u64 = 300;
 
 const FULL: u64 = 0xf011;
 /// Runs in 1000 with full disks.
@@ -96,7 +96,7 @@ const LONG: u64 = 0x512e;
 /// Runs in 1000 with long tuples.
 const LONG_PER_MILLE: u64 = 150;
 
-const WANDERS: u64 = 0x3a4d;
+const MOVING_TUPLE: u64 = 0x3a4d;
 
 const LIMITS: u64 = 0x11a7;
 /// Runs in 1000 in which replies contain only a few entries.
@@ -109,59 +109,59 @@ const KEYS: u64 = 0x6e75;
 /// Runs in 1000 with keys, TTLs and watches.
 const KEYS_PER_MILLE: u64 = 200;
 
-impl Swarm {
+impl RunParams {
     /// Draws the parameters of a run.
     pub fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
         let (replicas, faults) = *rng.pick(SIZES).expect("there are sizes");
         let clients = 1 + rng.index(4);
         let malicious_clients = rng.sometimes(350, 1, 2) as usize;
-        let mut setup = Setup::calm(replicas, faults);
+        let mut setup = Setup::fault_free(replicas, faults);
         setup.seed = seed;
         draw_times(&mut setup, &mut rng);
-        setup.conditions = draw_weather(&mut rng);
+        setup.conditions = draw_network(&mut rng);
         setup.policy = policy(&setup, clients);
-        let trouble_us = rng.between(50_000, 1_500_000);
-        let mut swarm = Self {
-            replica_faults: draw_replica_faults(replicas, faults, trouble_us, &mut rng),
+        let faults_us = rng.between(50_000, 1_500_000);
+        let mut params = Self {
+            replica_faults: draw_replica_faults(replicas, faults, faults_us, &mut rng),
             workload: Workload::draw(&mut rng),
             rates: draw_rates(clients, &mut rng),
             phases: rng.chance(350).then(|| Phases::draw(&mut rng)),
             setup,
             clients,
             malicious_clients,
-            trouble_us,
+            faults_us,
             reconfigures: false,
             costly: 0,
             first_start: None,
             successors: 0,
             has_keys: false,
         };
-        if swarm.phases.is_some() {
-            swarm.make_phased(&mut rng);
+        if params.phases.is_some() {
+            params.make_phased(&mut rng);
         }
         // An independent sequence, so that these draws do not shift the others.
         let mut rng = Rng::new(!seed);
-        swarm.rates.restarts = rng.sometimes(350, 1, 10);
-        swarm.rates.holes = rng.sometimes(250, 100, 1000);
-        swarm.reconfigures = rng.chance(RECONFIGURATIONS_PER_MILLE);
+        params.rates.restarts = rng.sometimes(350, 1, 10);
+        params.rates.dropped_outs = rng.sometimes(250, 100, 1000);
+        params.reconfigures = rng.chance(RECONFIGURATIONS_PER_MILLE);
         if rng.chance(LOSSES_PER_MILLE) {
-            swarm.lose_memories(&mut rng);
+            params.lose_logs(&mut rng);
         }
-        swarm.draw_variants(seed);
-        swarm
+        params.draw_variants(seed);
+        params
     }
 
     /// Draws the parameters that have random sequences of their own.
     fn draw_variants(&mut self, seed: u64) {
         self.draw_successors(&mut Rng::new(seed ^ SUCCESSORS));
-        self.draw_first_start(&mut Rng::new(seed ^ NEWBORN));
-        let mut rng = Rng::new(seed ^ SPARED);
-        if rng.chance(SPARED_PER_MILLE) {
+        self.draw_first_start(&mut Rng::new(seed ^ NEW_CLUSTER));
+        let mut rng = Rng::new(seed ^ THRIFTY);
+        if rng.chance(THRIFTY_PER_MILLE) {
             self.setup.thrifty_from = rng.index(3);
         }
-        let mut rng = Rng::new(seed ^ SLICED);
-        if rng.chance(SLICED_PER_MILLE) {
+        let mut rng = Rng::new(seed ^ SMALL_INDEX_STEPS);
+        if rng.chance(SMALL_INDEX_STEPS_PER_MILLE) {
             self.setup.limits.index_chunk = rng.between(1, 3) as usize;
         }
         let mut rng = Rng::new(seed ^ COSTLY);
@@ -234,11 +234,11 @@ impl Swarm {
     /// Decides whether the run begins with a new cluster. A cluster of one replica never does, because no peer can remember its
     /// store.
     fn draw_first_start(&mut self, rng: &mut Rng) {
-        let is_new = rng.chance(NEWBORN_PER_MILLE);
+        let is_new = rng.chance(NEW_CLUSTER_PER_MILLE);
         let replicas = self.setup.replicas;
         if is_new && self.phases.is_none() && replicas > 1 {
             let first_start =
-                FirstStart::draw(replicas, self.trouble_us, &mut self.replica_faults, rng);
+                FirstStart::draw(replicas, self.faults_us, &mut self.replica_faults, rng);
             self.first_start = Some(first_start);
         }
     }
@@ -254,13 +254,13 @@ impl Swarm {
     }
 
     /// Returns the replicas that are correct until the end of the run.
-    pub fn lasting(&self) -> Vec<ReplicaId> {
-        fault_parameters::lasting(self.hosts(), &self.replica_faults)
+    pub fn always_correct(&self) -> Vec<ReplicaId> {
+        fault_parameters::always_correct(self.hosts(), &self.replica_faults)
     }
 
     /// Returns all replicas that are correct until the end with a probability of `per_mille` in 1000, and otherwise one of them.
     pub(super) fn all_or_one(&self, per_mille: u64, rng: &mut Rng) -> Vec<ReplicaId> {
-        let mut ids = self.lasting();
+        let mut ids = self.always_correct();
         if !rng.chance(per_mille) {
             rng.shuffle(&mut ids);
             ids.truncate(1);
@@ -275,14 +275,14 @@ impl Swarm {
 
     /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then changes, which replaces these
     /// replicas.
-    pub fn lose_memories(&mut self, rng: &mut Rng) {
-        let trouble_us = match self.phases {
+    pub fn lose_logs(&mut self, rng: &mut Rng) {
+        let faults_us = match self.phases {
             Some(_) => 100_000,
-            None => self.trouble_us,
+            None => self.faults_us,
         };
         for (_, fault) in &mut self.replica_faults {
             if rng.chance(800) {
-                *fault = ReplicaFault::Forgets(Loss::draw(trouble_us, rng));
+                *fault = ReplicaFault::LosesDisk(Loss::draw(faults_us, rng));
             }
         }
         self.reconfigures |= rng.chance(250);
@@ -290,9 +290,9 @@ impl Swarm {
 
     /// Lets swaps move a single tuple between two keys, while replicas hardly reach each other and the faulty ones claim that
     /// nothing matches. A reader that saw only one half of a swap would not find the tuple under either key (A1).
-    fn make_wandering(&mut self) {
-        let rng = &mut Rng::new(self.setup.seed ^ WANDERS);
-        self.workload.wanders = true;
+    fn use_moving_tuple(&mut self) {
+        let rng = &mut Rng::new(self.setup.seed ^ MOVING_TUPLE);
+        self.workload.moves_one_tuple = true;
         self.malicious_clients = 0;
         self.phases = Some(Phases {
             count: rng.between(8, 25),
@@ -310,7 +310,7 @@ impl Swarm {
     fn make_phased(&mut self, rng: &mut Rng) {
         self.setup.conditions = NetworkConditions {
             delay_us: (100, 1_500),
-            ..NetworkConditions::calm(0)
+            ..NetworkConditions::reliable(0)
         };
         self.workload.keys = 2;
         self.workload.weights = Weights {
@@ -327,12 +327,12 @@ impl Swarm {
             }
         }
         if rng.chance(300) {
-            self.make_wandering();
+            self.use_moving_tuple();
         }
     }
 }
 
-impl fmt::Display for Swarm {
+impl fmt::Display for RunParams {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Setup {
             seed,
@@ -356,7 +356,7 @@ impl fmt::Display for Swarm {
             writeln!(f, "  keys and watches; journals keep {removals} removals")?;
         }
         if self.reconfigures {
-            writeln!(f, "  its configuration changes after the first stage")?;
+            writeln!(f, "  its configuration changes after the fault stage")?;
         }
         if let Some(first_start) = &self.first_start {
             writeln!(f, "  all disks are empty: {first_start:?}")?;
@@ -374,7 +374,7 @@ impl fmt::Display for Swarm {
         write!(
             f,
             "  faults for {} us: {:?}, {conditions:?}",
-            self.trouble_us, self.rates
+            self.faults_us, self.rates
         )
     }
 }
@@ -392,12 +392,12 @@ fn draw_times(setup: &mut Setup, rng: &mut Rng) {
     setup.resend = Span::from_millis(rng.between(10, 100));
     setup.candidates = rng.between(1, 5) as u8;
     if rng.chance(500) {
-        setup.gathers = Span::from_micros(rng.between(0, 3000));
+        setup.batch_delay = Span::from_micros(rng.between(0, 3000));
     }
 }
 
-fn draw_weather(rng: &mut Rng) -> NetworkConditions {
-    let mut conditions = NetworkConditions::calm(0);
+fn draw_network(rng: &mut Rng) -> NetworkConditions {
+    let mut conditions = NetworkConditions::reliable(0);
     conditions.delay_us = (100, rng.between(100, 8_000));
     if rng.chance(400) {
         conditions.slow_per_mille = rng.between(10, 300);
@@ -427,7 +427,7 @@ fn draw_rates(clients: usize, rng: &mut Rng) -> Rates {
 fn draw_replica_faults(
     replicas: u16,
     faults: usize,
-    trouble_us: u64,
+    faults_us: u64,
     rng: &mut Rng,
 ) -> Vec<(u16, ReplicaFault)> {
     let mut numbers: Vec<u16> = (0..replicas).collect();
@@ -435,9 +435,9 @@ fn draw_replica_faults(
     numbers.truncate(faults);
     let fault = |number| {
         let fault = match rng.below(8) {
-            0 => ReplicaFault::Fine,
-            1 => ReplicaFault::Away,
-            2 => ReplicaFault::Crash(rng.below(trouble_us)),
+            0 => ReplicaFault::Correct,
+            1 => ReplicaFault::CutOff,
+            2 => ReplicaFault::Crash(rng.below(faults_us)),
             _ => ReplicaFault::Faulty(FaultKind::draw(rng)),
         };
         (number, fault)

@@ -7,18 +7,18 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, Reply, ReplyBody};
 
-use super::Stage;
+use super::Scenario;
 use crate::adversary::forge::votes_of;
-use crate::adversary::scripted_replica::Heard;
-use crate::directed::attackers::{FAULTY, Item, say};
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::adversary::scripted_replica::Received;
+use crate::directed::attackers::{FAULTY, Item, send_as_faulty};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::sim::setup::public;
 
-impl Stage {
+impl Scenario {
     /// Returns the promise of a correct replica for a ballot, if there is one.
     pub fn promise_of(&mut self, number: u16, item: &Item, ballot: u32) -> Option<SignedBytes> {
         self.listen();
-        let said = |(from, message): &(ReplicaId, PeerMessage)| {
+        let statement = |(from, message): &(ReplicaId, PeerMessage)| {
             let PeerMessage::Promise { promise, .. } = message else {
                 return None;
             };
@@ -27,11 +27,11 @@ impl Stage {
             let fits = from.0 == number && payload.id == item.id && payload.ballot.0 == ballot;
             fits.then(|| promise.clone())
         };
-        self.heard.iter().rev().find_map(said)
+        self.heard.iter().rev().find_map(statement)
     }
 
     /// Returns all votes for this statement, including that of the faulty replica.
-    pub fn votes(&mut self, kind: VoteKind, said: &Statement) -> Vec<SignedVote> {
+    pub fn votes(&mut self, kind: VoteKind, statement: &Statement) -> Vec<SignedVote> {
         self.listen();
         let configuration = &self.c.world.configuration;
         let heard = self
@@ -41,8 +41,8 @@ impl Stage {
                 PeerMessage::Votes(batch) => Some(votes_of(configuration, *from, batch)),
                 _ => None,
             });
-        let own = self.c.forge(FAULTY).vote(kind, said);
-        let payload = codec::encode(said);
+        let own = self.c.forge(FAULTY).vote(kind, statement);
+        let payload = codec::encode(statement);
         let mut votes: Vec<SignedVote> = Vec::new();
         for vote in heard.flatten().chain([own]) {
             let fits = vote.kind == kind && vote.payload == payload;
@@ -61,7 +61,7 @@ impl Stage {
         let request = asked.find(|(from, request)| from.key == key && fits(&request.body));
         let (_, request) = request.expect("the client asked the faulty replica too");
         let request = request.request;
-        self.c.world.send(Flight {
+        self.c.world.send(Envelope {
             from: replica(FAULTY),
             to: Node::Client(client),
             message: Message::Reply(Reply { request, body }),
@@ -81,15 +81,15 @@ impl Stage {
                 _ => None,
             });
         let take = takes.find(|take| take.signer == key);
-        take.expect("the client sent a Take").clone()
+        take.expect("the client sent a take request").clone()
     }
 
     /// Collects what the faulty replica has received, and gives replicas the take requests that they ask for.
     pub(super) fn listen(&mut self) {
         for heard in self.c.heard(FAULTY) {
             let (from, message) = match heard {
-                Heard::Peer(from, message) => (from, message),
-                Heard::Client(from, request) => {
+                Received::Peer(from, message) => (from, message),
+                Received::Client(from, request) => {
                     self.asked.push((from, request));
                     continue;
                 }
@@ -98,7 +98,7 @@ impl Stage {
                 let take = self.takes.iter().find(|take| self.hash(take) == *hash);
                 if let Some(take) = take.cloned() {
                     let reply = PeerMessage::FetchReply(FetchReply::Take(take));
-                    say(&mut self.c, &[from.0], &reply);
+                    send_as_faulty(&mut self.c, &[from.0], &reply);
                 }
             }
             self.heard.push((from, message));

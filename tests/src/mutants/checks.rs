@@ -8,9 +8,9 @@ use crate::model::forget::{self, ForgetBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
-use crate::sim::batch::quietly;
+use crate::sim::batch::catch_panic;
+use crate::sim::params::RunParams;
 use crate::sim::run::Run;
-use crate::sim::swarm::Swarm;
 
 #[derive(Clone, Copy, Debug)]
 pub struct SearchBudget {
@@ -25,20 +25,20 @@ pub struct SearchBudget {
 }
 
 /// Runs the checks against this mutant, or without a mutant.
-pub fn hunt(mutant: Option<&Mutant>, effort: SearchBudget) -> Findings {
+pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     let began = Instant::now();
     let mut findings = Findings {
         schedules: schedules(),
-        states: states(effort.states),
+        states: states(budget.states),
         ..Findings::default()
     };
-    seeds(&mut findings, effort, began, mutant);
+    seeds(&mut findings, budget, began, mutant);
     findings
 }
 
 fn schedules() -> Vec<(String, String)> {
     let failed = directed::all().filter_map(|schedule| {
-        let why = quietly(schedule.run).err()?;
+        let why = catch_panic(schedule.run).err()?;
         Some((schedule.name.to_owned(), why))
     });
     failed.collect()
@@ -66,12 +66,12 @@ fn states(most: usize) -> Option<(u64, String)> {
         states_max: most.min(20_000),
         ..without_replacement
     };
-    objection(|| instance::run(&usual))
-        .or_else(|| objection(|| instance::run(&restarts)))
-        .or_else(|| objection(|| forget::run(&without_replacement)))
-        .or_else(|| objection(|| forget::run(&with_replacement)))
+    violation(|| instance::run(&usual))
+        .or_else(|| violation(|| instance::run(&restarts)))
+        .or_else(|| violation(|| forget::run(&without_replacement)))
+        .or_else(|| violation(|| forget::run(&with_replacement)))
         .or_else(|| {
-            objection(|| {
+            violation(|| {
                 merge::run(&MergeBounds {
                     replicas: 4,
                     faults: 1,
@@ -80,8 +80,8 @@ fn states(most: usize) -> Option<(u64, String)> {
         })
 }
 
-fn objection(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
-    match quietly(run) {
+fn violation(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
+    match catch_panic(run) {
         Ok(verdict) => {
             let (violation, _) = verdict.violation?;
             Some((verdict.states as u64, violation.to_owned()))
@@ -91,27 +91,27 @@ fn objection(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
 }
 
 /// Returns the run of a seed, changed so that it exercises the broken rule.
-fn draw(seed: u64, mutant: Option<&Mutant>) -> Swarm {
+fn draw(seed: u64, mutant: Option<&Mutant>) -> RunParams {
     let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
-    let mut swarm = Swarm::draw(seed);
-    swarm.reconfigures |= is_about("R-9.");
+    let mut params = RunParams::draw(seed);
+    params.reconfigures |= is_about("R-9.");
     if is_about("R-8.") || (is_about("R-9.7") && seed.is_multiple_of(2)) {
-        swarm.add_keys();
+        params.add_keys();
     }
-    swarm
+    params
 }
 
-fn seeds(findings: &mut Findings, effort: SearchBudget, began: Instant, mutant: Option<&Mutant>) {
+fn seeds(findings: &mut Findings, budget: SearchBudget, began: Instant, mutant: Option<&Mutant>) {
     let count = match findings.is_caught() {
-        true => effort.least_seeds,
-        false => effort.most_seeds,
+        true => budget.least_seeds,
+        false => budget.most_seeds,
     };
-    for seed in effort.from..effort.from + count {
-        if began.elapsed() > effort.time {
+    for seed in budget.from..budget.from + count {
+        if began.elapsed() > budget.time {
             return;
         }
         findings.tried += 1;
-        let failed = match quietly(|| Run::of(draw(seed, mutant)).finish().0) {
+        let failed = match catch_panic(|| Run::of(draw(seed, mutant)).finish().0) {
             Ok(report) => report.violations.first().cloned(),
             Err(panic) => Some(panic),
         };

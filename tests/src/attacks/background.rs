@@ -43,14 +43,14 @@ pub enum Role {
 
 impl Role {
     /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program.
-    pub fn play_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
+    pub fn run_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
         match role {
-            None => ProcessRole::play_or(None, work),
-            Some(Self::Replica(role)) => ProcessRole::play_or(Some(role), work),
+            None => ProcessRole::run_or(None, work),
+            Some(Self::Replica(role)) => ProcessRole::run_or(Some(role), work),
             Some(Self::Attacker { attack, folder }) => {
                 thread::spawn(end_with_stdin);
                 let attacker = Attacker::load(folder);
-                ProcessRole::play_or(None, async |_| {
+                ProcessRole::run_or(None, async |_| {
                     attack.run(&attacker).await;
                     ExitCode::SUCCESS
                 })
@@ -81,11 +81,11 @@ fn compute(share: f64) -> ! {
 
 /// A process that runs beside the correct client. It is killed when the handle is dropped.
 #[derive(Debug)]
-pub(super) struct Companion {
+pub(super) struct BackgroundProcess {
     child: Child,
 }
 
-impl Companion {
+impl BackgroundProcess {
     /// Starts an attack on a deployment, and waits until it is prepared.
     pub(super) async fn attack(
         program: &Path,
@@ -107,15 +107,15 @@ impl Companion {
         // The process ends when its standard input is closed, which also happens if this process is killed.
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
         let child = command.spawn();
-        let mut companion = Self {
+        let mut background = Self {
             child: child.map_err(|error| format!("{command:?}: {error}"))?,
         };
-        let output = companion.child.stdout.take().expect("it has a pipe");
+        let output = background.child.stdout.take().expect("it has a pipe");
         let line = tokio::task::spawn_blocking(move || BufReader::new(output).lines().next());
         match timeout(READY_TIMEOUT, line).await {
-            Ok(Ok(Some(Ok(line)))) if line == READY => Ok(companion),
+            Ok(Ok(Some(Ok(line)))) if line == READY => Ok(background),
             Ok(_) => Err(format!("{command:?} ended early")),
-            Err(_) => Ok(companion),
+            Err(_) => Ok(background),
         }
     }
 
@@ -125,7 +125,7 @@ impl Companion {
     }
 }
 
-impl Drop for Companion {
+impl Drop for BackgroundProcess {
     fn drop(&mut self) {
         // It fails only if the process has ended already.
         let _ = self.child.kill();

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bts_client::{Client, Config, Error, Space, template};
+use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
 use bts_tests::process::{Cluster, Deployment, ScriptedClient, until};
 
@@ -52,7 +52,7 @@ async fn take_junk(space: &Space, count: u64) {
 
 /// By default one client can use a quarter of the space.
 #[tokio::test]
-async fn room_r72_one_client_fills_its_account_and_empties_it() {
+async fn full_disks_r72_one_client_fills_its_account_and_empties_it() {
     let cluster = small_cluster("").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     let (written, refusal) = fill(&one).await;
@@ -67,7 +67,7 @@ async fn room_r72_one_client_fills_its_account_and_empties_it() {
 
 /// Two clients may use the whole space. The reserve lets them take tuples, which frees space for new ones.
 #[tokio::test]
-async fn room_r33_full_cluster_recovers_by_takes() {
+async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     other.out(("task", 7_u64)).await.expect("it fits");

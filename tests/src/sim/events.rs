@@ -23,7 +23,7 @@ impl<W> Event<W> {
     /// Returns the machine that the event concerns.
     pub(super) fn node(&self) -> Option<Node> {
         match self {
-            Self::Arrival(delivery) => Some(delivery.flight.to),
+            Self::Arrival(delivery) => Some(delivery.envelope.to),
             Self::Notice(node, _) | Self::Tick(node) => Some(*node),
             Self::Synced(id) => Some(Node::Replica(*id)),
             Self::Connect(_) | Self::Act(_) => None,

@@ -1,17 +1,17 @@
 //! Injects faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
-//! [`shake`] makes a random change, after which the history may still be correct.
+//! [`perturb`] makes a random change, after which the history may still be correct.
 
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
 
 use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
-use super::right::{all, found, op, out, read, tuple};
+use super::correct::{all, found, op, out, read, tuple};
 use crate::kit::rng::Rng;
 
 /// A kind of fault, and the name that the fast checker gives it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
-    pub(super) called: &'static str,
-    plant: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
+    pub(super) violation_name: &'static str,
+    inject: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
 }
 
 pub(super) const FAULTS: &[Fault] = &[
@@ -34,17 +34,20 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 const fn fault(
-    called: &'static str,
-    plant: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
+    violation_name: &'static str,
+    inject: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
 ) -> Fault {
-    Fault { called, plant }
+    Fault {
+        violation_name,
+        inject,
+    }
 }
 
 impl Fault {
     /// Injects the fault, if the history has a place for it.
-    pub(super) fn plant(self, rng: &mut Rng, history: &[Operation]) -> Option<Vec<Operation>> {
+    pub(super) fn inject(self, rng: &mut Rng, history: &[Operation]) -> Option<Vec<Operation>> {
         let mut wrong = history.to_vec();
-        (self.plant)(rng, &mut wrong)?;
+        (self.inject)(rng, &mut wrong)?;
         Some(wrong)
     }
 }
@@ -75,7 +78,7 @@ fn written(operation: &Operation) -> Option<TupleVersion> {
 
 fn answer_another_question(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, _) = some(rng, history, |o| (!o.seen().is_empty()).then_some(()))?;
-    let other = super::right::only("c");
+    let other = super::correct::only("c");
     history[one].call = match history[one].call {
         Call::Read(_) => Call::Read(other),
         Call::Take(_) => Call::Take(other),
@@ -165,7 +168,7 @@ fn read_what_was_missed(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<(
     let (_, new) = some(rng, history, written)?;
     let end = end_of(history);
     let taken = Answer::Open(vec![Effect::Replace(new.clone(), Vec::new())]);
-    let none = Call::Read(super::right::only(&text_of(&new)));
+    let none = Call::Read(super::correct::only(&text_of(&new)));
     history.retain(|o| o.taken().is_none_or(|taken| taken.id != new.id));
     history.push(op(0, None, Call::Ghost, taken));
     history.push(op(end, Some(end + 1), none, Answer::None));
@@ -255,7 +258,7 @@ fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Op
     let swap = Answer::Open(vec![Effect::Replace(old, vec![new])]);
     history.push(op(end + 2, None, Call::Swap(all()), swap));
     for (at, key) in [(3, "old"), (5, "new")] {
-        let none = Call::Read(super::right::only(key));
+        let none = Call::Read(super::correct::only(key));
         history.push(op(end + at, Some(end + at + 1), none, Answer::None));
     }
     Some(())
@@ -303,7 +306,7 @@ fn later(operation: &Operation) -> Operation {
 }
 
 /// Makes a random change: removes, exchanges, repeats or moves something.
-pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
+pub(super) fn perturb(rng: &mut Rng, history: &mut Vec<Operation>) {
     let one = rng.index(history.len());
     let other = rng.index(history.len());
     match rng.below(7) {

@@ -16,10 +16,10 @@ use bts_core::message::{ClientRequest, PeerMessage, Proposal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
 
-use super::attackers::{FAULTY, Item, MaliciousClient, promise, say, send_promise};
+use super::attackers::{FAULTY, Item, MaliciousClient, promise, send_as_faulty, send_promise};
 use crate::adversary::forge::{certificate, first_statement, take_hash_of};
 use crate::kit::messages::take_message;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::sim::Interception;
 use crate::sim::cluster::{Cluster, template};
 use crate::sim::setup::Setup;
@@ -36,7 +36,7 @@ const MISSING_MS: u64 = BALLOT_TIMEOUT_MS + STEP_MS;
 pub(super) const BALLOT_TIMEOUT_MS: u64 = 1_000;
 
 /// Upper bound on the time that replicas need to reach a ballot.
-const CLIMB_MS: u64 = 60_000;
+const BALLOT_WAIT_MS: u64 = 60_000;
 
 /// No correct replicas are connected to each other.
 const NONE: u8 = 0b0000;
@@ -45,7 +45,7 @@ const NONE: u8 = 0b0000;
 const ALL: u8 = 0b1111;
 
 #[derive(Debug)]
-pub struct Stage {
+pub struct Scenario {
     pub c: Cluster,
     pub clients: [MaliciousClient; 2],
     /// Delays the messages between correct replicas that are not connected.
@@ -62,7 +62,7 @@ pub struct Stage {
     written: u64,
 }
 
-impl Stage {
+impl Scenario {
     /// Creates the cluster. The last replica is the faulty one, and the correct ones are not connected to each other.
     pub fn of(mut setup: Setup) -> Self {
         setup.ballot_timeout = Span::from_millis(BALLOT_TIMEOUT_MS);
@@ -70,12 +70,12 @@ impl Stage {
         let clients = MaliciousClient::join(&mut c);
         let [connected, promises_connected] = [(); 2].map(|()| Arc::new(AtomicU8::new(NONE)));
         let (open, promises) = (Arc::clone(&connected), Arc::clone(&promises_connected));
-        let between = c.world.hold(move |flight| {
-            let promises = match flight.is("promise") {
+        let between = c.world.hold(move |envelope| {
+            let promises = match envelope.is("promise") {
                 true => promises.load(Ordering::Relaxed),
                 false => NONE,
             };
-            !may_hear(flight, open.load(Ordering::Relaxed) | promises)
+            !may_hear(envelope, open.load(Ordering::Relaxed) | promises)
         });
         Self {
             c,
@@ -127,7 +127,7 @@ impl Stage {
     }
 
     /// Returns the take requests of both malicious clients, in the order of their hashes.
-    pub fn rivals(&self, item: &Item) -> (SignedBytes, SignedBytes) {
+    pub fn competing_takes(&self, item: &Item) -> (SignedBytes, SignedBytes) {
         let (one, other) = (self.take(0, 0, item, None), self.take(1, 0, item, None));
         match self.hash(&one) < self.hash(&other) {
             true => (one, other),
@@ -145,12 +145,12 @@ impl Stage {
     }
 
     /// Returns the statement of the votes for a take request in a ballot.
-    pub fn says(&self, item: &Item, ballot: u32, take: &SignedBytes) -> Statement {
+    pub fn statement(&self, item: &Item, ballot: u32, take: &SignedBytes) -> Statement {
         statement(&item.id, ballot, self.hash(take))
     }
 
     /// Lets time pass. Meanwhile the faulty replica gives replicas the take requests that they ask for.
-    pub fn pass(&mut self, span_ms: u64) {
+    pub fn advance_ms(&mut self, span_ms: u64) {
         for _ in 0..span_ms / 10 {
             self.c.run_ms(10);
             self.listen();
@@ -163,34 +163,34 @@ impl Stage {
         self.takes.push(take.clone());
         let who = self.signer_of(take);
         self.clients[who].ask(&mut self.c, of, &take_message(take.clone(), None));
-        self.pass(STEP_MS);
-        let said = first_statement(&self.c.world.configuration, take).expect("a Take");
-        self.votes(VoteKind::First, &said)
+        self.advance_ms(STEP_MS);
+        let statement = first_statement(&self.c.world.configuration, take).expect("a take request");
+        self.votes(VoteKind::First, &statement)
     }
 
     /// Sends these replicas a promise of the faulty replica. So they learn of the take requests without voting for one.
-    pub fn show(&mut self, item: &Item, ballot: u32, takes: &[&SignedBytes], to: &[u16]) {
-        let promise = self.lie(item, ballot, None, takes);
+    pub fn announce_takes(&mut self, item: &Item, ballot: u32, takes: &[&SignedBytes], to: &[u16]) {
+        let promise = self.false_promise(item, ballot, None, takes);
         send_promise(&mut self.c, promise, takes, to);
     }
 
     /// Waits until these replicas have entered a ballot, which may take several timeouts. They receive promises of each other and
     /// of the faulty replica. Returns their promises.
-    pub fn climb(
+    pub fn enter_ballot(
         &mut self,
         item: &Item,
         ballot: u32,
         takes: &[&SignedBytes],
         of: [u16; 2],
     ) -> [SignedBytes; 2] {
-        self.show(item, ballot, takes, &of);
+        self.announce_takes(item, ballot, takes, &of);
         self.promises_connected.store(bits(&of), Ordering::Relaxed);
-        for _ in 0..CLIMB_MS / STEP_MS {
+        for _ in 0..BALLOT_WAIT_MS / STEP_MS {
             if let [Some(one), Some(two)] = of.map(|one| self.promise_of(one, item, ballot)) {
                 self.promises_connected.store(NONE, Ordering::Relaxed);
                 return [one, two];
             }
-            self.pass(STEP_MS);
+            self.advance_ms(STEP_MS);
         }
         panic!("{of:?} do not enter ballot {ballot}");
     }
@@ -205,12 +205,12 @@ impl Stage {
         of: [u16; 2],
         named: &SignedBytes,
     ) -> [SignedBytes; 3] {
-        let [one, two] = self.climb(item, ballot, takes, of);
-        [one, two, self.lie(item, ballot, None, &[named])]
+        let [one, two] = self.enter_ballot(item, ballot, takes, of);
+        [one, two, self.false_promise(item, ballot, None, &[named])]
     }
 
     /// Returns a promise of the faulty replica with this first vote and without a prepared certificate.
-    pub fn lie(
+    pub fn false_promise(
         &self,
         item: &Item,
         ballot: u32,
@@ -221,7 +221,7 @@ impl Stage {
     }
 
     /// Returns a promise of the faulty replica with this prepared certificate and without a first vote.
-    pub fn lie_with_prepared_certificate(
+    pub fn false_promise_with_certificate(
         &self,
         item: &Item,
         ballot: u32,
@@ -235,55 +235,57 @@ impl Stage {
     /// replica.
     pub fn propose(
         &mut self,
-        said: &Statement,
+        statement: &Statement,
         promises: &[SignedBytes],
         takes: &[&SignedBytes],
         to: &[u16],
     ) -> Vec<SignedVote> {
         let proposal = Proposal {
-            id: said.id.clone(),
-            ballot: said.ballot,
-            hash: said.hash,
+            id: statement.id.clone(),
+            ballot: statement.ballot,
+            hash: statement.hash,
             promises: promises.to_vec(),
             takes: takes.iter().map(|take| (*take).clone()).collect(),
         };
-        say(&mut self.c, to, &PeerMessage::Propose(proposal));
-        self.pass(STEP_MS);
-        self.votes(VoteKind::Prepare, said)
+        send_as_faulty(&mut self.c, to, &PeerMessage::Propose(proposal));
+        self.advance_ms(STEP_MS);
+        self.votes(VoteKind::Prepare, statement)
     }
 
     /// Delivers the votes that form a prepared certificate for the statement to these replicas. Returns the resulting commit votes.
-    pub fn commit_votes(&mut self, said: &Statement, to: &[u16]) -> Vec<SignedVote> {
-        let kind = match said.ballot {
+    pub fn commit_votes(&mut self, statement: &Statement, to: &[u16]) -> Vec<SignedVote> {
+        let kind = match statement.ballot {
             Ballot::ZERO => VoteKind::First,
             _ => VoteKind::Prepare,
         };
-        self.pass_votes(kind, said, to);
+        self.deliver_votes(kind, statement, to);
         for _ in 0..MISSING_MS / STEP_MS {
-            self.pass(STEP_MS);
-            let votes = self.votes(VoteKind::Commit, said);
+            self.advance_ms(STEP_MS);
+            let votes = self.votes(VoteKind::Commit, statement);
             if votes.len() > to.len() {
                 return votes;
             }
         }
-        self.votes(VoteKind::Commit, said)
+        self.votes(VoteKind::Commit, statement)
     }
 
     /// Delivers all votes for this statement to these replicas, including one of the faulty replica.
-    pub fn pass_votes(&mut self, kind: VoteKind, said: &Statement, to: &[u16]) {
-        let own = self.c.forge(FAULTY).votes(vec![(kind, said.clone())]);
-        say(&mut self.c, to, &PeerMessage::Votes(own));
-        self.relay_votes(kind, said, to);
+    pub fn deliver_votes(&mut self, kind: VoteKind, statement: &Statement, to: &[u16]) {
+        let own = self.c.forge(FAULTY).votes(vec![(kind, statement.clone())]);
+        send_as_faulty(&mut self.c, to, &PeerMessage::Votes(own));
+        self.relay_votes(kind, statement, to);
     }
 
     /// Delivers the votes of correct replicas for this statement to these replicas.
-    pub fn relay_votes(&mut self, kind: VoteKind, said: &Statement, to: &[u16]) {
+    pub fn relay_votes(&mut self, kind: VoteKind, statement: &Statement, to: &[u16]) {
         let mut wanted = BTreeMap::new();
-        for flight in self.c.world.held(self.between) {
-            let is_addressed = to.iter().any(|number| flight.to == replica(*number));
-            if is_addressed && carries(flight, kind, said) {
+        for envelope in self.c.world.held(self.between) {
+            let is_addressed = to.iter().any(|number| envelope.to == replica(*number));
+            if is_addressed && carries(envelope, kind, statement) {
                 // The first message with this vote contains fewer other votes than its repetitions.
-                wanted.entry((flight.from, flight.to)).or_insert(flight);
+                wanted
+                    .entry((envelope.from, envelope.to))
+                    .or_insert(envelope);
             }
         }
         let wanted: Vec<_> = wanted.into_values().cloned().collect();
@@ -304,27 +306,27 @@ impl Stage {
             certificate: certificate.clone(),
             take: take.clone(),
         };
-        say(&mut self.c, to, &PeerMessage::Decide(decision));
-        self.pass(STEP_MS);
+        send_as_faulty(&mut self.c, to, &PeerMessage::Decide(decision));
+        self.advance_ms(STEP_MS);
     }
 
     /// Lets the faulty replica lead a ballot, from its promises to a decision. No correct replica receives the decision. Returns
     /// `None` if the other replicas refuse.
-    pub fn ballot(
+    pub fn lead_ballot(
         &mut self,
-        said: &Statement,
+        statement: &Statement,
         promises: &[SignedBytes],
         takes: &[&SignedBytes],
         to: &[u16],
     ) -> Option<QuorumCertificate> {
-        let prepared = self.propose(said, promises, takes, to);
+        let prepared = self.propose(statement, promises, takes, to);
         self.certify(&prepared, false)?;
-        let commits = self.commit_votes(said, to);
+        let commits = self.commit_votes(statement, to);
         self.certify(&commits, false)
     }
 
     /// Lets the faulty replica send the first decision to s0 and the second one to s1.
-    pub fn reveal(
+    pub fn send_decisions(
         &mut self,
         one: (&QuorumCertificate, &SignedBytes),
         other: (&QuorumCertificate, &SignedBytes),
@@ -350,8 +352,8 @@ pub fn take_all(c: &mut Cluster) {
 }
 
 /// Returns whether a message may arrive. Correct replicas must be connected to each other.
-fn may_hear(flight: &Flight, open: u8) -> bool {
-    match (flight.from, flight.to) {
+fn may_hear(envelope: &Envelope, open: u8) -> bool {
+    match (envelope.from, envelope.to) {
         (Node::Replica(from), Node::Replica(to)) if from.0 != FAULTY && to.0 != FAULTY => {
             open >> from.0 & open >> to.0 & 1 == 1
         }
@@ -364,11 +366,11 @@ fn bits(of: &[u16]) -> u8 {
 }
 
 /// Returns whether a message contains this vote.
-fn carries(flight: &Flight, kind: VoteKind, said: &Statement) -> bool {
-    let Message::Peer(PeerMessage::Votes(batch)) = &flight.message else {
+fn carries(envelope: &Envelope, kind: VoteKind, statement: &Statement) -> bool {
+    let Message::Peer(PeerMessage::Votes(batch)) = &envelope.message else {
         return false;
     };
-    let payload = codec::encode(said);
+    let payload = codec::encode(statement);
     let mut votes = batch.votes.iter();
     votes.any(|(of, vote)| *of == kind && **vote == payload)
 }

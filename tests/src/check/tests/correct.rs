@@ -28,7 +28,7 @@ impl HistoryShape {
     }
 }
 
-pub(super) fn right(rng: &mut Rng, style: HistoryShape) -> Vec<Operation> {
+pub(super) fn correct_history(rng: &mut Rng, style: HistoryShape) -> Vec<Operation> {
     let mut bag: Vec<TupleVersion> = Vec::new();
     let acts = 1..=style.length;
     acts.map(|at| {
@@ -195,7 +195,7 @@ pub(super) fn read(at: u64, answer: Answer) -> Operation {
 }
 
 pub(super) fn space() -> SpaceName {
-    SpaceName::new("s").expect("a good name")
+    SpaceName::new("s").expect("a valid name")
 }
 
 pub(super) fn tuple(key: &str) -> Tuple {

@@ -35,7 +35,7 @@ pub(super) struct Thresholds {
 }
 
 /// One entry, its contents, its take requests, and all keys.
-pub(super) struct Material {
+pub(super) struct Messages {
     pub(super) cluster: Cluster,
     pub(super) contents: Vec<(ContentHash, SignedBytes)>,
     verifier: Verifier,
@@ -44,7 +44,7 @@ pub(super) struct Material {
     promises: RefCell<BTreeMap<(u16, u8, ReportedVotes), TakePromise>>,
 }
 
-impl Material {
+impl Messages {
     pub(super) fn new(bounds: &Bounds) -> Self {
         let cluster = Cluster::new(bounds.replicas, bounds.faults);
         let content = |number: u8| {
@@ -100,7 +100,7 @@ impl Material {
 
     pub(super) fn pick(&self, hash: TakeHash) -> Pick {
         let place = self.takes.iter().position(|take| take.hash() == hash);
-        place.expect("a Take of this model") as Pick
+        place.expect("a take request of this model") as Pick
     }
 
     pub(super) fn statement(&self, ballot: u8, pick: Pick) -> Statement {

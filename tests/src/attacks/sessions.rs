@@ -17,7 +17,7 @@ const OPERATIONS: u64 = 32;
 /// Writes and takes tuples of its own. Replicas give it as much time as any other client.
 pub(super) async fn neighbour(attacker: &Attacker) {
     let client = attacker.client().await;
-    let space = client.space(SPACE).expect("a legal name");
+    let space = client.space(SPACE).expect("a valid name");
     attacker.ready();
     let mut tasks = JoinSet::new();
     for task in 0..OPERATIONS {
