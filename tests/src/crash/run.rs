@@ -95,7 +95,7 @@ pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally
         tally: Tally::default(),
         leftovers: BTreeMap::new(),
     };
-    match run.through(plan, &mut on_progress).await {
+    match run.all_rounds(plan, &mut on_progress).await {
         Ok(()) => {
             drop(run.cluster);
             // Files that cannot be removed are left to the operating system.
@@ -114,7 +114,7 @@ struct Run {
 }
 
 impl Run {
-    async fn through(
+    async fn all_rounds(
         &mut self,
         plan: &Plan,
         on_progress: &mut impl FnMut(&Tally),

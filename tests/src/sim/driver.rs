@@ -38,7 +38,7 @@ impl World {
                 Some(Action::Answer(..)) => {}
                 Some(Action::Serve) => self.on_wal_accepted(id),
                 Some(Action::Refuse) => {
-                    self.trace.line(self.now_us(), || format!("{id}: Rejected"));
+                    self.trace(|| format!("{id}: Rejected"));
                     self.observer.coverage.mark("log rejected");
                 }
                 None => return,

@@ -68,8 +68,7 @@ impl World {
     }
 
     fn on_refused(&mut self, by: ReplicaId, whom: ReplicaId, loss: &WalLoss) {
-        self.trace
-            .line(self.now_us(), || format!("{by} refuses {whom}: {loss}"));
+        self.trace(|| format!("{by} refuses {whom}: {loss}"));
         if !self.replicas[&whom].lost {
             self.violation(format!("{by} refuses {whom}, which lost nothing: {loss}"));
         }
@@ -99,7 +98,7 @@ impl World {
 
     /// Lets clients connect to a replica that begins to serve.
     pub(super) fn on_wal_accepted(&mut self, id: ReplicaId) {
-        self.trace.line(self.now_us(), || format!("{id}: Accepted"));
+        self.trace(|| format!("{id}: Accepted"));
         self.check_remembered(id);
         let all = std::mem::take(&mut self.unserved);
         let (these, others) = all

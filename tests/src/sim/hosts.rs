@@ -155,8 +155,7 @@ impl World {
         for change in writes {
             match change {
                 FileOp::Write(name, bytes) => {
-                    self.trace
-                        .line(self.now_us(), || format!("{id} writes {name}"));
+                    self.trace(|| format!("{id} writes {name}"));
                     if let FileName::Transition(_) = name {
                         self.check_transition(Node::Replica(id), &decode(&bytes));
                     }
@@ -243,7 +242,7 @@ impl World {
             return self.observer.coverage.mark("old configuration served");
         }
         if host.serves.take().is_some() {
-            self.trace.line(self.now_us(), || format!("{id} stops"));
+            self.trace(|| format!("{id} stops"));
             self.node(id).machine = Box::new(ScriptedReplica::mute().0);
             self.lose_some_unsynced(id);
             self.end_links_of(Node::Replica(id));
@@ -298,8 +297,7 @@ impl World {
         };
         let next = Arc::new(next);
         self.check_transition(client, transition);
-        self.trace
-            .line(self.now_us(), || format!("{client} is reconfigured"));
+        self.trace(|| format!("{client} is reconfigured"));
         self.end_links_of(client);
         self.drop_notices(client);
         if self.unfinished().any(|open| open.client == number) {

@@ -35,16 +35,14 @@ impl World {
         if !self.network.is_up(link) {
             return;
         }
-        self.trace
-            .line(self.now_us(), || format!("{} -- {} reset", link.0, link.1));
+        self.trace(|| format!("{} -- {} reset", link.0, link.1));
         let redial_us = self.close_link(link) + 1 + self.rng.below(20_000);
         self.plan(self.now_us() + redial_us, Event::Connect(link));
     }
 
     /// Delays what `from` sends to `to`.
     pub fn cut_one_way(&mut self, from: Node, to: Node) {
-        self.trace
-            .line(self.now_us(), || format!("{from} -> {to} cut"));
+        self.trace(|| format!("{from} -> {to} cut"));
         self.network.block(from, to);
     }
 
@@ -56,8 +54,7 @@ impl World {
 
     /// Ends a cut, and delivers the messages that it delayed.
     pub fn heal_one_way(&mut self, from: Node, to: Node) {
-        self.trace
-            .line(self.now_us(), || format!("{from} -> {to} healed"));
+        self.trace(|| format!("{from} -> {to} healed"));
         let deliveries = self.network.unblock(self.now_us(), from, to);
         self.plan_arrivals(deliveries);
         // A cut in one direction prevents connections from both sides.

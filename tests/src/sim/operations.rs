@@ -22,7 +22,7 @@ impl World {
             assert!(earlier.is_none(), "c{client} has a watch already");
         }
         self.moment += 1;
-        self.trace.line(self.now_us(), || match call {
+        self.trace(|| match call {
             Call::Ghost => format!("c{client} calls {} {op:?}", handle.0),
             _ => format!("c{client} calls {} {call}", handle.0),
         });
@@ -57,8 +57,7 @@ impl World {
 
     pub fn cancel(&mut self, handle: Handle) {
         let client = self.invocation(handle).client;
-        self.trace
-            .line(self.now_us(), || format!("c{client} cancels {}", handle.0));
+        self.trace(|| format!("c{client} cancels {}", handle.0));
         self.observer.coverage.mark("operation cancelled");
         let invocation = self.invocation(handle);
         if invocation.waits && invocation.ended.is_none() {
@@ -96,9 +95,7 @@ impl World {
     pub(super) fn on_done(&mut self, client: usize, handle: Handle, outcome: Outcome) {
         self.moment += 1;
         let moment = self.moment;
-        self.trace.line(self.now_us(), || {
-            format!("c{client} ends {} {outcome:?}", handle.0)
-        });
+        self.trace(|| format!("c{client} ends {} {outcome:?}", handle.0));
         self.check_outcome(client, &outcome);
         self.check_authors(client, &outcome);
         let Some(outcome) = self.join_parts(handle, outcome) else {

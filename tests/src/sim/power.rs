@@ -35,7 +35,7 @@ impl World {
 
     /// Crashes a replica, as `kill -9` or a power failure does. A random prefix of its unsynced records survives.
     pub fn crash_replica(&mut self, id: ReplicaId) {
-        self.trace.line(self.now_us(), || format!("{id} crashes"));
+        self.trace(|| format!("{id} crashes"));
         if let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) {
             node.alive = false;
             self.lose_some_unsynced(id);
@@ -223,8 +223,7 @@ impl World {
 
     /// Crashes a client, as `kill -9` does. The client never returns.
     pub fn crash_client(&mut self, number: usize) {
-        self.trace
-            .line(self.now_us(), || format!("c{number} crashes"));
+        self.trace(|| format!("c{number} crashes"));
         self.clients[number].alive = false;
         self.end_links_of(Node::Client(number));
     }
@@ -235,8 +234,7 @@ impl World {
             return;
         }
         let until = self.now_us() + span_us;
-        self.trace
-            .line(self.now_us(), || format!("{node} pauses until {until}"));
+        self.trace(|| format!("{node} pauses until {until}"));
         if let Some(timing) = self.timing_of(node) {
             timing.stop_until(until);
         }

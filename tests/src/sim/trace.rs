@@ -22,7 +22,7 @@ impl Trace {
     }
 
     /// Adds a line if the trace is on.
-    pub fn line(&mut self, now_us: u64, text: impl FnOnce() -> String) {
+    pub fn line(&self, now_us: u64, text: impl FnOnce() -> String) {
         if !self.on {
             return;
         }

@@ -69,8 +69,7 @@ impl World {
 
     pub(super) fn on_watched(&mut self, client: usize, event: &WatchEvent) {
         let now_us = self.now_us();
-        self.trace
-            .line(now_us, || format!("c{client} sees {event:?}"));
+        self.trace(|| format!("c{client} sees {event:?}"));
         let faulty = self.replicas.values().filter(|node| !node.correct).count();
         let watch = self
             .watches

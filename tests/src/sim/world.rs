@@ -242,7 +242,7 @@ impl World {
 
     /// Notes that the faults have ended.
     pub fn begin_healing(&mut self) {
-        self.trace.line(self.now_us, || "healing".to_owned());
+        self.trace(|| "healing".to_owned());
         self.healing = true;
     }
 
@@ -260,7 +260,7 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub fn violation(&mut self, what: String) {
-        self.trace.line(self.now_us, || format!("VIOLATION {what}"));
+        self.trace(|| format!("VIOLATION {what}"));
         self.violations.push(what);
     }
 
@@ -276,6 +276,11 @@ impl World {
         for violation in self.observer.take_violations() {
             self.violation(violation);
         }
+    }
+
+    /// Adds a line to the trace, if tracing is on.
+    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
+        self.trace.line(self.now_us, text);
     }
 
     /// Plans a function call.
@@ -344,8 +349,7 @@ impl World {
             return;
         }
         let Envelope { from, to, message } = delivery.envelope;
-        self.trace
-            .line(self.now_us, || format!("{from} => {to} {message}"));
+        self.trace(|| format!("{from} => {to} {message}"));
         match (from, to, message) {
             (Node::Client(from), Node::Replica(to), Message::Request(request)) => {
                 let from = self.clients[from].identity;
@@ -369,8 +373,7 @@ impl World {
     }
 
     fn on_notice(&mut self, node: Node, notice: Notice) {
-        self.trace
-            .line(self.now_us, || format!("{node} {notice:?}"));
+        self.trace(|| format!("{node} {notice:?}"));
         match (node, notice) {
             (Node::Replica(id), Notice::Replica(input)) => self.drive_replica(id, input),
             (Node::Client(number), Notice::Client(input)) => self.drive_client(number, input),

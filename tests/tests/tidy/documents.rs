@@ -1,4 +1,4 @@
-//! Checks what the documents say about the repository: links lead somewhere, the code map names existing files, each package has
+//! Checks what the documents say about the repository: links resolve, the code map names existing files, each package has
 //! a description, and the test command is that of CI.
 
 use std::collections::BTreeSet;
@@ -28,7 +28,7 @@ fn documents_code_map_is_true() {
         .map(|(line, path)| format!("ARCHITECTURE.md:{line}: {path}"))
         .collect();
     demand_none(
-        "the tables of ARCHITECTURE.md name what exists, by its whole path",
+        "the paths in the tables of ARCHITECTURE.md are complete and exist",
         &findings,
     );
 }
@@ -41,7 +41,7 @@ fn documents_name_code_and_tests_that_exist() {
         .flat_map(|document| missing_code(document, read_if_there))
         .collect();
     demand_none(
-        "files of Rust named in documents exist, and have the tests named after `::`",
+        "Rust files named in documents exist, and have the tests named after `::`",
         &findings,
     );
 }

@@ -37,7 +37,7 @@ fn imports_have_no_cycle() {
             })
     });
     demand_none(
-        "modules import each other in a circle",
+        "modules import each other in a cycle",
         &findings.collect::<Vec<_>>(),
     );
 }
@@ -63,7 +63,7 @@ fn consensus_imports_no_module_about_tuples_or_messages() {
 }
 
 #[test]
-fn imports_in_a_circle_are_found() {
+fn imports_in_a_cycle_are_found() {
     let source = |name: &str, text: &str| Source::new(&format!("{CORE}{name}.rs"), text);
     let files = [
         source("a", "use crate::b::{self, C};"),
