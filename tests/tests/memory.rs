@@ -1,15 +1,15 @@
-//! Checks how much memory a replica allocates for each entry. This is the same on every machine. `cargo run --release -p
-//! bts-tests
-//! --bin live` measures the memory of a whole process.
+//! Checks how much memory a replica allocates for each entry. This is the same on every machine. The command `live`
+//! measures the memory of a whole process.
 
 use bts_core::crypto::sign::Signer;
-use bts_core::ids::{Lsn, RequestId, Session, SpaceName, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest};
+use bts_core::ids::{Lsn, Session, SpaceName};
+use bts_core::message::ClientBody;
 use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
 use bts_core::tuple::FieldType;
+use bts_tests::kit::messages::client_request;
 use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
 use bts_tests::sim::setup::{Setup, client_ref};
 
@@ -32,7 +32,7 @@ fn per_entry(work: impl FnOnce()) -> i64 {
 
 /// Starts a replica from this log, which its client has signed. Returns it with the memory per record.
 fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Replica, i64) {
-    let setup = Setup::calm(1, 0);
+    let setup = Setup::fault_free(1, 0);
     let configuration = setup.configuration();
     let signer = bts_test_signing::signer(&configuration, setup.client_key(0));
     let options = setup.replica_options(&configuration, 0);
@@ -68,19 +68,16 @@ fn memory_of_an_entry_is_bounded() {
         .into_iter()
         .map(typed)
         .collect();
-    let client = client_ref(&Setup::calm(1, 0).client_key(0), Session(1));
+    let client = client_ref(&Setup::fault_free(1, 0).client_key(0), Session(1));
     let indexed = per_entry(|| {
         let mut out = Outputs::default();
         replica.handle(Time::ZERO, Input::ClientConnected(client), &mut out);
-        let list = ClientRequest {
-            request: RequestId(1),
-            settled_below: TakeNumber(0),
-            body: ClientBody::List {
-                space: SpaceName::new(SPACE).expect("a good name"),
-                template,
-                after: None,
-            },
+        let list = ClientBody::List {
+            space: SpaceName::new(SPACE).expect("a valid name"),
+            template,
+            after: None,
         };
+        let list = client_request(1, list);
         replica.handle(Time::ZERO, Input::Client(client, list), &mut out);
         // The index is built in steps.
         while let Some((due, _)) = replica.deadline().filter(|_| out.send.is_empty()) {
@@ -105,7 +102,7 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
 #[test]
 fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {
-        let space = SpaceName::new(SPACE).expect("a good name");
+        let space = SpaceName::new(SPACE).expect("a valid name");
         let forgotten = move |session| {
             let session = CreatorSession {
                 space: space.clone(),

@@ -42,21 +42,25 @@ fn model_holds_up_to_ballot_1() {
 
 #[test]
 fn model_holds_with_three_takes() {
-    let bounds = Bounds {
-        takes: 3,
-        ..small()
-    };
-    assert_eq!(count(bounds), (3_848, 10_311, 12));
+    assert_eq!(
+        count(Bounds {
+            takes: 3,
+            ..small()
+        }),
+        (3_848, 10_311, 12)
+    );
 }
 
 /// `tests/mutants.toml` breaks each rule of A11, to show that some check notices it.
 #[test]
 fn model_a11_holds_up_to_ballot_2() {
-    let bounds = Bounds {
-        ballots: 2,
-        ..Bounds::default()
-    };
-    assert_eq!(count(bounds), (22_707, 76_871, 17));
+    assert_eq!(
+        count(Bounds {
+            ballots: 2,
+            ..small()
+        }),
+        (22_707, 76_871, 17)
+    );
 }
 
 /// A2: two contents of one id share an instance. Nobody can read one after the other was taken.
@@ -107,12 +111,7 @@ fn model_omitted_details_do_not_matter() {
 #[test]
 fn model_a1_reads_never_see_a_swap_undone() {
     for reads in [[Read::X, Read::Y], [Read::Y, Read::X]] {
-        let ways = [
-            Decided::ByFirstVotes,
-            Decided::WithoutX,
-            Decided::AfterOtherVote,
-        ];
-        for decided in ways {
+        for decided in Decided::ALL {
             let bounds = SwapBounds {
                 reads,
                 decided,
@@ -145,7 +144,7 @@ fn swap_rules(broken: Option<BrokenSwapRule>) -> impl Iterator<Item = Verdict> {
     pairs.map(move |reads| rules::run(&bounds(reads)))
 }
 
-/// Checks reads during a swap with a transcription of the rules. One read may also look for a tuple that is taken after the swap.
+/// Checks reads during a swap with a reimplementation of the rules. One read may also look for a tuple that is taken after the swap.
 #[test]
 fn model_a1_transcribed_rules_of_swaps_hold() {
     let verdicts = swap_rules(None).inspect(|verdict| assert!(verdict.holds(), "{verdict}"));
@@ -264,7 +263,7 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
         assert!(!trace.is_empty(), "{bounds:?}");
         Some(violation)
     };
-    let unlike = "correct replicas never come to hold the same";
+    let unlike = "correct replicas never converge";
     let unfounded = "an entry is dropped that no correct replica has forgotten";
     let returned = "a quorum shows an entry that was forgotten";
     let neither = "readers find neither the entry nor what was put in its place";
@@ -298,7 +297,7 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
     }
 }
 
-///
+/// a merge of snapshots keeps all decisions, and brings back no removed entry.
 #[test]
 fn model_merge_keeps_decisions_and_revives_nothing() {
     for replicas in [4, 5] {

@@ -6,11 +6,12 @@ use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, EntryPayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Seq, VersionId};
-use bts_core::message::{Candidate, ClientBody, Disclosed, EntryStatus, PeerMessage, ReplyBody};
+use bts_core::message::{Candidate, ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing};
 
 use super::forge;
 use super::liar_context::{LiarContext, answer};
+use crate::kit::messages::uncontested;
 use crate::kit::parts::{HasParts, Part};
 
 /// Relays a forged entry to the peers when a client writes, and offers one to each client that reads.
@@ -55,10 +56,10 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
         return Vec::new();
     };
     let configuration = context.adversaries.configuration();
-    let Some(said) = forge::first_statement(configuration, &take.take) else {
+    let Some(statement) = forge::first_statement(configuration, &take.take) else {
         return Vec::new();
     };
-    let own = context.forge.vote(VoteKind::First, &said);
+    let own = context.forge.vote(VoteKind::First, &statement);
     let count = configuration.size().fast_quorum();
     let decision = Decision {
         certificate: QuorumCertificate {
@@ -74,8 +75,8 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
     sent
 }
 
-/// Falsifies the certificates in a message, or their take requests.
-pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
+/// Corrupts the certificates in a message, or replaces their take requests.
+pub(super) fn falsify_certificates(context: &mut LiarContext, mut outgoing: Outgoing) -> Outgoing {
     let other = {
         let knowledge = context.adversaries.knowledge();
         context
@@ -89,7 +90,7 @@ pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> O
         .map(|(_, take)| take);
     let how = context.rng.below(4);
     let mut falsify = |part: Part<'_>| match (part, &take) {
-        (Part::Decision(decision), _) => spoil(&mut decision.certificate, how, other.as_ref()),
+        (Part::Decision(decision), _) => corrupt(&mut decision.certificate, how, other.as_ref()),
         (Part::Take(signed), Some(other)) if how == 0 => *signed = other.clone(),
         _ => {}
     };
@@ -100,7 +101,7 @@ pub(super) fn miscertify(context: &mut LiarContext, mut outgoing: Outgoing) -> O
     outgoing
 }
 
-fn spoil(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCertificate>) {
+fn corrupt(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumCertificate>) {
     match (how, other) {
         (0, _) => {}
         (1, Some(other)) if other != certificate => *certificate = other.clone(),
@@ -137,13 +138,5 @@ fn invent(context: &mut LiarContext) -> Option<(VersionId, SignedBytes)> {
 fn invented_candidate(context: &mut LiarContext) -> Option<Candidate> {
     let (id, entry) = invent(context)?;
     let hash = forge::content_hash(context.adversaries.configuration(), &entry);
-    Some(Candidate {
-        id,
-        hash,
-        full: Some(Disclosed(Content::Signed(entry))),
-        status: EntryStatus {
-            contents: vec![hash],
-            ..EntryStatus::default()
-        },
-    })
+    Some(uncontested(id, hash, Some(Content::Signed(entry))))
 }

@@ -6,8 +6,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
 use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, Lsn, ReplicaId, VersionId};
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, Proposal, ReplyBody,
-    Since,
+    ClientBody, ClientRequest, Disclosed, PeerMessage, Proposal, ReplyBody, Since,
 };
 use bts_core::replica::{Input, Outgoing};
 
@@ -19,13 +18,14 @@ use super::liar_context::{LiarContext, answer};
 use super::misbehavior::Misbehavior;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
+use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
 
 /// How often a flood repeats a message.
 const FLOOD: usize = 30;
 
 /// Returns the messages that a misbehavior adds in reaction to an input.
-pub fn volunteer(
+pub fn extra_messages(
     misbehavior: &Misbehavior,
     context: &mut LiarContext,
     input: &Input,
@@ -35,11 +35,15 @@ pub fn volunteer(
             agree_with_client(context, *to, request)
         }
         (Misbehavior::Agree, Input::Peer(_, message)) => agree_with_peer(context, message),
-        (Misbehavior::Boast, Input::Client(to, request)) => boast(*to, request),
-        (Misbehavior::Boast, Input::Peer(to, _)) => boast_to_peer(context, *to),
-        (Misbehavior::Empty, Input::Client(to, request)) => find_nothing(context, *to, request),
+        (Misbehavior::FalseAck, Input::Client(to, request)) => false_ack(*to, request),
+        (Misbehavior::FalseAck, Input::Peer(to, _)) => false_applied(context, *to),
+        (Misbehavior::NeverMatch, Input::Client(to, request)) => {
+            find_nothing(context, *to, request)
+        }
         (Misbehavior::FalseStatus, Input::Client(to, request)) => contradict(context, *to, request),
-        (Misbehavior::Full, Input::Client(to, request)) => find_something(context, *to, request),
+        (Misbehavior::AlwaysMatch, Input::Client(to, request)) => {
+            find_something(context, *to, request)
+        }
         (Misbehavior::Forge, Input::Peer(to, _)) => forge_to_peer(context, *to),
         (Misbehavior::Forge, Input::Client(to, request)) => forge_to_client(context, *to, request),
         (Misbehavior::ExpireEarly, Input::Client(..)) => expire_early(context).unwrap_or_default(),
@@ -53,10 +57,12 @@ pub fn volunteer(
         },
         (Misbehavior::Random, _) => random_messages(context, input),
         (Misbehavior::Flood, _) => flood(context),
-        (Misbehavior::Hoard, Input::Peer(..)) => show_late(context).into_iter().collect(),
+        (Misbehavior::LateVotes, Input::Peer(..)) => show_late(context).into_iter().collect(),
         (Misbehavior::Invent, _) => spread_invented(context, input),
-        (Misbehavior::Miscertify, _) => decide_alone(context, input),
-        (Misbehavior::Perjure, Input::Peer(_, PeerMessage::Promise { .. })) => perjure(context),
+        (Misbehavior::FalseCertificate, _) => decide_alone(context, input),
+        (Misbehavior::FalsePromise, Input::Peer(_, PeerMessage::Promise { .. })) => {
+            false_promises(context)
+        }
         (Misbehavior::Propose, Input::Peer(_, PeerMessage::Promise { .. })) => propose(context),
         (Misbehavior::Replay, _) => replay(context, input),
         _ => Vec::new(),
@@ -64,7 +70,7 @@ pub fn volunteer(
 }
 
 /// Claims that a request was executed.
-fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn false_ack(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
             ReplyBody::Ack
@@ -79,8 +85,8 @@ fn boast(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
 fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
-            let said = forge::first_statement(context.adversaries.configuration(), &take.take);
-            said.map(|said| said.id)
+            let statement = forge::first_statement(context.adversaries.configuration(), &take.take);
+            statement.map(|statement| statement.id)
         }
         ClientBody::WriteBack { id, .. } | ClientBody::Fetch { id, .. } => Some(id.clone()),
         _ => None,
@@ -97,7 +103,7 @@ fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest)
 }
 
 /// Claims to have applied a random known take request, perhaps to a later version.
-fn boast_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
+fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(100) {
         return Vec::new();
     }
@@ -141,7 +147,7 @@ fn find_nothing(
     vec![answer(to, request, body)]
 }
 
-/// Names an entry that may be gone or contested, as if it were neither.
+/// Reports a known entry as present and uncontested, even if it is not.
 fn find_something(
     context: &mut LiarContext,
     to: ClientRef,
@@ -158,7 +164,7 @@ fn find_something(
     body.map(|body| answer(to, request, body)).collect()
 }
 
-/// Answers round 2 of the proof of None (R-4.2c). Returns `None` for other requests.
+/// Answers round 2 of an absence check (R-4.2c). Returns `None` for other requests.
 fn empty_since(asked: &ClientBody, since: Since) -> Option<ReplyBody> {
     let ClientBody::StillEmpty { check, nonce } = asked else {
         return None;
@@ -177,7 +183,7 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     }
     let forged = match context.rng.chance(500) {
         true => forged_decision(context).map(PeerMessage::Decide),
-        false => context.heard_from_peers(|message| matches!(message, PeerMessage::Votes(_))),
+        false => context.known_peer_message(|message| matches!(message, PeerMessage::Votes(_))),
     };
     let forged = forged.map(|message| Outgoing::Peer(to, message));
     forged.into_iter().collect()
@@ -185,14 +191,15 @@ fn forge_to_peer(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
 
 fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
     let (_, take) = context.adversaries.some_take(&mut context.rng, None)?;
-    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
-    let kind = if context.rng.chance(500) {
-        VoteKind::First
-    } else {
-        VoteKind::Commit
+    let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let kind = match context.rng.chance(500) {
+        true => VoteKind::First,
+        false => VoteKind::Commit,
     };
     let fast = context.adversaries.configuration().size().fast_quorum();
-    let certificate = context.adversaries.forged_certificate(kind, &said, fast)?;
+    let certificate = context
+        .adversaries
+        .forged_certificate(kind, &statement, fast)?;
     Some(Decision { certificate, take })
 }
 
@@ -204,25 +211,18 @@ fn forge_to_client(
 ) -> Vec<Outgoing> {
     let decision = forged_decision(context);
     let forged = decision.and_then(|decision| {
-        let said = forge::first_statement(context.adversaries.configuration(), &decision.take)?;
-        let (id, hash) = (said.id.next(), ContentHash(said.hash.0));
-        let content = Disclosed(Content::Replacement(Box::new(decision)));
+        let statement =
+            forge::first_statement(context.adversaries.configuration(), &decision.take)?;
+        let (id, hash) = (statement.id.next(), ContentHash(statement.hash.0));
+        let content = Content::Replacement(Box::new(decision));
         match &request.body {
             ClientBody::Read(_) => Some(ReplyBody::Found {
-                candidates: vec![Candidate {
-                    id,
-                    hash,
-                    full: Some(content),
-                    status: EntryStatus {
-                        contents: vec![hash],
-                        ..EntryStatus::default()
-                    },
-                }],
+                candidates: vec![uncontested(id, hash, Some(content))],
                 check: None,
             }),
             ClientBody::Fetch { id, .. } => Some(ReplyBody::FetchReply {
                 id: id.clone(),
-                content,
+                content: Disclosed(content),
             }),
             _ => None,
         }
@@ -232,7 +232,7 @@ fn forge_to_client(
 }
 
 /// Sends each peer a different false promise for a random instance.
-fn perjure(context: &mut LiarContext) -> Vec<Outgoing> {
+fn false_promises(context: &mut LiarContext) -> Vec<Outgoing> {
     let known: Vec<_> = context
         .adversaries
         .knowledge()
@@ -284,7 +284,7 @@ fn false_prepared_certificate(
     let of_entry = knowledge
         .certificates
         .iter()
-        .filter(|(_, said)| said.id == *id);
+        .filter(|(_, statement)| statement.id == *id);
     let of_entry: Vec<_> = of_entry.map(|(certificate, _)| certificate).collect();
     context
         .rng
@@ -339,24 +339,24 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
 fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let to = context.some_peer();
     let mut random = RandomMessages::new(&context.adversaries, &mut context.rng);
-    let said = to.zip(random.peer_message());
-    let said = said.map(|(to, message)| Outgoing::Peer(to, message));
+    let statement = to.zip(random.peer_message());
+    let statement = statement.map(|(to, message)| Outgoing::Peer(to, message));
     let answered = match input {
         Input::Client(to, request) => random.reply().map(|body| answer(*to, request, body)),
         _ => None,
     };
-    said.into_iter().chain(answered).collect()
+    statement.into_iter().chain(answered).collect()
 }
 
 /// Repeats an old message, or votes for entries that nobody wrote, [`FLOOD`] times.
 fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
-    let said = match context.rng.chance(800) {
-        true => context.heard_from_peers(|_| true),
+    let statement = match context.rng.chance(800) {
+        true => context.known_peer_message(|_| true),
         false => vote_for_unknown(context),
     };
-    let said = context.some_peer().zip(said);
-    let said = said.map(|(to, message)| Outgoing::Peer(to, message));
-    std::iter::repeat_n(said, FLOOD).flatten().collect()
+    let statement = context.some_peer().zip(statement);
+    let statement = statement.map(|(to, message)| Outgoing::Peer(to, message));
+    std::iter::repeat_n(statement, FLOOD).flatten().collect()
 }
 
 /// Sends an old message again, to a peer or to the client that asked.

@@ -7,9 +7,7 @@ use bts_core::content::{Attributes, Content, Decision, NewTuple, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, Lsn, Session, TakeNumber, VersionId};
 use bts_core::key;
-use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, TakeMessage, WatchRequest,
-};
+use bts_core::message::{ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, WatchRequest};
 use bts_core::replica::Outgoing;
 
 use super::forge::{self, ClientForge};
@@ -17,6 +15,7 @@ use super::knowledge::Adversaries;
 use super::liar_context::LiarContext;
 use crate::kit::constants::{restricted, shared, trusted};
 use crate::kit::keys::{self, LOG, NAMES};
+use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::anything;
 
@@ -27,19 +26,14 @@ pub(super) fn requests(
     rng: &mut Rng,
     number: u64,
 ) -> Vec<ClientBody> {
-    let name = NAMES[rng.index(NAMES.len())];
+    let name = rng.one_of(NAMES);
     // The index may leave a gap in the log, and the latest version may be permanent or held.
     let id = keys::id(name, rng.below(4));
     let (latest, hash) = match latest_write(adversaries, &id) {
         Some((id, hash, _)) => (id, hash),
         None => (id.clone(), key::UNWRITTEN),
     };
-    let request = |take| {
-        ClientBody::Take(TakeMessage {
-            take,
-            content: None,
-        })
-    };
+    let request = |take| take_message(take, None);
     let write =
         |rng: &mut Rng| request(forge.take(number, latest.clone(), hash, replacement(name, rng)));
     match rng.below(10) {
@@ -80,13 +74,13 @@ pub(super) fn false_version(
         return Some((old.version(), Disclosed(content)));
     }
     let configuration = context.adversaries.configuration();
-    let (said, count) = (
+    let (statement, count) = (
         forge::first_statement(configuration, &take)?,
         configuration.size().fast_quorum(),
     );
     let certificate = context
         .adversaries
-        .forged_certificate(VoteKind::First, &said, count)?;
+        .forged_certificate(VoteKind::First, &statement, count)?;
     let content = Content::Replacement(Box::new(Decision { certificate, take }));
     Some((latest.version(), Disclosed(content)))
 }
@@ -96,20 +90,20 @@ pub(super) fn false_version(
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
     let take = unsigned(&expiry);
-    let said = forge::first_statement(context.adversaries.configuration(), &take)?;
+    let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
     let promise = context.forge.promise(&PromisePayload {
-        id: said.id.clone(),
+        id: statement.id.clone(),
         ballot: Ballot(1),
-        first: Some(said.hash),
+        first: Some(statement.hash),
         prepared: None,
-        takes: vec![said.hash],
+        takes: vec![statement.hash],
     });
     let promise = PeerMessage::Promise {
         promise,
         takes: vec![take],
     };
     context.adversaries.learn_from(context.me, &promise);
-    let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, said)]));
+    let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, statement)]));
     let messages = [
         PeerMessage::Expired(expiry.id, expiry.content),
         vote,

@@ -1,5 +1,5 @@
-//! Two correct replicas with one key. Each of them communicates with its own part of the nodes. This is the strongest general
-//! attack, because all messages of both are plausible.
+//! Two correct replicas with one key. Each of them communicates with a different subset of the nodes. Each message of either
+//! *face* is plausible, but together they equivocate (the "Twins" method of Bano et al. 2020).
 
 use bts_core::ids::{ClientRef, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
@@ -56,7 +56,7 @@ impl TwoFaced {
     }
 
     /// Returns which faces receive an input.
-    fn hearing(&mut self, input: &Input) -> [bool; 2] {
+    fn receivers(&mut self, input: &Input) -> [bool; 2] {
         let face = match input {
             Input::Client(client, _) => self.face_for_client(client),
             Input::Peer(replica, _) => self.face_for_replica(*replica),
@@ -71,9 +71,9 @@ impl ReplicaMachine for TwoFaced {}
 
 impl StateMachine for TwoFaced {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.adversaries.hear(&input);
-        let hearing = self.hearing(&input);
-        for face in (0..2).filter(|face| hearing[*face]) {
+        self.adversaries.learn_input(&input);
+        let receivers = self.receivers(&input);
+        for face in (0..2).filter(|face| receivers[*face]) {
             for outgoing in self.faces[face].drive(now, input.clone()) {
                 let seen_by = match &outgoing {
                     Outgoing::Client(client, _) => self.face_for_client(client),

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::Conditions;
-use crate::process::Deployment;
+use crate::process::{Deployment, Failure};
 
 /// The space of the correct clients.
 pub(super) const SPACE: &str = "jobs";
@@ -23,7 +23,7 @@ const CLIENT: usize = 1;
 const WORKER: usize = 2;
 /// Tasks that write, read and take.
 const TASKS: u64 = 4;
-/// Tuples of the stock that are written at once.
+/// Tuples that nobody takes and that are written at once.
 const AT_ONCE: usize = 128;
 /// Time limit of an operation. It counts as failed then.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -95,36 +95,30 @@ pub(super) struct CorrectClient {
     waiting: Space,
     /// The configuration for new connections.
     config: Config,
-    scene: Conditions,
-    seen: Arc<Mutex<ClientResults>>,
+    conditions: Conditions,
+    results: Arc<Mutex<ClientResults>>,
 }
 
 impl CorrectClient {
     /// Connects both clients.
     pub(super) async fn connect(
         deployment: &Deployment,
-        scene: Conditions,
-    ) -> Result<Self, String> {
-        let config = |number| {
-            let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-            config.map_err(|error| error.to_string())
-        };
-        let connect = async |number| {
-            let client = Client::connect(config(number)?).await;
-            client.map_err(|error| error.to_string())
-        };
-        let (client, worker) = (connect(CLIENT).await?, connect(WORKER).await?);
-        let space = |client: &Client| client.space(SPACE).map_err(|error| error.to_string());
+        conditions: Conditions,
+    ) -> Result<Self, Failure> {
+        let (client, worker) = (
+            deployment.connect(CLIENT).await?,
+            deployment.connect(WORKER).await?,
+        );
         Ok(Self {
-            space: space(&client)?,
-            waiting: space(&worker)?.without_timeout(),
-            config: config(CLIENT)?,
-            scene,
-            seen: Arc::default(),
+            space: client.space(SPACE)?,
+            waiting: worker.space(SPACE)?.without_timeout(),
+            config: deployment.config(CLIENT),
+            conditions,
+            results: Arc::default(),
         })
     }
 
-    /// Writes tuples that stay.
+    /// Writes tuples that nobody takes.
     pub(super) async fn write_stock(&self, count: u64) -> Result<(), String> {
         let mut writes = JoinSet::new();
         for number in 0..count {
@@ -145,7 +139,7 @@ impl CorrectClient {
 
     /// Works for this time. Returns the results, and how long the work really took.
     pub(super) async fn work(self, duration: Duration) -> (ClientResults, Duration) {
-        let connects = self.scene.connects;
+        let connects = self.conditions.connects;
         let began = Instant::now();
         let end = began + duration;
         let mut tasks = JoinSet::new();
@@ -159,8 +153,8 @@ impl CorrectClient {
             tasks.spawn(self.clone().hand_over(end));
         }
         tasks.join_all().await;
-        let seen = std::mem::take(&mut *self.seen());
-        (seen, began.elapsed())
+        let results = std::mem::take(&mut *self.results());
+        (results, began.elapsed())
     }
 
     async fn write_read_and_take(self, task: u64, end: Instant) {
@@ -178,12 +172,13 @@ impl CorrectClient {
                 self.on_missing("rdp");
             }
             match self.timed(self.space.inp(any())).await {
-                Some(Some((_, taken, ..))) => self.seen().on_taken(taken),
+                Some(Some((_, taken, ..))) => self.results().on_taken(taken),
                 Some(None) => self.on_missing("inp"),
                 None => {}
             }
             if let Some(Some(_)) = self.timed(self.space.rdp(template!["absent", ?u64])).await {
-                self.seen().on_wrong("rdp found a tuple that nobody wrote");
+                self.results()
+                    .on_wrong("rdp found a tuple that nobody wrote");
             }
         }
     }
@@ -208,7 +203,7 @@ impl CorrectClient {
                 self.space.out(("handed", number)).await?;
                 // Earlier tuples may arrive late.
                 while let Some(taken) = received.recv().await {
-                    self.seen().on_taken(taken);
+                    self.results().on_taken(taken);
                     if taken == number {
                         break;
                     }
@@ -223,9 +218,9 @@ impl CorrectClient {
     /// Notes that an operation found nothing although a tuple was present. After a failed operation this is no error, because its
     /// effect is unknown.
     fn on_missing(&self, operation: &str) {
-        let mut seen = self.seen();
-        if seen.failed == 0 && !self.scene.competes {
-            seen.on_wrong(&format!(
+        let mut results = self.results();
+        if results.failed == 0 && !self.conditions.competes {
+            results.on_wrong(&format!(
                 "{operation} found nothing although a tuple was there"
             ));
         }
@@ -236,12 +231,9 @@ impl CorrectClient {
         while Instant::now() < end {
             let config = self.config.clone().with_connect_timeout(OPERATION_TIMEOUT);
             let visit = async {
-                let client = Client::connect(config)
-                    .await
-                    .map_err(|error| error.to_string())?;
-                let space = client.space(SPACE).map_err(|error| error.to_string())?;
-                let read = space.rdp(template!["absent", ?u64]).await;
-                read.map(|_| client).map_err(|error| error.to_string())
+                let client = Client::connect(config).await?;
+                client.space(SPACE)?.rdp(template!["absent", ?u64]).await?;
+                Ok::<_, Failure>(client)
             };
             if let Some(client) = self.timed(visit).await {
                 client.close().await;
@@ -259,18 +251,18 @@ impl CorrectClient {
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err(format!("no answer within {OPERATION_TIMEOUT:?}")),
         };
-        self.seen().took.push(began.elapsed());
+        self.results().took.push(began.elapsed());
         match result {
             Ok(found) => Some(found),
             Err(why) => {
-                self.seen().on_failure(why);
+                self.results().on_failure(why);
                 sleep(PAUSE).await;
                 None
             }
         }
     }
 
-    fn seen(&self) -> MutexGuard<'_, ClientResults> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn results(&self) -> MutexGuard<'_, ClientResults> {
+        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

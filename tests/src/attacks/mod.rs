@@ -1,14 +1,13 @@
 //! Measures what malicious clients with valid certificates do to correct ones.
 //!
-//! For each [`Attack`] the measurement starts a throw-away cluster of real processes and runs a
-//! correct client beside the attack. It compares the results with those of the same client beside a
-//! busy loop that uses as much CPU, since attacker and victim share the machine. `bin/attacks.rs`
-//! explains how to read the table.
+//! For each [`Attack`] the measurement starts a temporary cluster of real processes and runs a correct client beside the attack.
+//! It compares the results with those of the same client beside a busy loop that uses as much CPU, since attacker and victim share
+//! the machine. `bin/attacks.rs` explains how to read the table.
 
 mod absence_checks;
 mod attacker;
+mod background;
 mod claims;
-mod companion;
 mod contents;
 mod correct_client;
 mod entries;
@@ -18,30 +17,30 @@ mod measure;
 mod recoveries;
 mod report;
 mod reservations;
+mod sessions;
 mod storage;
-mod visitors;
 mod waiters;
 
 use clap::ValueEnum;
 
 use attacker::Attacker;
 
-pub use companion::Role;
+pub use background::Role;
 pub use measure::measure;
 pub use report::{Row, TABLE_HEAD};
 
 /// An attack. The names are those that the command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Attack {
-    /// No attack, but a correct client that works as fast as it can, to compare with.
+    /// No attack, but a correct client that works as fast as it can, as a baseline.
     Neighbour,
     /// Writes 1500 tuples that match the template of correct readers, and that only the attacker may read.
     Hide,
-    /// Blocks 4096 `rd`, and writes one tuple of 65 kB that matches all of them.
+    /// Blocks 4096 `rd`s, and writes one tuple of 65 kB that matches all of them.
     Push,
     /// Begins absence checks for 4096 templates of different shapes, and writes long tuples.
     Shapes,
-    /// Blocks 8192 `in` that match the tuples of correct workers, and ignores every offer.
+    /// Blocks 8192 `in`s that match the tuples of correct workers, and ignores every offer.
     Takers,
     /// Reads with templates of all shapes, so that replicas build an index for each.
     Indices,
@@ -81,7 +80,7 @@ impl Attack {
     }
 
     /// Returns the conditions that the attack needs.
-    fn scene(self) -> Conditions {
+    fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
             disk_mib: (self == Self::Fill).then_some(64),
@@ -93,7 +92,7 @@ impl Attack {
     /// Attacks until the process ends.
     async fn run(self, attacker: &Attacker) {
         match self {
-            Self::Neighbour => visitors::neighbour(attacker).await,
+            Self::Neighbour => sessions::neighbour(attacker).await,
             Self::Hide => entries::hide(attacker).await,
             Self::Push => waiters::push(attacker).await,
             Self::Shapes => absence_checks::shapes(attacker).await,
@@ -106,8 +105,8 @@ impl Attack {
             Self::HandshakeFlood => handshakes::flood(attacker).await,
             Self::Claims => claims::claims(attacker).await,
             Self::Absences => absence_checks::absences(attacker).await,
-            Self::Sessions => visitors::sessions(attacker).await,
-            Self::Visits => visitors::visits(attacker).await,
+            Self::Sessions => sessions::sessions(attacker).await,
+            Self::Visits => sessions::visits(attacker).await,
             Self::Decoys => waiters::decoys(attacker).await,
             Self::Listing => entries::listing(attacker).await,
             Self::Recoveries => recoveries::recoveries(attacker).await,

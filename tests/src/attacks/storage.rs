@@ -21,7 +21,7 @@ const SHORT_BYTES: usize = 1000;
 /// Writes long tuples until the replicas refuse them. The attacker must not fill the disks, or nobody could write any more.
 pub(super) async fn fill(attacker: &Attacker) {
     let client = attacker.client().await;
-    let space = client.space(SPACE).expect("a legal name");
+    let space = client.space(SPACE).expect("a valid name");
     let space = space.with_timeout(WRITE_TIMEOUT);
     loop {
         let mut writes = JoinSet::new();
@@ -37,7 +37,7 @@ async fn write_until_refused(space: Space, number: u64) {
     while space.out((number, vec![7_u8; LONG_BYTES])).await.is_ok() {}
 }
 
-/// Writes back new entries. A replica relays them to the others, for which they are messages of a replica, not of the client.
+/// Writes back new entries. A replica relays them to its peers, which charge the work to that replica instead of the client.
 pub(super) async fn relays(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;

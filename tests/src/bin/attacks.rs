@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bts_tests::attacks::{Attack, Role, TABLE_HEAD, measure};
+use bts_tests::process::exit_code;
 use clap::{Parser, ValueEnum};
 
 /// The exit code of a command that was ended by Ctrl-C.
@@ -32,13 +33,13 @@ struct Arguments {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    Role::play_or(arguments.role.as_ref(), async |program| {
+    Role::run_or(arguments.role.as_ref(), async |program| {
         let attacks = match &arguments.attacks[..] {
             [] => Attack::value_variants(),
             chosen => chosen,
         };
         let duration = Duration::from_secs(arguments.seconds.max(1));
-        let mut missed = Vec::new();
+        let mut harms_found = Vec::new();
         if !arguments.json {
             println!("{TABLE_HEAD}");
         }
@@ -54,18 +55,15 @@ fn main() -> ExitCode {
                         true => println!("{}", row.to_json()),
                         false => println!("{row}"),
                     }
-                    let misses = row.misses().into_iter();
-                    missed.extend(misses.map(|miss| format!("{}: {miss}", attack.name())));
+                    let harms = row.harms().into_iter();
+                    harms_found.extend(harms.map(|harm| format!("{}: {harm}", attack.name())));
                 }
-                Err(why) => missed.push(format!("{}: not measured: {why}", attack.name())),
+                Err(why) => harms_found.push(format!("{}: not measured: {why}", attack.name())),
             }
         }
-        for miss in &missed {
-            eprintln!("{miss}");
+        for harm in &harms_found {
+            eprintln!("{harm}");
         }
-        match missed.is_empty() {
-            true => ExitCode::SUCCESS,
-            false => ExitCode::FAILURE,
-        }
+        exit_code(harms_found.is_empty())
     })
 }

@@ -2,12 +2,12 @@
 //! suits long histories. Each violation that it reports is real, but it can miss some.
 //!
 //! Each entry is written once and taken once, and every operation is one step between its start and its end. So the answers
-//! prove, for each entry, the earliest and the latest moment at which it can have been written, and the same for its take.
+//! prove, for each entry, the earliest and the latest moment at which it can have been written, and likewise when it was taken.
 //! `evidence` collects these moments. Each violation is a contradiction between two of them:
 //!
 //! | violation | meaning |
 //! |---|---|
-//! | nonsense | the answer does not match the request |
+//! | mismatch | the answer does not match the request |
 //! | never written | an operation saw an entry that nobody can have written |
 //! | too early | an operation saw an entry before it, or the entry that it replaced, was written |
 //! | too late | an operation saw an entry that was already taken, replaced, or missed by an earlier operation |
@@ -24,15 +24,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::VersionId;
 
-use super::history::{Answer, DisplayEntry, Moment, Operation, TupleVersion};
-use evidence::{Content, Evidence, NEVER, TakeEvidence, is_blind};
+use super::history::{Answer, Moment, Operation, TupleVersion};
+use evidence::{Content, Evidence, NEVER, TakeEvidence, proves_absence};
 
 /// Returns the violations of a history, with the operations that they concern.
 pub fn violations(history: &[Operation]) -> Vec<String> {
     let evidence = Evidence::of(history);
     let mut found = Vec::new();
     for operation in history {
-        found.extend(nonsense(operation));
+        found.extend(mismatch(operation));
         for content in operation.seen() {
             let content = evidence.content(content);
             found.extend(never_written(operation, content));
@@ -47,15 +47,15 @@ pub fn violations(history: &[Operation]) -> Vec<String> {
 }
 
 /// Reports an answer that does not match the template or the space of the request, or "none" from a blocking operation.
-fn nonsense(operation: &Operation) -> Option<String> {
-    let wrong = operation.is_nonsense();
+fn mismatch(operation: &Operation) -> Option<String> {
+    let wrong = operation.is_mismatch();
     wrong.then(|| format!("does not match: {operation}"))
 }
 
 /// Reports an entry if no operation can have written it with this tuple.
 fn never_written(seen: &Operation, content: &Content<'_>) -> Option<String> {
     let nobody = content.writers.is_empty();
-    nobody.then(|| format!("never written: {} in {seen}", DisplayEntry(&content.found)))
+    nobody.then(|| format!("never written: {} in {seen}", content.found))
 }
 
 /// Reports an entry that was seen before it can have been written. An entry is written after the start of its operation, and a
@@ -69,11 +69,11 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
 /// operation took it, after its replacement was seen, or after a reader found nothing although it had been written.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
-        gone_by, gone_for, ..
-    } = evidence.takings[&content.found.id];
+        gone_by, proven_by, ..
+    } = evidence.takes[&content.found.id];
     let late = gone_by < seen.started;
     late.then(|| {
-        let by = gone_for.map_or_else(String::new, ToString::to_string);
+        let by = proven_by.map_or_else(String::new, ToString::to_string);
         let id = &content.found.id;
         format!("seen after it was gone: {id} in {seen}\n  gone for {by}")
     })
@@ -84,7 +84,7 @@ fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) ->
 /// two.
 fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let impossible = evidence
-        .takings
+        .takes
         .iter()
         .filter(|(_, taking)| !taking.is_possible);
     let tell = |id: &VersionId| {
@@ -100,12 +100,12 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     impossible.map(|(id, _)| tell(id)).collect()
 }
 
-/// Reports an operation without answer that must have had two effects. It had one at most. An effect is proven if an entry was
-/// seen that only this operation can have written, or if an entry is gone that only this operation can have taken.
+/// Reports an unanswered operation that must have had two effects, although it can have only one. An effect is proven if an entry
+/// was seen that only this operation can have written, or if an entry is gone that only this operation can have taken.
 fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
-    let gone = evidence.takings.values().filter(|t| t.gone_by != NEVER);
+    let gone = evidence.takes.values().filter(|t| t.gone_by != NEVER);
     let gone = gone.map(|taking| &taking.changes);
     let mut left: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
     let mut found = Vec::new();
@@ -134,11 +134,11 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
 /// entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not atomic:
 /// it is wrong only if it omits an entry that was present throughout.
 fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> {
-    let ended = operation.ended.filter(|_| is_blind(operation))?;
+    let ended = operation.ended.filter(|_| proves_absence(operation))?;
     let matching = evidence.matching(operation).into_iter();
     let missed = matching.filter(|content| !operation.saw(&content.found.id));
     let mut there: Vec<_> = missed
-        .map(|content| (content.written_by, evidence.there_until(content), content))
+        .map(|content| (content.written_by, evidence.present_until(content), content))
         .filter(|(from, until, _)| *from < ended && operation.started < *until && from < until)
         .collect();
     there.sort_by_key(|(from, ..)| *from);
@@ -148,17 +148,14 @@ fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> 
             .iter()
             .find_map(|one| covering(std::slice::from_ref(one), operation.started, ended))?,
     };
-    let names: Vec<_> = covering
-        .iter()
-        .map(|one| DisplayEntry(&one.found).to_string())
-        .collect();
+    let names: Vec<_> = covering.iter().map(|one| one.found.to_string()).collect();
     Some(format!("overlooked {}: {operation}", names.join(" ")))
 }
 
-/// A content, with the moment after which it is present, and the moment until which it is.
+/// The interval in which a content is certainly present, and the content.
 type Presence<'c, 'a> = (Moment, Moment, &'c Content<'a>);
 
-/// Returns contents of which one is present at each moment from start to end. `there` is sorted by the first moment.
+/// Returns contents whose intervals together cover `started..=ended`, if there are any. The intervals are sorted by start.
 fn covering<'c, 'a>(
     there: &[Presence<'c, 'a>],
     started: Moment,

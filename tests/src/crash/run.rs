@@ -9,31 +9,35 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bts_core::ids::SpaceName;
-use bts_core::tuple::Tuple;
 use tokio::time::sleep;
 
 use super::accounts::Accounts;
 use super::client_pool::{ClientPool, RoundState, counter_in, list};
 use super::kill_schedule::{KillSchedule, Trigger};
 use crate::kit::rng::Rng;
-use crate::process::{CheckedBy, Cluster, Deployment, number_of};
+use crate::process::{CheckedBy, Cluster, Deployment, number_of, positive};
 
 /// Number of replicas. None of them is malicious.
 const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
-/// Part of the message of a replica if its peers know more of its log than its store contains.
-const LOST_MEMORY: &str = "LOST RECORDS";
+/// A replica logs this text if its peers remember a longer log than its store contains.
+const LOST_RECORDS: &str = "LOST RECORDS";
 
-#[derive(Clone, Debug)]
+/// The size of a run.
+#[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// How often replicas are killed.
+    /// How many times replicas are killed.
+    #[arg(long, default_value_t = 100)]
     pub cycles: u64,
     /// Number of cycles after which all tuples are counted and the history is checked.
+    #[arg(long, default_value_t = 8, value_parser = positive::<u64>())]
     pub round: u64,
-    /// The seed of the first round. It increases by one with each round. A seed determines which replicas are killed and what
-    /// the clients do, but not the order of events.
+    /// Seed of the first round; it determines the kills and the operations, but not their timing (default: random).
+    #[arg(long, default_value_t = rand::random_range(0..1 << 40), hide_default_value = true)]
     pub seed: u64,
+    /// Number of clients.
+    #[arg(long, default_value_t = 3, value_parser = positive::<usize>())]
     pub clients: usize,
 }
 
@@ -59,7 +63,8 @@ impl Tally {
         self.failure.is_none() && self.lost == 0 && self.doubled == 0
     }
 
-    fn charge(&mut self, accounts: &Accounts, space: &SpaceName) -> Result<(), String> {
+    /// Adds the lost and duplicated tuples of a space. Fails if there are any.
+    fn add_accounts(&mut self, accounts: &Accounts, space: &SpaceName) -> Result<(), String> {
         self.lost += accounts.lost.len() as u64;
         self.doubled += accounts.doubled.len() as u64;
         match accounts.are_right() {
@@ -79,18 +84,18 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Runs all rounds. `program` must be able to run as a replica, like `bts-node`. `told` receives the results after each round
+/// Runs all rounds. `program` must be able to run as a replica, like `bts-node`. `on_progress` receives the results after each round
 /// that succeeded.
-pub async fn run(program: &Path, plan: &Plan, mut told: impl FnMut(&Tally)) -> Tally {
+pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally)) -> Tally {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients + 1);
-    let deployment = deployment.durable().left_behind();
+    let deployment = deployment.durable().keep_files();
     let folder = deployment.path().to_owned();
     let mut run = Run {
         cluster: Cluster::start(program, deployment, &[]).await,
         tally: Tally::default(),
         leftovers: BTreeMap::new(),
     };
-    match run.through(plan, &mut told).await {
+    match run.all_rounds(plan, &mut on_progress).await {
         Ok(()) => {
             drop(run.cluster);
             // Files that cannot be removed are left to the operating system.
@@ -109,16 +114,20 @@ struct Run {
 }
 
 impl Run {
-    async fn through(&mut self, plan: &Plan, told: &mut impl FnMut(&Tally)) -> Result<(), String> {
+    async fn all_rounds(
+        &mut self,
+        plan: &Plan,
+        on_progress: &mut impl FnMut(&Tally),
+    ) -> Result<(), String> {
         let mut seed = plan.seed;
         while self.tally.cycles < plan.cycles {
             let cycles = plan.round.min(plan.cycles - self.tally.cycles);
             let round = self.round(seed, cycles, plan.clients).await;
             round.map_err(|why| format!("seed {seed}: {why}"))?;
             seed += 1;
-            told(&self.tally);
+            on_progress(&self.tally);
         }
-        self.look_back().await
+        self.recheck_earlier_rounds().await
     }
 
     async fn round(&mut self, seed: u64, cycles: u64, clients: usize) -> Result<(), String> {
@@ -143,7 +152,7 @@ impl Run {
             CheckedBy::Exact => self.tally.checked.0 += 1,
             CheckedBy::Fast => self.tally.checked.1 += 1,
         }
-        self.check_memories()
+        self.check_logs()
     }
 
     async fn work(
@@ -171,7 +180,7 @@ impl Run {
             Trigger::Operations(count) => wait_for(count, round, pool).await?,
             Trigger::Time(time) => sleep(time).await,
         }
-        sleep(kills.moment).await;
+        sleep(kills.delay).await;
         self.check_alive()?;
         self.cluster.kill(&kills.order);
         self.tally.killed += kills.order.len() as u64;
@@ -188,9 +197,9 @@ impl Run {
     async fn count(&mut self, round: &RoundState) -> Result<(), String> {
         let listed = list(self.cluster.deployment(), &round.space).await?;
         let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-        let (written, taken) = round.recorder.told();
+        let (written, taken) = round.recorder.acknowledged();
         let accounts = Accounts::of(&written, &taken, &numbers);
-        self.tally.charge(&accounts, &round.space)?;
+        self.tally.add_accounts(&accounts, &round.space)?;
         let (counted, value) = (round.counted.load(Ordering::Relaxed), counter_in(&listed));
         if value != Some(counted) {
             return Err(format!("{counted} steps counted, the counter is {value:?}"));
@@ -202,20 +211,18 @@ impl Run {
 
     /// Compares the tuples with the acknowledged operations of a round in which some clients could not finish.
     async fn count_after_failure(&mut self, round: &RoundState, open: usize) -> Result<(), String> {
-        let listed = list(self.cluster.deployment(), &round.space).await?;
-        let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-        let (written, taken) = round.recorder.told();
+        let numbers = list_numbers(&self.cluster, &round.space).await?;
+        let (written, taken) = round.recorder.acknowledged();
         let accounts = Accounts::with_open(&written, &taken, &numbers, open);
-        self.tally.charge(&accounts, &round.space)
+        self.tally.add_accounts(&accounts, &round.space)
     }
 
     /// Checks that the tuples which earlier rounds left are still present.
-    async fn look_back(&mut self) -> Result<(), String> {
+    async fn recheck_earlier_rounds(&mut self) -> Result<(), String> {
         for (space, left) in &self.leftovers {
-            let listed: Vec<Tuple> = list(self.cluster.deployment(), space).await?;
-            let listed: Vec<u64> = listed.iter().map(number_of).collect();
+            let listed = list_numbers(&self.cluster, space).await?;
             let accounts = Accounts::of(left, &[], &listed);
-            self.tally.charge(&accounts, space)?;
+            self.tally.add_accounts(&accounts, space)?;
         }
         Ok(())
     }
@@ -224,20 +231,20 @@ impl Run {
         for replica in 0..REPLICAS {
             let node = self.cluster.node(replica);
             if !node.is_alive() {
-                let words = node.last_words();
-                return Err(format!("replica {replica} ended by itself:\n{words}"));
+                let words = node.end_of_log();
+                return Err(format!("replica {replica} exited by itself:\n{words}"));
             }
         }
         Ok(())
     }
 
     /// Fails if a replica has lost a part of its log that its peers know of.
-    fn check_memories(&mut self) -> Result<(), String> {
+    fn check_logs(&mut self) -> Result<(), String> {
         for replica in 0..REPLICAS {
             let node = self.cluster.node(replica);
             let log = node.log();
             let mut lines = log.lines();
-            if let Some(line) = lines.find(|line| line.contains(LOST_MEMORY)) {
+            if let Some(line) = lines.find(|line| line.contains(LOST_RECORDS)) {
                 return Err(format!("replica {replica}: {line}"));
             }
             node.clear_log();
@@ -246,13 +253,20 @@ impl Run {
     }
 }
 
+/// Returns the numbers of the tuples in a space.
+async fn list_numbers(cluster: &Cluster, space: &SpaceName) -> Result<Vec<u64>, String> {
+    let listed = list(cluster.deployment(), space).await?;
+    Ok(listed.iter().map(number_of).collect())
+}
+
+/// Waits until this many further operations have ended.
 async fn wait_for(count: u64, round: &RoundState, pool: &mut ClientPool) -> Result<(), String> {
     let began = Instant::now();
     let wanted = round.recorder.ended() as u64 + count;
     while (round.recorder.ended() as u64) < wanted {
         pool.check()?;
         if began.elapsed() > PROGRESS {
-            return Err(format!("not {count} operations within {PROGRESS:?}"));
+            return Err(format!("fewer than {count} operations within {PROGRESS:?}"));
         }
         sleep(Duration::from_millis(1)).await;
     }

@@ -1,21 +1,21 @@
 //! Malicious clients that a schedule drives step by step, and the faulty replica that helps them.
 
-use std::sync::{Arc, Mutex};
-
 use bts_core::client;
 use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ContentHash, RequestId, TakeNumber, VersionId};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, TakeMessage};
+use bts_core::ids::{Ballot, ClientRef, ContentHash, VersionId};
+use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::time::{Span, Time};
 
 use crate::adversary::forge::{ClientForge, take_hash_of};
 use crate::adversary::misbehavior::Misbehavior;
 use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::machine::ClientMachine;
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, space, tuple};
 use crate::sim::setup::Setup;
@@ -86,23 +86,16 @@ impl MaliciousClient {
 
     /// Sends a take request together with the content of its entry.
     pub fn send_take(&mut self, c: &mut Cluster, item: &Item, take: &SignedBytes, to: &[u16]) {
-        let request = TakeMessage {
-            take: take.clone(),
-            content: Some(Content::Signed(item.signed.clone())),
-        };
-        self.ask(c, to, &ClientBody::Take(request));
+        let content = Content::Signed(item.signed.clone());
+        self.ask(c, to, &take_message(take.clone(), Some(content)));
     }
 
     /// Sends a request to these replicas.
     pub fn ask(&mut self, c: &mut Cluster, to: &[u16], body: &ClientBody) {
         self.requests += 1;
         for number in to {
-            let request = ClientRequest {
-                request: RequestId(self.requests),
-                settled_below: TakeNumber(0),
-                body: body.clone(),
-            };
-            c.world.send(Flight {
+            let request = client_request(self.requests, body.clone());
+            c.world.send(Envelope {
                 from: Node::Client(self.node),
                 to: replica(*number),
                 message: Message::Request(request),
@@ -111,12 +104,12 @@ impl MaliciousClient {
     }
 }
 
-/// Creates four replicas. The faulty one always misbehaves in these ways.
-pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
+/// Creates a cluster of four replicas, of which s3 always misbehaves in these ways.
+pub fn cluster_with_liar(misbehaviors: &[Misbehavior]) -> Cluster {
     let setup = Setup {
         // Longer than replicas wait for missing votes, as it is by default.
         ballot_timeout: Span::from_millis(200),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     };
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, FAULTY);
@@ -127,9 +120,9 @@ pub fn beside(misbehaviors: &[Misbehavior]) -> Cluster {
 }
 
 /// Sends a message of the faulty replica to these replicas.
-pub fn say(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
+pub fn send_as_faulty(c: &mut Cluster, to: &[u16], message: &PeerMessage) {
     for number in to {
-        c.world.send(Flight {
+        c.world.send(Envelope {
             from: replica(FAULTY),
             to: replica(*number),
             message: Message::Peer(message.clone()),
@@ -158,21 +151,7 @@ pub fn promise(
 /// Sends a promise of the faulty replica to these replicas, with the take requests that it names.
 pub fn send_promise(c: &mut Cluster, promise: SignedBytes, takes: &[&SignedBytes], to: &[u16]) {
     let takes = takes.iter().copied().cloned().collect();
-    say(c, to, &PeerMessage::Promise { promise, takes });
-}
-
-/// Records what `pick` returns for the messages that are sent from now on.
-pub fn overhear<T: Send + 'static>(
-    c: &mut Cluster,
-    pick: impl Fn(&Flight) -> Option<T> + Send + 'static,
-) -> Arc<Mutex<Vec<T>>> {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let recorded = Arc::clone(&heard);
-    c.world.lose(move |flight| {
-        recorded.lock().expect("one thread").extend(pick(flight));
-        false
-    });
-    heard
+    send_as_faulty(c, to, &PeerMessage::Promise { promise, takes });
 }
 
 /// A client that never acts by itself.
@@ -181,12 +160,4 @@ struct Mute;
 
 impl ClientMachine for Mute {
     fn handle(&mut self, _now: Time, _input: client::Input, _out: &mut client::Outputs) {}
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        None
-    }
-
-    fn is_idle(&self) -> bool {
-        true
-    }
 }

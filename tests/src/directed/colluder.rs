@@ -9,29 +9,30 @@ use bts_core::configuration::Configuration;
 use bts_core::content::{Content, EntryPayload, TakePayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, VersionId};
-use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, Reply, ReplyBody, Since};
+use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Since};
 use bts_core::replica::{Outgoing, Outputs};
 use bts_core::template::Template;
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 
 use crate::adversary::forge::{ReplicaForge, content_hash, take_hash_of};
-use crate::adversary::scripted_replica::{Heard, ScriptedReplica};
+use crate::adversary::scripted_replica::{Received, ScriptedReplica};
+use crate::kit::messages::uncontested;
 use crate::sim::cluster::Cluster;
 use crate::sim::setup::Setup;
 
 /// The number of this replica.
 pub const COLLUDER: u16 = 3;
 
-/// Returns a cluster of four replicas, the last of which is the colluder. Once the switch is on, it names no more entries.
+/// Returns a cluster of four replicas, the last of which is the colluder. While the flag is set, the colluder reports no entries.
 pub fn cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();
     (with_switches(Arc::clone(&switch), never), switch)
 }
 
-/// Returns a cluster like [`cluster`]. Once the switch is on, the colluder tells every client that another one took the entry.
-pub fn forgetful_cluster() -> (Cluster, Arc<AtomicBool>) {
+/// Returns a cluster like [`cluster`]. While the flag is set, the colluder tells every client that another one took the entry.
+pub fn denying_cluster() -> (Cluster, Arc<AtomicBool>) {
     let switch = Arc::<AtomicBool>::default();
     let never = Arc::default();
     (with_switches(never, Arc::clone(&switch)), switch)
@@ -43,7 +44,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster
         resend: Span::from_millis(2_000),
         // The colluder gives votes, but no promises. So the replicas must decide in ballot 0.
         ballot_timeout: Span::from_millis(1_000),
-        ..Setup::calm(4, 1)
+        ..Setup::fault_free(4, 1)
     };
     let configuration = setup.configuration();
     let key = setup.replica_key(COLLUDER);
@@ -55,7 +56,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster
         forgets,
         known: Vec::new(),
     };
-    let answer = move |heard: &Heard, out: &mut Outputs| colluder.answer(heard, out);
+    let answer = move |heard: &Received, out: &mut Outputs| colluder.answer(heard, out);
     let (replica, _) = ScriptedReplica::answering(answer);
     Cluster::with(setup, vec![(COLLUDER, Box::new(replica))])
 }
@@ -69,24 +70,24 @@ struct Colluder {
 }
 
 impl Colluder {
-    fn answer(&mut self, heard: &Heard, out: &mut Outputs) {
+    fn answer(&mut self, heard: &Received, out: &mut Outputs) {
         match heard {
-            Heard::Client(from, request) => {
+            Received::Client(from, request) => {
                 if let Some(body) = self.body(&request.body) {
                     let request = request.request;
                     let reply = Reply { request, body };
                     out.send.push(Outgoing::Client(*from, reply));
                 }
             }
-            Heard::Peer(from, PeerMessage::Votes(votes)) => {
+            Received::Peer(from, PeerMessage::Votes(votes)) => {
                 let votes = votes.votes.iter().filter_map(|(kind, payload)| {
-                    let said = codec::decode_payload(payload).ok()?;
-                    Some((*kind, said))
+                    let statement = codec::decode_payload(payload).ok()?;
+                    Some((*kind, statement))
                 });
                 let votes = PeerMessage::Votes(self.forge.votes(votes.collect()));
                 out.send.push(Outgoing::Peer(*from, votes));
             }
-            Heard::Peer(..) => {}
+            Received::Peer(..) => {}
         }
     }
 
@@ -146,12 +147,7 @@ impl Colluder {
             .known
             .iter()
             .filter(|(_, _, tuple)| template.matches(tuple));
-        let named = matching.map(|(id, hash, _)| Candidate {
-            id: id.clone(),
-            hash: *hash,
-            full: None,
-            status: holding(*hash),
-        });
+        let named = matching.map(|(id, hash, _)| uncontested(id.clone(), *hash, None));
         let candidates: Vec<_> = match self.is_empty.load(Ordering::Relaxed) {
             true => Vec::new(),
             false => named.take(1).collect(),
@@ -160,12 +156,5 @@ impl Colluder {
             check: candidates.is_empty().then_some(AbsenceCheckId(1)),
             candidates,
         }
-    }
-}
-
-fn holding(hash: ContentHash) -> EntryStatus {
-    EntryStatus {
-        contents: vec![hash],
-        ..EntryStatus::default()
     }
 }

@@ -1,22 +1,23 @@
-//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced, must not prove
-//! an absence from several moments, and must not return an entry that was taken. A [`colluder`] helps the attacker.
+//! Attacks on what readers conclude. A reader must not miss an entry that a swap replaced, must not conclude "none" from
+//! replicas that were empty at different moments, and must not return an entry that was taken. A [`colluder`] helps the attacker.
 
 use std::sync::atomic::Ordering;
 
-use bts_core::client::{Op, Outcome};
+use bts_core::client::Outcome;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::message::{Candidate, ClientBody, EntryStatus, PeerMessage, ReplyBody};
+use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
 use super::Schedule;
-use super::attackers::beside;
+use super::attackers::cluster_with_liar;
 use super::colluder::{self, COLLUDER};
-use super::steps::play;
-use crate::adversary::misbehavior::Misbehavior::{Agree, Boast, Empty};
+use super::steps::run_attack;
+use crate::adversary::misbehavior::Misbehavior::{Agree, FalseAck, NeverMatch};
 use crate::adversary::{Adversaries, FaultKind};
-use crate::kit::node::{Flight, Message, Node, replica};
+use crate::kit::messages::uncontested;
+use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Interception;
-use crate::sim::cluster::{Cluster, out, read, space, swap, take, template, tuple};
+use crate::sim::cluster::{Cluster, list, out, read, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -34,16 +35,16 @@ pub(super) const ALL: &[Schedule] = schedules![
     a7_replacement_is_written_back_with_its_decision
 ];
 
-/// Delays what correct replicas send each other, except votes.
+/// Delays all messages between correct replicas, except votes.
 fn let_only_votes_pass(c: &mut Cluster) -> Interception {
     c.world.hold(|f| {
         is_between_correct(f) && !matches!(f.message, Message::Peer(PeerMessage::Votes(_)))
     })
 }
 
-fn is_between_correct(flight: &Flight) -> bool {
+fn is_between_correct(envelope: &Envelope) -> bool {
     let is_correct = |node: Node| matches!(node, Node::Replica(id) if id.0 != COLLUDER);
-    is_correct(flight.from) && is_correct(flight.to)
+    is_correct(envelope.from) && is_correct(envelope.to)
 }
 
 /// Delivers everything that was delayed, and checks that the history is linearizable.
@@ -54,8 +55,8 @@ fn recover(c: &mut Cluster, held: impl IntoIterator<Item = Interception>) {
     c.check_history();
 }
 
-fn has_vote(flight: &Flight, wanted: VoteKind) -> bool {
-    let Message::Peer(PeerMessage::Votes(batch)) = &flight.message else {
+fn has_vote(envelope: &Envelope, wanted: VoteKind) -> bool {
+    let Message::Peer(PeerMessage::Votes(batch)) = &envelope.message else {
         return false;
     };
     batch.votes.iter().any(|(kind, _)| *kind == wanted)
@@ -75,11 +76,11 @@ fn swap_at_one(c: &mut Cluster, swapper: usize) -> Interception {
 
 /// Writes a tuple, but never to this replica.
 fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
-    let unheard = c
+    let lost = c
         .world
         .lose(move |f| f.is("out") && f.to == replica(number));
     c.out(writer, tuple(words));
-    c.world.release(unheard);
+    c.world.release(lost);
 }
 
 /// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is gone. Then another reader looks for the new
@@ -87,7 +88,7 @@ fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
 /// at once, although the client of the swap has crashed.
 fn a1_swap_half_seen() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, swapper, one, other] = [(); 4].map(|()| c.client());
+    let [writer, swapper, one, other] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "todo 1");
     let commits = swap_at_one(&mut c, swapper);
@@ -109,7 +110,7 @@ fn a1_swap_half_seen() {
 /// that puts a match. Another reader sees that this swap has happened. Then the only other match is taken.
 fn swap_between_rounds() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, swapper, witness, taker, reader] = [(); 5].map(|()| c.client());
+    let [writer, swapper, witness, taker, reader] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "todo 1");
     out_without(&mut c, writer, 1, "doing 0");
@@ -135,14 +136,14 @@ fn swap_between_rounds() {
 /// there, and another client takes it later.
 fn none_before_a_take() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, dead, reader, taker] = [(); 4].map(|()| c.client());
+    let [writer, dead, reader, taker] = c.clients();
     let apart = c.world.hold(is_between_correct);
     out_without(&mut c, writer, 2, "prize 1");
-    let unheard = c.world.lose(|f| f.is("take") && f.to != replica(0));
+    let lost = c.world.lose(|f| f.is("take") && f.to != replica(0));
     c.start(dead, take(template("prize *"), false));
     c.run_ms(20);
     c.crash_client(dead);
-    c.world.discard(unheard);
+    c.world.discard(lost);
     is_empty.store(true, Ordering::Relaxed);
     c.cut(Node::Client(reader), replica(1));
     c.start(reader, read(template("prize *"), false));
@@ -153,15 +154,17 @@ fn none_before_a_take() {
     recover(&mut c, [apart]);
 }
 
-/// Something matches all the time, but each replica is empty at some moment. A reader hears of two of these moments before it
-/// asks again, and of the third one late (B3).
+/// Something matches all the time, but each replica is empty at some moment. Two replicas report "empty" before round 2 of the
+/// absence check, and the report of the third arrives late (B3).
 fn b3_late_empty() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, reader, first, second] = [(); 4].map(|()| c.client());
+    let [writer, reader, first, second] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "job 1");
     let ask = |number: u16| {
-        move |f: &Flight| f.is("read") && f.from == Node::Client(reader) && f.to == replica(number)
+        move |f: &Envelope| {
+            f.is("read") && f.from == Node::Client(reader) && f.to == replica(number)
+        }
     };
     let (asked, asked_last) = (c.world.hold(ask(0)), c.world.hold(ask(1)));
     let told_late = c
@@ -196,7 +199,7 @@ fn b3_late_empty() {
 /// Something matches all the time. A reader hears that s2 was empty, and later that s0 and s1 are.
 fn none_of_two_moments() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, reader, taker] = [(); 3].map(|()| c.client());
+    let [writer, reader, taker] = c.clients();
     let apart = let_only_votes_pass(&mut c);
     out_without(&mut c, writer, 2, "job 1");
     let asked = c.world.hold(move |f| {
@@ -218,9 +221,9 @@ fn none_of_two_moments() {
 /// Only s0 holds an entry that is being written. Before a reader returns this entry, it must make a quorum hold it.
 fn read_of_few() {
     let (mut c, is_empty) = colluder::cluster();
-    let [writer, one, other] = [(); 3].map(|()| c.client());
+    let [writer, one, other] = c.clients();
     let apart = let_only_votes_pass(&mut c);
-    let unheard = c.world.lose(|f| f.is("out") && f.to != replica(0));
+    let lost = c.world.lose(|f| f.is("out") && f.to != replica(0));
     c.start(writer, out(tuple("news 1")));
     c.run_ms(10);
     c.start(one, read(template("news *"), false));
@@ -229,7 +232,7 @@ fn read_of_few() {
     c.cut(Node::Client(other), replica(0));
     c.start(other, read(template("news *"), false));
     c.run_ms(50);
-    c.world.release(unheard);
+    c.world.release(lost);
     recover(&mut c, [apart]);
 }
 
@@ -237,7 +240,7 @@ fn read_of_few() {
 /// others. The colluder names the entry to a reader.
 fn read_after_fast_take() {
     let (mut c, _) = colluder::cluster();
-    let [writer, taker, reader] = [(); 3].map(|()| c.client());
+    let [writer, taker, reader] = c.clients();
     let apart = c.world.hold(is_between_correct);
     c.out(writer, tuple("prize 1"));
     assert!(c.inp(taker, template("prize *")).is_some());
@@ -250,42 +253,32 @@ fn read_after_fast_take() {
 /// s0, s1 and the faulty replica decide a take request in ballot 1. s1 has given no first vote. The faulty replica names the
 /// entry to a reader that does not reach s0.
 fn read_after_recovered_take() {
-    play(|s| {
+    run_attack(|s| {
         let item = s.item();
-        let [taker, reader] = [(); 2].map(|()| s.c.client());
+        let [taker, reader] = s.c.clients();
         let correct = [replica(1), replica(2)];
         s.c.world
             .lose(move |f| f.is("take") && correct.contains(&f.to));
         let taken = s.c.start(taker, take(template("prize *"), false));
-        s.pass(50);
+        s.advance_ms(50);
         let won = s.take_of(taker);
-        let [one, two] = s.climb(&item, 1, &[&won], [0, 1]);
-        let lie = s.lie(&item, 1, None, &[&won]);
-        let said = s.says(&item, 1, &won);
-        let decision = s.ballot(&said, &[one, two, lie], &[&won], &[0, 1]);
-        s.decide(&decision.expect("the only Take"), &won, &[0]);
+        let promises = s.promises(&item, 1, &[&won], [0, 1], &won);
+        let statement = s.statement(&item, 1, &won);
+        let decision = s.lead_ballot(&statement, &promises, &[&won], &[0, 1]);
+        s.decide(&decision.expect("the only take request"), &won, &[0]);
         let is_take = |asked: &ClientBody| matches!(asked, ClientBody::Take(_));
         s.reply(taker, is_take, ReplyBody::Won);
         s.c.finish(taken);
         s.c.cut(Node::Client(reader), replica(0));
         s.c.start(reader, read(template("prize *"), false));
-        s.pass(10);
-        let named = Candidate {
-            id: item.id,
-            hash: item.content,
-            full: None,
-            status: EntryStatus {
-                contents: vec![item.content],
-                ..EntryStatus::default()
-            },
-        };
+        s.advance_ms(10);
         let found = ReplyBody::Found {
-            candidates: vec![named],
+            candidates: vec![uncontested(item.id, item.content, None)],
             check: None,
         };
         let is_read = |asked: &ClientBody| matches!(asked, ClientBody::Read(_));
         s.reply(reader, is_read, found);
-        s.pass(100);
+        s.advance_ms(100);
         s.c.heal();
         Some(())
     });
@@ -295,10 +288,10 @@ fn read_after_recovered_take() {
 /// these templates, to which they add one entry at a time. The other reads arrive before the index is complete. They must find
 /// their tuples too.
 fn reads_during_indexing() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.limits.index_chunk = 1;
     let mut c = Cluster::of(setup, &[]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     let jobs: Vec<_> = (0..20).map(|number| format!("job {number}")).collect();
     for job in &jobs {
         c.out(writer, tuple(job));
@@ -314,13 +307,13 @@ fn reads_during_indexing() {
 /// A7: a swap of `x` to `y` is decided, but only s0 knows, and the client has crashed. A reader finds `y` at s0. It writes back
 /// the whole decision to s2, which has `x`. So nobody finds `x` afterwards, even if s0 is cut off.
 fn a7_replacement_is_written_back_with_its_decision() {
-    let mut c = beside(&[Agree, Boast, Empty]);
-    let [writer, reader, swapper] = [(); 3].map(|()| c.client());
+    let mut c = cluster_with_liar(&[Agree, FalseAck, NeverMatch]);
+    let [writer, reader, swapper] = c.clients();
     c.out(writer, tuple("x 1"));
     c.world
         .lose(move |f| f.from == Node::Client(swapper) && f.to == replica(2));
     // s1 receives first votes. Otherwise it would not help to decide.
-    let unheard = c.world.lose(|f| {
+    let lost = c.world.lose(|f| {
         let helps = f.to == replica(1) && has_vote(f, VoteKind::First);
         matches!(f.from, Node::Replica(_)) && [replica(1), replica(2)].contains(&f.to) && !helps
     });
@@ -329,43 +322,32 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.crash_client(swapper);
     assert!(c.rdp(reader, template("y *")).is_some());
     c.isolate(0);
-    c.world.release(unheard);
-    assert_eq!(c.rdp(reader, template("x *")), None, "what was taken");
+    c.world.release(lost);
+    assert_eq!(c.rdp(reader, template("x *")), None, "x was taken");
     c.check_history();
 }
 
 /// One report is enough to list the replacement of a swap. One replica has longer pages, so it reports replacements of later
 /// parts. The reader returns each only once.
 fn listing_beside_a_replica_with_longer_pages() {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     let configuration = setup.configuration();
     let options = setup.replica_options(&configuration, 0);
     let long =
         FaultKind::Liar(Vec::new()).machine(options, Adversaries::new(configuration), Rng::new(7));
     setup.limits.page_entries = 2;
     let mut c = Cluster::with(setup, vec![(0, long)]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let [writer, reader] = c.clients();
     for number in 0..6 {
         c.out(writer, tuple("todo 1"));
-        let swapping = c.start_swap(
-            writer,
-            template("todo 1"),
-            tuple(&format!("doing {number}")),
-        );
+        let doing = tuple(&format!("doing {number}"));
+        let swapping = c.start_swap(writer, template("todo 1"), doing);
         c.finish(swapping);
     }
     c.run_ms(1_000);
     let (mut listed, mut next) = (0, Some(None));
     while let Some(after) = next {
-        let (space, template) = (space(), template("doing *"));
-        let part = c.start(
-            reader,
-            Op::List {
-                space,
-                template,
-                after,
-            },
-        );
+        let part = c.start(reader, list(template("doing *"), after));
         let Outcome::Listed(found, end) = c.finish(part) else {
             panic!("the listing has failed");
         };
@@ -377,22 +359,14 @@ fn listing_beside_a_replica_with_longer_pages() {
 /// A client has decided its swap with first votes, but no replica knows that yet. A listing that begins now must contain the
 /// replacement.
 fn listing_after_a_fast_swap() {
-    let mut c = Cluster::of(Setup::calm(4, 1), &[]);
-    let [writer, reader] = [(); 2].map(|()| c.client());
+    let mut c = Cluster::of(Setup::fault_free(4, 1), &[]);
+    let [writer, reader] = c.clients();
     c.out(writer, tuple("todo 1"));
     c.run_ms(1_000);
     let between_replicas = c.world.hold(|f| matches!(f.message, Message::Peer(_)));
     let swapping = c.start_swap(writer, template("todo 1"), tuple("doing 1"));
     c.finish(swapping);
-    let (space, template, after) = (space(), template("doing *"), None);
-    let listing = c.start(
-        reader,
-        Op::List {
-            space,
-            template,
-            after,
-        },
-    );
+    let listing = c.start(reader, list(template("doing *"), None));
     c.run_ms(100);
     c.world.release(between_replicas);
     let listed = c.finish(listing);

@@ -19,16 +19,16 @@ pub(super) const ALL: &[Schedule] = schedules![
 ];
 
 fn cluster() -> Cluster {
-    let mut setup = Setup::calm(4, 1);
+    let mut setup = Setup::fault_free(4, 1);
     setup.limits.session_lingers = Span::from_micros(0);
     Cluster::of(setup, &[])
 }
 
-/// Two replicas lose their connections to a process. Another process with its key ends the sessions of crashed ones. It must not
-/// end this session.
+/// Two replicas lose their connections to a process. Another process with the same key then ends all sessions of crashed
+/// processes. The session of the first process must survive.
 fn f1_living_sibling() {
     let mut c = cluster();
-    let (living, writer) = (c.client(), c.client());
+    let [living, writer] = c.clients();
     let sibling = c.sibling(living);
     c.out(writer, tuple("job 1"));
     // The replicas keep the decision that this client won as long as the replacement is present.
@@ -44,7 +44,7 @@ fn f1_living_sibling() {
     c.heal();
     c.run_ms(100);
     let found = c.inp(living, template("doing *"));
-    assert!(found.is_some(), "it was seen by two, and is ended");
+    assert!(found.is_some(), "a running session was ended");
     c.check_history();
 }
 
@@ -65,7 +65,7 @@ fn f3_end_of_another() {
 /// A process ends its session, and then tries to take an entry.
 fn f5_goes_on_after_its_end() {
     let mut c = cluster();
-    let (client, writer) = (c.client(), c.client());
+    let [client, writer] = c.clients();
     c.out(writer, tuple("job 1"));
     let end = c.start(client, Op::End { own: true });
     assert_eq!(c.finish(end), Outcome::Ended);

@@ -3,13 +3,12 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::FileId;
 use bts_core::ids::{ClientRef, Lsn, ReplicaId, Session, TakeNumber, VersionId};
-use bts_core::message::ClientBody;
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
@@ -65,7 +64,7 @@ struct Fixture {
 impl Fixture {
     /// Creates a cluster in which these replicas and two clients are faulty.
     fn new(run: &RecordedRun, liars: &[u16]) -> Self {
-        let setup = Setup::calm(REPLICAS, 1);
+        let setup = Setup::fault_free(REPLICAS, 1);
         let configuration = setup.configuration();
         let faulty = Faulty::new(&setup, liars);
         for (from, message) in &run.messages {
@@ -153,7 +152,7 @@ impl Fixture {
             assert!(!merged.is_present(id), "{id} is back");
             let mut known = merged.takes().filter(|(taken, _)| *taken == id);
             let is_same = known.all(|(_, take)| take.hash() == decided.hash());
-            assert!(is_same, "{id} went to somebody else");
+            assert!(is_same, "{id} has another winner");
         }
         for (session, ranges) in &self.truth.removed {
             assert!(merged.removed.contains_key(session), "{ranges:?}");
@@ -234,14 +233,7 @@ fn bound_in(record: &Record) -> Option<VersionId> {
             take.ok().map(|take| take.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),
-        Record::Entry(..)
-        | Record::Entered(..)
-        | Record::CommitVote(..)
-        | Record::Decided(_)
-        | Record::Forgot(..)
-        | Record::Settled(..)
-        | Record::Ended(_)
-        | Record::Expired(..) => None,
+        _ => None,
     }
 }
 
@@ -259,20 +251,15 @@ struct RecordedRun {
 impl RecordedRun {
     /// Runs a cluster. Some entries are present, some were swapped, some were taken and forgotten, and two are about to be taken.
     fn record() -> Self {
-        let setup = Setup::calm(REPLICAS, 1);
+        let setup = Setup::fault_free(REPLICAS, 1);
         let mut cluster = Cluster::of(setup, &[]);
-        let heard: Arc<Mutex<Vec<(Node, Message)>>> = Arc::default();
-        let recorded = Arc::clone(&heard);
+        let heard = cluster.record(|envelope| Some((envelope.from, envelope.message.clone())));
         let lonely: Arc<AtomicBool> = Arc::default();
         let is_lonely = Arc::clone(&lonely);
-        cluster.world.lose(move |flight| {
-            let mut heard = recorded.lock().unwrap_or_else(PoisonError::into_inner);
-            heard.push((flight.from, flight.message.clone()));
-            let is_take = matches!(&flight.message, Message::Request(request)
-                if matches!(request.body, ClientBody::Take(_)));
-            is_take && is_lonely.load(Ordering::Relaxed) && flight.to != replica(1)
+        cluster.world.lose(move |envelope| {
+            envelope.is("take") && is_lonely.load(Ordering::Relaxed) && envelope.to != replica(1)
         });
-        let (one, two) = (cluster.client(), cluster.client());
+        let [one, two] = cluster.clients();
         for number in 1..=6 {
             cluster.out(one, tuple(&format!("task {number}")));
         }
@@ -288,7 +275,9 @@ impl RecordedRun {
         for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
             let takes = cluster.world.observer.takes().count();
             cluster.start(client, take(template(wanted), false));
-            cluster.run_until("a Take", |world| world.observer.takes().count() > takes);
+            cluster.run_until("a take request", |world| {
+                world.observer.takes().count() > takes
+            });
             lonely.store(true, Ordering::Relaxed);
         }
         cluster.run_ms(2);

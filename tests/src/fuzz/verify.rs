@@ -18,16 +18,16 @@ use crate::sim::setup::Setup;
 
 /// The keys of the cluster: four replicas and two clients.
 #[derive(Debug)]
-pub struct Keys {
+struct Keys {
     configuration: Arc<Configuration>,
     replicas: Vec<Signer>,
     clients: Vec<Signer>,
 }
 
 impl Keys {
-    /// Creates the keys of [`Setup::calm`].
-    pub fn new() -> Self {
-        let setup = Setup::calm(4, 1);
+    /// Creates the keys of [`Setup::fault_free`].
+    fn new() -> Self {
+        let setup = Setup::fault_free(4, 1);
         let configuration = setup.configuration();
         let context = *configuration.signing_context();
         let signer = |key| Signer::new(key, context);
@@ -87,12 +87,6 @@ impl Keys {
     fn decide(&self, rng: &mut Rng, decision: &mut Decision) {
         self.certify(&mut decision.certificate);
         self.sign(rng, Kind::Take, &mut decision.take);
-    }
-}
-
-impl Default for Keys {
-    fn default() -> Self {
-        Self::new()
     }
 }
 
@@ -214,10 +208,10 @@ impl Claim<'_> {
             let votes = &valid.certificate().votes;
             let voters: BTreeSet<_> = votes.iter().map(|(replica, _)| *replica).collect();
             assert!(voters.len() == votes.len() && voters.len() >= 3);
-            let said = valid.statement();
+            let statement = valid.statement();
             let prepared = self
                 .verifier
-                .prepared_certificate(valid.certificate().clone(), &said.id);
+                .prepared_certificate(valid.certificate().clone(), &statement.id);
             assert_eq!(prepared.is_ok(), valid.kind() != VoteKind::Commit);
         }
     }

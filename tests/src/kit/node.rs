@@ -52,13 +52,13 @@ impl Message {
 
 /// A message, its sender and its receiver.
 #[derive(Clone, Debug)]
-pub struct Flight {
+pub struct Envelope {
     pub from: Node,
     pub to: Node,
     pub message: Message,
 }
 
-impl Flight {
+impl Envelope {
     /// Returns whether this is a message of this [kind](Message::kind).
     pub fn is(&self, kind: &str) -> bool {
         self.message.kind() == kind
@@ -67,7 +67,7 @@ impl Flight {
 
 impl Message {
     /// Names the kind of message. A request and a peer message with the same purpose, such as `fetch`, share a name.
-    /// Faulty replicas hash these names, so another name would change what old seeds mean.
+    /// Faulty replicas hash these names, so another name would change the run of each seed.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::Request(request) => kind_of_request(&request.body),

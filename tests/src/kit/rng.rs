@@ -1,4 +1,4 @@
-//! The random numbers of simulated runs. They do not come from a library, because an update could change what a seed means.
+//! The random numbers of simulated runs. They do not come from a library, because an update could change the run of each seed.
 //! Fuzz targets take the same choices from the bytes of a fuzzer, so that the fuzzer can learn which choices reach new code.
 
 /// A source of choices: SplitMix64 (Steele, Lea and Flood 2014), or the input of a fuzzer.
@@ -35,7 +35,7 @@ impl Rng {
         self.input.iter_mut().flatten().collect()
     }
 
-    /// Returns an independent sequence. So changes to what one part of a run draws do not affect the other parts.
+    /// Returns an independent sequence. If one part of a run draws more numbers from it, the other parts are not affected.
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }
@@ -64,6 +64,14 @@ impl Rng {
         low + self.below(high.saturating_sub(low).saturating_add(1))
     }
 
+    /// Returns a number from `low` to `high` with a probability of `per_mille` in 1000, and otherwise 0.
+    pub fn sometimes(&mut self, per_mille: u64, low: u64, high: u64) -> u64 {
+        match self.chance(per_mille) {
+            true => self.between(low, high),
+            false => 0,
+        }
+    }
+
     /// Returns an index into a list of this length.
     pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
@@ -82,6 +90,10 @@ impl Rng {
     /// Returns a random item, or `None` if there is none.
     pub fn pick<'a, T>(&mut self, among: &'a [T]) -> Option<&'a T> {
         among.get(self.index(among.len()))
+    }
+
+    pub fn one_of<T: Copy, const N: usize>(&mut self, among: [T; N]) -> T {
+        among[self.index(N)]
     }
 
     pub fn byte(&mut self) -> u8 {

@@ -8,13 +8,14 @@ use std::path::{Path, PathBuf};
 use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
 use bts_certs::directory::{Existing, add_identity, load_identity, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
+use bts_client::{Client, Config, ConnectError};
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, LocalIdentity, replica_name};
 use tempfile::TempDir;
 
-/// The deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. Replicas store nothing, unless it is
-/// [`Deployment::durable`]. Its files are removed with it, unless it is [`Deployment::left_behind`].
+/// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. By default, replicas store
+/// nothing, and the files are removed when the deployment is dropped.
 #[derive(Debug)]
 pub struct Deployment {
     folder: TempDir,
@@ -59,14 +60,14 @@ impl Deployment {
             let file = self.settings_of(replica);
             let text = fs::read_to_string(&file).expect("every replica has settings");
             let changed = text.replace("durability = \"memory\"", "durability = \"sync\"");
-            fs::write(&file, changed).expect("the folder is ours");
+            fs::write(&file, changed).expect("a writable folder");
         }
         self
     }
 
     /// Keeps the files when the deployment is dropped.
     #[must_use]
-    pub fn left_behind(mut self) -> Self {
+    pub fn keep_files(mut self) -> Self {
         self.folder.disable_cleanup(true);
         self
     }
@@ -105,7 +106,7 @@ impl Deployment {
             let file = self.settings_of(replica);
             let mut text = fs::read_to_string(&file).expect("every replica has settings");
             text.push_str(&format!("\n[{section}]\n{lines}\n"));
-            fs::write(&file, text).expect("the folder is ours");
+            fs::write(&file, text).expect("a writable folder");
         }
         self
     }
@@ -120,6 +121,16 @@ impl Deployment {
         load(self.path(), number).1
     }
 
+    /// Returns the default settings of a client.
+    pub fn config(&self, number: usize) -> Config {
+        Config::new(self.cluster.clone(), self.client(number)).expect("a client's certificate")
+    }
+
+    /// Connects a client with the default settings.
+    pub async fn connect(&self, number: usize) -> Result<Client, ConnectError> {
+        Client::connect(self.config(number)).await
+    }
+
     /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.
     pub fn add_replica(&self, index: u16) -> ReplicaInfo {
         let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
@@ -128,7 +139,7 @@ impl Deployment {
         let Identity { name, key, .. } = self.issue(&subject);
         let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
         let code = JoinCode { role, name, key };
-        add_settings(self.path(), &code).expect("the folder is ours");
+        add_settings(self.path(), &code).expect("a writable folder");
         ReplicaInfo {
             name: code.name,
             address,

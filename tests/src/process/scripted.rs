@@ -9,13 +9,9 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::NewTuple;
 use bts_core::crypto::sign::{PROTOCOL_VERSION, SignedBytes, Signer};
-use bts_core::ids::{
-    ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
-};
+use bts_core::ids::{ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, VersionId};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
-use bts_core::message::{
-    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody,
-};
+use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_link::cluster::Cluster;
 use bts_link::{Closer, Dialer, FrameReader, FrameWriter, LinkLimits, LocalIdentity};
@@ -25,24 +21,25 @@ use tokio::time::timeout;
 use super::TIMEOUT;
 use super::deployment::Deployment;
 use crate::adversary::forge::ClientForge;
+use crate::kit::messages::client_request;
 
 /// Time limit for the answer to a Hello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of answers that wait for the test.
-const HEARD_MAX: usize = 65_536;
+const RECEIVED_MAX: usize = 65_536;
 
 /// An answer, and the replica that sent it.
-pub type Heard = (ReplicaId, Reply);
+pub type Received = (ReplicaId, Reply);
 
-/// The client. When it is dropped, its connections end at once.
+/// A scripted client. When it is dropped, its connections end at once.
 #[derive(Debug)]
 pub struct ScriptedClient {
     local: LocalIdentity,
     cluster: Cluster,
     forge: ClientForge,
     links: BTreeMap<ReplicaId, (Dialer, FrameWriter, Closer)>,
-    hearing: mpsc::Sender<Heard>,
-    heard: mpsc::Receiver<Heard>,
+    sender: mpsc::Sender<Received>,
+    received: mpsc::Receiver<Received>,
     requests: u64,
     entries: u64,
     takes: u64,
@@ -58,14 +55,14 @@ impl ScriptedClient {
     pub(crate) fn of(local: LocalIdentity, cluster: Cluster) -> Self {
         let key = local.signing_key().clone();
         let forge = ClientForge::new(cluster.configuration(), key, new_session());
-        let (hearing, heard) = mpsc::channel(HEARD_MAX);
+        let (sender, received) = mpsc::channel(RECEIVED_MAX);
         Self {
             local,
             cluster,
             forge,
             links: BTreeMap::new(),
-            hearing,
-            heard,
+            sender,
+            received,
             requests: 0,
             entries: 0,
             takes: 0,
@@ -107,7 +104,7 @@ impl ScriptedClient {
             }
             Err(error) => return Err(error.to_string()),
         }
-        tokio::spawn(listen(replica, reader, self.hearing.clone()));
+        tokio::spawn(listen(replica, reader, self.sender.clone()));
         self.links.insert(replica, (dialer, writer, closer));
         Ok(())
     }
@@ -146,7 +143,7 @@ impl ScriptedClient {
         RequestId(self.requests)
     }
 
-    /// Sends a request to these replicas, and waits for room in the queue of each link.
+    /// Sends a request to these replicas, and waits while the queue of a link is full.
     pub(crate) async fn send_waiting(&mut self, to: &[ReplicaId], body: ClientBody) -> RequestId {
         let frame = self.frame(body);
         for replica in to {
@@ -161,11 +158,7 @@ impl ScriptedClient {
     /// Encodes a new request.
     pub(crate) fn frame(&mut self, body: ClientBody) -> Vec<u8> {
         self.requests += 1;
-        codec::encode(&ClientRequest {
-            request: RequestId(self.requests),
-            settled_below: TakeNumber(0),
-            body,
-        })
+        codec::encode(&client_request(self.requests, body))
     }
 
     /// Sends a frame of any bytes. If the link has ended, the frame is lost.
@@ -179,10 +172,8 @@ impl ScriptedClient {
     pub fn flood(&self, to: ReplicaId, frame: Vec<u8>) -> impl Future<Output = ()> + use<> {
         let writer = self.links.get(&to).map(|(_, writer, _)| writer.clone());
         async move {
-            while let Some(Ok(())) = match &writer {
-                Some(writer) => Some(writer.send(frame.clone()).await),
-                None => None,
-            } {}
+            let Some(writer) = writer else { return };
+            while writer.send(frame.clone()).await.is_ok() {}
         }
     }
 
@@ -193,22 +184,17 @@ impl ScriptedClient {
     }
 
     /// Returns the next answer to any request.
-    pub async fn next(&mut self) -> Heard {
-        let next = timeout(TIMEOUT, self.heard.recv()).await;
+    pub async fn next(&mut self) -> Received {
+        let next = timeout(TIMEOUT, self.received.recv()).await;
         next.expect("somebody answers")
             .expect("it holds the other end itself")
-    }
-
-    /// Returns the next answer, if it has arrived.
-    pub fn try_next(&mut self) -> Option<Heard> {
-        self.heard.try_recv().ok()
     }
 
     /// Drops all further answers as they arrive.
     pub(crate) fn ignore_answers(&mut self) {
         let (_, none) = mpsc::channel(1);
-        let mut heard = std::mem::replace(&mut self.heard, none);
-        tokio::spawn(async move { while heard.recv().await.is_some() {} });
+        let mut received = std::mem::replace(&mut self.received, none);
+        tokio::spawn(async move { while received.recv().await.is_some() {} });
     }
 
     /// Waits for answers to a request, until `count` replicas gave one that `wanted` accepts.
@@ -285,12 +271,12 @@ impl ScriptedClient {
     }
 }
 
-async fn listen(from: ReplicaId, mut reader: FrameReader, hearing: mpsc::Sender<Heard>) {
+async fn listen(from: ReplicaId, mut reader: FrameReader, sender: mpsc::Sender<Received>) {
     while let Ok(Some(frame)) = reader.next().await {
         let Ok(reply) = codec::decode_client(&frame) else {
             return;
         };
-        if hearing.send((from, reply)).await.is_err() {
+        if sender.send((from, reply)).await.is_err() {
             return;
         }
     }

@@ -5,7 +5,7 @@
 //! use bts_tests::kit::node::replica;
 //!
 //! let mut c = Cluster::new(4, 1, &[3]);              // s3 sends only what the test makes it send
-//! let (a, b) = (c.client(), c.client());             // two clients, connected to all replicas
+//! let [a, b] = c.clients();                          // two clients, connected to all replicas
 //! let hold = c.world.hold(move |f| f.is("out") && f.to == replica(2)); // delays the entry on its way to s2
 //! c.out(a, tuple("todo 1"));                         // returns when the operation has ended
 //! let swap = c.start_swap(b, template("todo *"), tuple("doing 1"));
@@ -13,13 +13,13 @@
 //! c.crash_client(b);
 //! c.world.release(hold);                             // now s2 receives the entry
 //! assert_eq!(c.rdp(a, template("nothing *")), None);
-//! c.check_history();                                         // panics if the history is not linearizable
+//! c.check_history();                                 // panics if the history is not linearizable
 //! # let _ = swap;
 //! ```
 //!
 //! * Tuples and templates consist of words. Numbers become unsigned integers, and other words become texts. In templates, `*`
 //!   matches anything, and `uint` and `text` match all values of a type.
-//! * `out`, `rdp`, `rd`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic after a minute of virtual
+//! * `out`, `rdp`, `inp`, `take` (an `in`) and `swapp` wait until the operation ends, and panic after a minute of virtual
 //!   time. `start` does not wait. `finish` waits for an operation that was started.
 //! * [`World::hold`] delays the messages that its filter selects until [`World::release`], and [`World::lose`] drops them.
 //!   [`World::send`] sends a message in the name of any node.
@@ -27,8 +27,12 @@
 //!   received, and [`Cluster::forge`] signs with their keys. [`Cluster::with`] takes any other machine.
 //! * `c.show()` prints all events from then on. To see them, run `cargo test NAME -- --nocapture`.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
+use bts_core::hash::Digest;
 use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::message::FoundEntry;
 use bts_core::template::{Pattern, Template};
@@ -37,10 +41,11 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 use super::setup::Setup;
 use super::world::World;
 use crate::adversary::forge::{ClientForge, ReplicaForge};
-use crate::adversary::scripted_replica::{Heard, Inbox, ScriptedReplica};
+use crate::adversary::scripted_replica::{Inbox, Received, ScriptedReplica};
 use crate::check;
+use crate::kit::constants::MALICIOUS;
 use crate::kit::machine::ReplicaMachine;
-use crate::kit::node::{Node, replica};
+use crate::kit::node::{Envelope, Node, replica};
 
 /// How long an operation may take, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 60_000_000;
@@ -56,7 +61,7 @@ impl Cluster {
     /// Creates a cluster of `n` replicas, of which up to `f` may be faulty. The replicas in `scripted` send nothing by
     /// themselves.
     pub fn new(n: u16, f: usize, scripted: &[u16]) -> Self {
-        Self::of(Setup::calm(n, f), scripted)
+        Self::of(Setup::fault_free(n, f), scripted)
     }
 
     /// As [`new`](Self::new), but with any setup.
@@ -103,6 +108,11 @@ impl Cluster {
         self.connect(client)
     }
 
+    /// Adds `N` correct clients.
+    pub fn clients<const N: usize>(&mut self) -> [usize; N] {
+        std::array::from_fn(|_| self.client())
+    }
+
     /// Adds another client with the key of this one.
     pub fn sibling(&mut self, of: usize) -> usize {
         let key = self.world.setup.client_key(of);
@@ -122,33 +132,54 @@ impl Cluster {
 
     /// Returns the key of a malicious client. No client in the cluster has this key.
     pub fn client_forge(&self, number: usize) -> ClientForge {
-        let key = self.world.setup.client_key(1_000_000 + number);
+        let key = self.world.setup.client_key(MALICIOUS + number);
         ClientForge::new(&self.world.configuration, key, Session(1))
     }
 
     /// Returns what a scripted replica has received since the last call.
-    pub fn heard(&mut self, number: u16) -> Vec<Heard> {
+    pub fn heard(&mut self, number: u16) -> Vec<Received> {
         let inbox = self.inboxes.iter().find(|(id, _)| id.0 == number);
         let (_, inbox) = inbox.expect("a scripted replica of this cluster");
-        std::mem::take(&mut *inbox.lock().expect("nobody panics while holding it"))
+        std::mem::take(&mut *inbox.lock().expect("not poisoned"))
+    }
+
+    /// Records what `pick` returns for the messages that are sent from now on.
+    pub fn record<T: Send + 'static>(
+        &mut self,
+        pick: impl Fn(&Envelope) -> Option<T> + Send + 'static,
+    ) -> Arc<Mutex<Vec<T>>> {
+        let picked = Arc::new(Mutex::new(Vec::new()));
+        let shared = Arc::clone(&picked);
+        self.world.lose(move |envelope| {
+            shared.lock().expect("one thread").extend(pick(envelope));
+            false
+        });
+        picked
+    }
+
+    /// Drops all messages of a client after the next `count`, as if the client crashed then.
+    pub fn silence_after(&mut self, client: usize, count: usize) {
+        let sent = AtomicUsize::new(0);
+        self.world.lose(move |envelope| {
+            envelope.from == Node::Client(client) && sent.fetch_add(1, Ordering::Relaxed) >= count
+        });
     }
 
     pub fn run_ms(&mut self, span_ms: u64) {
         self.world.run_for(span_ms * 1000);
-        self.demand_no_violation();
+        self.assert_no_violation();
     }
 
     /// Runs until the condition holds. Panics after a minute of virtual time.
     pub fn run_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) {
         let held = self.world.run_until(TIMEOUT_US, holds);
-        self.demand_no_violation();
+        self.assert_no_violation();
         assert!(held, "not within a minute: {what}");
     }
 
     /// Cuts both directions between two nodes.
     pub fn cut(&mut self, one: Node, other: Node) {
-        self.world.cut_one_way(one, other);
-        self.world.cut_one_way(other, one);
+        self.world.cut(one, other);
     }
 
     /// Cuts a replica off from everybody.
@@ -195,11 +226,6 @@ impl Cluster {
         found(self.finish(handle))
     }
 
-    pub fn rd(&mut self, client: usize, template: Template) -> FoundEntry {
-        let handle = self.start(client, read(template, true));
-        found(self.finish(handle)).expect("rd does not end with None")
-    }
-
     pub fn inp(&mut self, client: usize, template: Template) -> Option<FoundEntry> {
         let handle = self.start(client, take(template, false));
         found(self.finish(handle))
@@ -234,7 +260,7 @@ impl Cluster {
     pub fn check_history(&mut self) {
         self.world.end_watches();
         self.world.check_keys();
-        self.demand_no_violation();
+        self.assert_no_violation();
         let history = self.world.history();
         let lines: Vec<_> = history.iter().map(ToString::to_string).collect();
         let wrong = check::check_history(&history);
@@ -253,8 +279,8 @@ impl Cluster {
         client
     }
 
-    fn demand_no_violation(&mut self) {
-        self.world.object();
+    fn assert_no_violation(&mut self) {
+        self.world.collect_violations();
         let violations = self.world.violations();
         assert!(violations.is_empty(), "{}", violations.join("\n"));
     }
@@ -262,7 +288,7 @@ impl Cluster {
 
 /// Returns the space that directed tests use.
 pub fn space() -> SpaceName {
-    SpaceName::new("s").expect("a good name")
+    SpaceName::new("s").expect("a valid name")
 }
 
 /// Parses a tuple such as `todo 1`.
@@ -315,6 +341,15 @@ pub fn swap(template: Template, wait: bool, replacement: Tuple) -> Op {
         template,
         wait,
         with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
+    }
+}
+
+/// Returns the request for one part of a listing.
+pub fn list(template: Template, after: Option<Digest>) -> Op {
+    Op::List {
+        space: space(),
+        template,
+        after,
     }
 }
 

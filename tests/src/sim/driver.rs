@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bts_core::counters;
-use bts_core::ids::{ClientRef, Lsn, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, ReplyBody};
+use bts_core::ids::{ClientRef, Lsn, ReplicaId};
+use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
 use bts_core::supervisor::{Action, Supervisor};
@@ -12,7 +12,8 @@ use bts_core::time::Time;
 use bts_core::{client, replica};
 
 use super::world::{ReplicaNode, World};
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::messages::client_request;
+use crate::kit::node::{Envelope, Message, Node};
 
 impl World {
     /// Passes an input to a replica, if its supervisor admits the input.
@@ -37,7 +38,7 @@ impl World {
                 Some(Action::Answer(..)) => {}
                 Some(Action::Serve) => self.on_wal_accepted(id),
                 Some(Action::Refuse) => {
-                    self.trace.line(self.now_us(), || format!("{id}: Rejected"));
+                    self.trace(|| format!("{id}: Rejected"));
                     self.observer.coverage.mark("log rejected");
                 }
                 None => return,
@@ -86,10 +87,10 @@ impl World {
                 .on_replica_events(id, &out.events, &own, &members);
             self.observer.on_records(self.moment, id, &out.records);
         }
-        let doomed = node.doomed.take_if(|_| !out.records.is_empty());
+        let crash_at_write = node.crash_at_write.take_if(|_| !out.records.is_empty());
         node.append(Time::from_micros(now_us), &mut out);
         self.start_batch(id);
-        if let Some(away_us) = doomed {
+        if let Some(away_us) = crash_at_write {
             let within_us = self.rng.below(self.setup.sync_us.1 + 1);
             self.after(within_us, move |world| world.crash_for(id, away_us));
         }
@@ -102,7 +103,7 @@ impl World {
                 }
             };
             if let Some(to) = to {
-                self.send(Flight {
+                self.send(Envelope {
                     from: Node::Replica(id),
                     to,
                     message,
@@ -149,7 +150,7 @@ impl World {
             let message = Message::Request(Arc::unwrap_or_clone(request));
             if let Some(to) = members.get(usize::from(to.0)) {
                 let (from, to) = (Node::Client(number), Node::Replica(*to));
-                self.send(Flight { from, to, message });
+                self.send(Envelope { from, to, message });
             }
         }
         for (_, event) in &out.watched {
@@ -171,11 +172,7 @@ impl World {
         let takes_part = |node: &ReplicaNode| node.wal_verdict() == WalVerdict::Accepted;
         let nodes = self.replicas.values_mut();
         for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
-            let inspect = ClientRequest {
-                request: RequestId(0),
-                settled_below: TakeNumber(0),
-                body: ClientBody::Inspect,
-            };
+            let inspect = client_request(0, ClientBody::Inspect);
             let input = replica::Input::Client(asker, inspect);
             let mut out = replica::Outputs::default();
             node.machine

@@ -9,16 +9,16 @@ use crate::kit::rng::Rng;
 /// The fault of a replica that may be faulty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaFault {
-    /// It crashes at this time, in microseconds.
+    /// Crashes at this time, in microseconds.
     Crash(u64),
-    /// It is correct, but stays cut off after the other faults have ended.
-    Away,
-    /// It is correct all the time.
-    Fine,
-    /// It lies.
+    /// Is correct, but stays cut off after the other faults have ended.
+    CutOff,
+    /// Has no fault.
+    Correct,
+    /// Is Byzantine.
     Faulty(FaultKind),
-    /// It is correct until it loses its disk, or restarts with an older copy.
-    Forgets(Loss),
+    /// Is correct until it loses its disk, or restarts with an older copy.
+    LosesDisk(Loss),
 }
 
 /// How a replica loses its disk. Times are in microseconds.
@@ -32,8 +32,8 @@ pub struct Loss {
 }
 
 impl Loss {
-    pub fn draw(trouble_us: u64, rng: &mut Rng) -> Self {
-        let at_us = rng.between(10_000, trouble_us);
+    pub fn draw(faults_us: u64, rng: &mut Rng) -> Self {
+        let at_us = rng.between(10_000, faults_us);
         Self {
             at_us,
             copied_before_us: rng.chance(500).then(|| rng.below(at_us)),
@@ -43,22 +43,17 @@ impl Loss {
 }
 
 /// Returns those of the first `replicas` replicas that are correct until the end of a run with these faults.
-pub fn lasting(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
+pub fn always_correct(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
+        use ReplicaFault::{Crash, Faulty, LosesDisk};
         let fault = replica_faults.iter().find(|(of, _)| of == number);
-        matches!(
-            fault,
-            Some((
-                _,
-                ReplicaFault::Crash(_) | ReplicaFault::Faulty(_) | ReplicaFault::Forgets(_)
-            ))
-        )
+        matches!(fault, Some((_, Crash(_) | Faulty(_) | LosesDisk(_))))
     };
     let numbers = (0..replicas).filter(|number| !ends(number));
     numbers.map(ReplicaId).collect()
 }
 
-/// Rates of faults, in events per second of the first stage.
+/// Rates of faults, in events per second of the fault stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Connections that end and begin again.
@@ -67,17 +62,17 @@ pub struct Rates {
     pub cuts: u64,
     /// Machines that stop for a while.
     pub pauses: u64,
-    /// Clients that end for good.
+    /// Clients that crash and never return.
     pub crashes: u64,
     /// Restarts of one correct replica, or of all at once.
     pub restarts: u64,
     /// Disks that are full for a while, of one correct replica or of all at once.
     pub full_disks: u64,
     /// How many of a thousand entries one correct replica does not receive from their writers.
-    pub holes: u64,
+    pub dropped_outs: u64,
 }
 
-/// The parameters of the phases.
+/// The parameters of a run that consists of phases, each with another network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Phases {
     /// Number of phases. One operation begins in each.
@@ -96,10 +91,10 @@ impl Phases {
     pub fn draw(rng: &mut Rng) -> Self {
         Self {
             count: rng.between(3, 10),
-            cut_per_mille: *rng.pick(&[300, 700, 1000]).expect("a choice"),
-            lost_per_mille: *rng.pick(&[0, 300]).expect("a choice"),
+            cut_per_mille: rng.one_of([300, 700, 1000]),
+            lost_per_mille: rng.one_of([0, 300]),
             is_silent: false,
-            length_us: *rng.pick(&[4_000, 20_000, 150_000]).expect("a choice"),
+            length_us: rng.one_of([4_000, 20_000, 150_000]),
         }
     }
 }

@@ -1,11 +1,11 @@
-//! The handshakes of new connections. They decide which replicas connect to each other, and when a replica takes part (R-1.2,
+//! The handshakes of new connections. They decide which replicas connect to each other, and when a replica begins to serve (R-1.2,
 //! A8).
 
 use bts_core::ids::ReplicaId;
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 
+use super::events::Event;
 use super::network::Link;
-use super::schedule::Event;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
@@ -14,10 +14,10 @@ const REDIAL_US: u64 = 250_000;
 
 impl World {
     /// Returns whether both ends accept a new connection. If not, it is tried again later.
-    pub(super) fn is_welcome(&mut self, link: Link) -> bool {
+    pub(super) fn handshake(&mut self, link: Link) -> bool {
         match link {
             (Node::Replica(from), Node::Replica(to)) => {
-                let goes_on = self.greet(from, to);
+                let goes_on = self.handshake_of_peers(from, to);
                 if !goes_on {
                     let at_us = self.now_us() + REDIAL_US;
                     self.plan(at_us, Event::Connect(link));
@@ -35,7 +35,8 @@ impl World {
         }
     }
 
-    fn greet(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
+    /// Lets both replicas check each other's log. Returns whether both accept.
+    fn handshake_of_peers(&mut self, from: ReplicaId, to: ReplicaId) -> bool {
         if let Err(loss) = self.check_wal(to, from) {
             self.on_refused(to, from, &loss);
             if let Some(supervisor) = &mut self.node(from).supervisor {
@@ -67,15 +68,14 @@ impl World {
     }
 
     fn on_refused(&mut self, by: ReplicaId, whom: ReplicaId, loss: &WalLoss) {
-        self.trace
-            .line(self.now_us(), || format!("{by} refuses {whom}: {loss}"));
+        self.trace(|| format!("{by} refuses {whom}: {loss}"));
         if !self.replicas[&whom].lost {
             self.violation(format!("{by} refuses {whom}, which lost nothing: {loss}"));
         }
     }
 
-    /// Checks that enough peers durably remember the log of a replica that takes part. If the replica loses this log, they reject
-    /// the next one (A8). Faulty peers count as if they remembered it.
+    /// Checks that enough peers durably remember the log of a replica that begins to serve. If the replica loses this log, they
+    /// reject the next one (A8). Faulty peers count as if they remembered it.
     fn check_remembered(&mut self, id: ReplicaId) {
         let Some(configuration) = self.configuration_of(Node::Replica(id)) else {
             return;
@@ -91,14 +91,14 @@ impl World {
         let count = self.replicas.iter().filter(remembers).count();
         let needed = configuration.size().all_but_f();
         if count + 1 < needed {
-            let what = format!("{id} takes part, and {count} peers remember it");
+            let what = format!("{id} serves, but only {count} peers remember its log");
             self.violation(what);
         }
     }
 
-    /// Lets clients connect to a replica that begins to take part.
+    /// Lets clients connect to a replica that begins to serve.
     pub(super) fn on_wal_accepted(&mut self, id: ReplicaId) {
-        self.trace.line(self.now_us(), || format!("{id}: Accepted"));
+        self.trace(|| format!("{id}: Accepted"));
         self.check_remembered(id);
         let all = std::mem::take(&mut self.unserved);
         let (these, others) = all

@@ -28,11 +28,11 @@ use crate::kit::node::Node;
 
 impl World {
     /// Passes an input to a reconfigurer after a delay, or when its process has resumed.
-    pub(super) fn tell_host(&mut self, id: ReplicaId, delay_us: u64, input: Input) {
+    pub(super) fn deliver_to_host(&mut self, id: ReplicaId, delay_us: u64, input: Input) {
         self.after(delay_us, move |world| {
             let now_us = world.now_us();
             match world.node(id).timing.postponed(now_us) {
-                Some(until_us) => world.tell_host(id, until_us - now_us, input),
+                Some(until_us) => world.deliver_to_host(id, until_us - now_us, input),
                 None => world.drive_host(id, input),
             }
         });
@@ -46,12 +46,12 @@ impl World {
         let wanted = deadline.map(|at| at.since(Time::ZERO).as_micros().max(now_us));
         if let Some(at_us) = wanted.filter(|at| host.tick_us.is_none_or(|planned| *at < planned)) {
             host.tick_us = wanted;
-            self.tell_host(id, at_us - now_us, Input::Tick);
+            self.deliver_to_host(id, at_us - now_us, Input::Tick);
         }
     }
 
-    /// Returns whether both ends of a new connection serve the same configuration. If that of the dialer has ended, the listener
-    /// shows the transition.
+    /// Returns whether both ends of a new connection serve the same configuration. If the configuration of the dialer has ended,
+    /// the listener shows the transition.
     pub(super) fn share_configuration(&mut self, (dialer, listener): Link) -> bool {
         let (Node::Replica(to), Some(own)) = (listener, self.configuration_of(dialer)) else {
             return false;
@@ -64,7 +64,7 @@ impl World {
         match (host.shown_transition(&own), dialer) {
             (Some(transition), Node::Replica(from)) => {
                 let ended = Input::Reply(key, Reply::Ended(Box::new(transition)));
-                self.tell_host(from, 1_000, ended);
+                self.deliver_to_host(from, 1_000, ended);
                 false
             }
             (Some(transition), Node::Client(number)) => {
@@ -155,8 +155,7 @@ impl World {
         for change in writes {
             match change {
                 FileOp::Write(name, bytes) => {
-                    self.trace
-                        .line(self.now_us(), || format!("{id} writes {name}"));
+                    self.trace(|| format!("{id} writes {name}"));
                     if let FileName::Transition(_) = name {
                         self.check_transition(Node::Replica(id), &decode(&bytes));
                     }
@@ -227,10 +226,10 @@ impl World {
     /// Sends a request or a reply. The simulated operators ignore replies.
     fn transmit(&mut self, from: ReplicaId, to: PublicKey, input: Input) {
         match self.host_of(to) {
-            Some(to) if to == from => self.tell_host(to, 0, input),
+            Some(to) if to == from => self.deliver_to_host(to, 0, input),
             Some(to) => {
                 for delay_us in self.network.delays(Node::Replica(from), Node::Replica(to)) {
-                    self.tell_host(to, delay_us, input.clone());
+                    self.deliver_to_host(to, delay_us, input.clone());
                 }
             }
             None => {}
@@ -243,7 +242,7 @@ impl World {
             return self.observer.coverage.mark("old configuration served");
         }
         if host.serves.take().is_some() {
-            self.trace.line(self.now_us(), || format!("{id} stops"));
+            self.trace(|| format!("{id} stops"));
             self.node(id).machine = Box::new(ScriptedReplica::mute().0);
             self.lose_some_unsynced(id);
             self.end_links_of(Node::Replica(id));
@@ -298,8 +297,7 @@ impl World {
         };
         let next = Arc::new(next);
         self.check_transition(client, transition);
-        self.trace
-            .line(self.now_us(), || format!("{client} is reconfigured"));
+        self.trace(|| format!("{client} is reconfigured"));
         self.end_links_of(client);
         self.drop_notices(client);
         if self.unfinished().any(|open| open.client == number) {
@@ -312,7 +310,8 @@ impl World {
         let accepted_by = std::mem::take(&mut node.accepted_by);
         node.was_admitted |= accepted_by.len() >= node.configuration.size().weak_quorum();
         node.configuration = Arc::clone(&next);
-        // The state machine cannot tell such a client from one that a later change adds. Its application gives up.
+        // A client that was never admitted cannot tell whether it is excluded or not yet added. Assume that its application gives
+        // up.
         if !node.was_admitted && !next.policy().admits(&node.identity.key) {
             return self.crash_client(number);
         }

@@ -1,11 +1,11 @@
 //! The deterministic simulator. It runs the state machines of the real programs with a simulated clock, network and disk, and
 //! causes faults.
 //!
-//! * [`cluster`]: directed tests. Start there.
+//! * [`cluster`]: the API for directed tests. Start there.
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.
-//! * [`network`], [`disk`], [`clock`]: what the state machines depend on.
-//! * [`run`], [`swarm`], [`workload`]: random runs, each determined by a seed.
-//! * [`observer`], [`coverage`]: checks and counts of all messages.
+//! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
+//! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
+//! * [`observer`], [`coverage`]: check and count all messages.
 
 pub mod batch;
 pub mod batching_client;
@@ -17,10 +17,10 @@ pub mod disk;
 pub mod fault_parameters;
 pub mod network;
 pub mod observer;
+pub mod params;
 pub mod rights;
 pub mod run;
 pub mod setup;
-pub mod swarm;
 pub mod trace;
 pub mod watch_check;
 pub mod workload;
@@ -32,6 +32,7 @@ mod change_state;
 mod changes;
 mod contents;
 mod driver;
+mod events;
 mod faults;
 mod first_start;
 mod handshakes;
@@ -45,7 +46,6 @@ mod links;
 mod operations;
 mod phases;
 mod power;
-mod schedule;
 mod secrets;
 mod session_ends;
 mod timing;

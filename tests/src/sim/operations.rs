@@ -2,9 +2,9 @@
 
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakePayload;
-use bts_core::ids::{ClientRef, VersionId};
+use bts_core::ids::VersionId;
 
-use super::invocation::{Invocation, KeyCall, Offers, describe};
+use super::invocation::{Invocation, KeyCall, SwapResults, describe};
 use super::watch_check::WatchCheck;
 use super::world::World;
 use crate::check::history::{Answer, Call, Effect, Moment, Operation, TupleVersion};
@@ -14,15 +14,15 @@ impl World {
     /// Starts an operation.
     pub fn invoke(&mut self, client: usize, op: Op) -> Handle {
         let handle = Handle(self.invocations.len() as u64);
-        let offers = Offers::default();
-        let (space, call, waits, op) = describe(op, &offers);
+        let swap_results = SwapResults::default();
+        let (space, call, waits, op) = describe(op, &swap_results);
         let key = self.clients[client].identity.key;
         if let Some(watch) = WatchCheck::of(&op, handle, key, &self.configuration) {
             let earlier = self.watches.insert(client, watch);
             assert!(earlier.is_none(), "c{client} has a watch already");
         }
         self.moment += 1;
-        self.trace.line(self.now_us(), || match call {
+        self.trace(|| match call {
             Call::Ghost => format!("c{client} calls {} {op:?}", handle.0),
             _ => format!("c{client} calls {} {call}", handle.0),
         });
@@ -37,7 +37,7 @@ impl World {
             ended: None,
             entry: None,
             listed: Vec::new(),
-            offers,
+            swap_results,
             key: KeyCall::of(&op),
         });
         let takes = self.observer.coverage.count("take");
@@ -50,15 +50,14 @@ impl World {
             new.find(|entry| matches!(&invocation.call, Call::Out(own) if *own == entry.tuple));
         invocation.entry = own.map(|entry| entry.id.clone());
         if self.observer.coverage.count("take") > takes {
-            self.observer.coverage.mark("warm take");
+            self.observer.coverage.mark("take of a prefetched entry");
         }
         handle
     }
 
     pub fn cancel(&mut self, handle: Handle) {
         let client = self.invocation(handle).client;
-        self.trace
-            .line(self.now_us(), || format!("c{client} cancels {}", handle.0));
+        self.trace(|| format!("c{client} cancels {}", handle.0));
         self.observer.coverage.mark("operation cancelled");
         let invocation = self.invocation(handle);
         if invocation.waits && invocation.ended.is_none() {
@@ -96,9 +95,7 @@ impl World {
     pub(super) fn on_done(&mut self, client: usize, handle: Handle, outcome: Outcome) {
         self.moment += 1;
         let moment = self.moment;
-        self.trace.line(self.now_us(), || {
-            format!("c{client} ends {} {outcome:?}", handle.0)
-        });
+        self.trace(|| format!("c{client} ends {} {outcome:?}", handle.0));
         self.check_outcome(client, &outcome);
         self.check_authors(client, &outcome);
         let Some(outcome) = self.join_parts(handle, outcome) else {
@@ -133,7 +130,7 @@ impl World {
             ));
         }
         let (client, space) = (invocation.client, invocation.space.clone());
-        let template = invocation.call_template().expect("a listing").clone();
+        let template = invocation.call.template().expect("a listing").clone();
         self.observer.coverage.mark("listing in parts");
         self.after(0, move |world| {
             if world.is_alive(Node::Client(client)) {
@@ -172,7 +169,7 @@ impl World {
     pub fn history(&self) -> Vec<Operation> {
         let invocations = self.invocations.iter().filter(|i| i.call != Call::Ghost);
         let mut history: Vec<_> = invocations.clone().map(|i| self.operation(i)).collect();
-        history.extend(self.put_back(&history));
+        history.extend(self.rewritten_entries(&history));
         history.extend(self.foreign_takes());
         history.extend(self.foreign_entries(&history));
         for (operation, invocation) in history.iter_mut().zip(invocations) {
@@ -205,8 +202,7 @@ impl World {
         }
     }
 
-    /// Returns what an operation without an answer may have done: written the entry, or won one of the take requests, that its
-    /// client sent.
+    /// Returns the possible effects of an unanswered operation: the write of its entry, or the win of one of its take requests.
     fn possible(&self, invocation: &Invocation) -> Vec<Effect> {
         let client = self.clients[invocation.client].identity;
         let written = self.observer.sent_entries().iter().filter(|entry| {
@@ -214,21 +210,17 @@ impl World {
             let is_its = invocation.entry.as_ref() == Some(&entry.id);
             is_its && !self.is_acknowledged(&entry.id)
         });
-        let written = written.map(|entry| {
-            Effect::Write(TupleVersion {
-                id: entry.id.clone(),
-                tuple: entry.tuple.clone(),
-            })
-        });
+        let written = written
+            .map(|entry| Effect::Write(TupleVersion::new(entry.id.clone(), entry.tuple.clone())));
         let takes = self.observer.takes().filter(|(hash, take)| {
             let winner = self.observer.decided_on(&take.payload.id);
             let may_win = winner.is_none_or(|winner| winner == **hash);
-            is_by(&take.payload, client) && take.since >= invocation.started && may_win
+            take.payload.taker() == client && take.since >= invocation.started && may_win
         });
         let takes = takes.filter_map(|(_, take)| {
             let offered = || invocation.offered(&take.payload);
             let taken = self.content_of(&take.payload).or_else(offered)?;
-            let template = invocation.call_template()?;
+            let template = invocation.call.template()?;
             let offered = invocation.replacement_for(&taken.tuple) == take.payload.replacement;
             (template.matches(&taken.tuple) && offered).then(|| replace(&take.payload, taken))
         });
@@ -242,18 +234,15 @@ impl World {
             .any(|(_, outcome)| matches!(outcome, Outcome::Written(written, _) if written == id))
     }
 
-    /// Returns the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
-    fn put_back(&self, history: &[Operation]) -> Vec<Operation> {
+    /// Returns ghosts for the entries that clients wrote again after a cancelled `in` had taken them (R-4.3b).
+    fn rewritten_entries(&self, history: &[Operation]) -> Vec<Operation> {
         let known: Vec<_> = history.iter().flat_map(all_written).collect();
         let own = self.observer.sent_entries().iter();
         own.filter(|entry| !known.contains(&entry.id))
             .map(|entry| {
-                let content = TupleVersion {
-                    id: entry.id.clone(),
-                    tuple: entry.tuple.clone(),
-                };
+                let content = TupleVersion::new(entry.id.clone(), entry.tuple.clone());
                 ghost(
-                    "back",
+                    "rewrite",
                     &content.id.clone(),
                     entry.since,
                     Effect::Write(content),
@@ -262,7 +251,7 @@ impl World {
             .collect()
     }
 
-    /// Returns the writes that only malicious clients can have done.
+    /// Returns ghosts for the writes that only malicious clients can have done.
     fn foreign_entries(&self, history: &[Operation]) -> Vec<Operation> {
         let taken = history.iter().flat_map(Operation::possible);
         let taken = taken.filter_map(|effect| match effect {
@@ -277,12 +266,13 @@ impl World {
                 foreign.push(content);
             }
         }
-        let write =
-            |content: &TupleVersion| ghost("evil", &content.id, 0, Effect::Write(content.clone()));
+        let write = |content: &TupleVersion| {
+            ghost("malicious", &content.id, 0, Effect::Write(content.clone()))
+        };
         foreign.into_iter().map(write).collect()
     }
 
-    /// Returns the tuples that malicious clients took, or that expired.
+    /// Returns ghosts for the tuples that malicious clients took, or that expired.
     fn foreign_takes(&self) -> Vec<Operation> {
         let decided = self.observer.decided();
         let foreign = decided.filter(|(id, take)| {
@@ -292,7 +282,12 @@ impl World {
         });
         let ghosts = foreign.filter_map(|(id, take)| {
             let taken = self.content_of(&take.payload)?;
-            Some(ghost("evil", id, take.since, replace(&take.payload, taken)))
+            Some(ghost(
+                "malicious",
+                id,
+                take.since,
+                replace(&take.payload, taken),
+            ))
         });
         ghosts.collect()
     }
@@ -329,10 +324,10 @@ fn all_written(operation: &Operation) -> Vec<VersionId> {
 }
 
 fn replace(take: &TakePayload, taken: TupleVersion) -> Effect {
-    let replacement = take.replacement.as_ref().map(|replacement| TupleVersion {
-        id: take.id.next(),
-        tuple: replacement.tuple.clone(),
-    });
+    let replacement = take
+        .replacement
+        .as_ref()
+        .map(|replacement| TupleVersion::new(take.id.next(), replacement.tuple.clone()));
     Effect::Replace(taken, replacement.into_iter().collect())
 }
 
@@ -348,8 +343,4 @@ fn ghost(who: &str, id: &VersionId, started: Moment, effect: Effect) -> Operatio
         answer: Answer::Open(vec![effect]),
         hidden: Vec::new(),
     }
-}
-
-fn is_by(take: &TakePayload, client: ClientRef) -> bool {
-    take.client == client.key && take.session == client.session
 }

@@ -7,9 +7,9 @@ use bts_core::peer_wals::{KnownWal, WalVerdict};
 use bts_core::replica::{self, Replica};
 
 use super::disk::Disk;
+use super::events::Event;
 use super::host::Host;
 use super::network::Link;
-use super::schedule::Event;
 use super::setup::incarnation;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
@@ -27,15 +27,15 @@ impl World {
     }
 
     /// Crashes a replica at about the time when its next write is synced, and restarts it after `away_us`.
-    pub fn doom(&mut self, id: ReplicaId, away_us: u64) {
+    pub fn crash_at_next_write(&mut self, id: ReplicaId, away_us: u64) {
         if let Some(node) = self.replicas.get_mut(&id) {
-            node.doomed = Some(away_us);
+            node.crash_at_write = Some(away_us);
         }
     }
 
     /// Crashes a replica, as `kill -9` or a power failure does. A random prefix of its unsynced records survives.
     pub fn crash_replica(&mut self, id: ReplicaId) {
-        self.trace.line(self.now_us(), || format!("{id} crashes"));
+        self.trace(|| format!("{id} crashes"));
         if let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) {
             node.alive = false;
             self.lose_some_unsynced(id);
@@ -126,11 +126,11 @@ impl World {
 
     /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on it counts
     /// as faulty, unless its peers must notice the loss.
-    pub(super) fn lose_memory(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
+    pub(super) fn lose_log(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
         let is_whole = copy.is_none();
         let disk = copy.unwrap_or_else(|| Disk::new(Incarnation(self.rng.number())));
-        let who_know = self.who_know_more(id, disk.position()).count();
-        let is_noticed = is_whole || who_know >= self.configuration.size().weak_quorum();
+        let witnesses = self.peers_with_longer_log(id, disk.position()).count();
+        let is_noticed = is_whole || witnesses >= self.configuration.size().weak_quorum();
         self.crash_replica(id);
         let Some(node) = self.replicas.get_mut(&id) else {
             return;
@@ -139,20 +139,24 @@ impl World {
         if !is_noticed {
             self.observer.distrust_replica(id);
         }
-        if is_whole && self.who_know_another(id).next().is_none() {
+        if is_whole && self.peers_with_other_log(id).next().is_none() {
             let mark = "disk lost before anybody knew it";
             self.observer.coverage.mark(mark);
         }
         self.observer.coverage.mark(match (is_whole, is_noticed) {
             (true, _) => "disk lost",
             (false, true) => "older copy that is noticed",
-            (false, false) => "older copy that may pass",
+            (false, false) => "older copy that may go unnoticed",
         });
         self.after(away_us, move |world| world.restart_replica(id));
     }
 
     /// Returns the correct replicas that durably remember a longer log of this replica.
-    fn who_know_more(&self, id: ReplicaId, position: Lsn) -> impl Iterator<Item = ReplicaId> {
+    fn peers_with_longer_log(
+        &self,
+        id: ReplicaId,
+        position: Lsn,
+    ) -> impl Iterator<Item = ReplicaId> {
         let knows = move |node: &ReplicaNode| {
             let known = node.disk.peers().get(&id);
             known.is_some_and(|known| known.position > position)
@@ -163,9 +167,9 @@ impl World {
         others.map(|(other, _)| *other)
     }
 
-    /// Returns whether all replicas that lost records have learned of it. Losses that fewer than `f + 1` of the `reached`
-    /// replicas remember do not count.
-    pub(super) fn has_told_the_lost(&self, reached: &[ReplicaId]) -> bool {
+    /// Returns whether each replica that lost records knows that its peers reject its log. Ignores losses that fewer than `f + 1`
+    /// of the `reached` replicas can notice.
+    pub(super) fn rejects_lost_logs(&self, reached: &[ReplicaId]) -> bool {
         let mut lost = self
             .replicas
             .iter()
@@ -173,15 +177,15 @@ impl World {
             .filter(|(_, node)| node.host.is_serving(&self.configuration));
         lost.all(|(id, node)| {
             let position = node.disk.position();
-            let more = self.who_know_more(*id, position);
-            let who: BTreeSet<_> = more.chain(self.who_know_another(*id)).collect();
+            let more = self.peers_with_longer_log(*id, position);
+            let who: BTreeSet<_> = more.chain(self.peers_with_other_log(*id)).collect();
             let count = who.iter().filter(|who| reached.contains(who)).count();
             let is_bound = count >= self.configuration.size().weak_quorum();
             !is_bound || node.wal_verdict() == WalVerdict::Rejected
         })
     }
 
-    /// Returns the empty disk of a replica that knows all others, and that all others remember.
+    /// Returns an empty disk whose log all peers have already accepted.
     pub(super) fn settled_disk(&self, id: ReplicaId) -> Disk {
         let known = |peer| KnownWal {
             incarnation: incarnation(peer),
@@ -195,7 +199,7 @@ impl World {
     }
 
     /// Replaces the disk of a replica by an empty one that claims to be the same. Neither the replica nor its peers can notice
-    /// that. All replicas must take part, and no batch may be in flight.
+    /// that. All replicas must be serving, and no batch may be in flight.
     pub fn lose_disk(&mut self, id: ReplicaId) {
         let empty = self.settled_disk(id);
         for (of, node) in &mut self.replicas {
@@ -217,22 +221,20 @@ impl World {
         self.crash_replica(id);
     }
 
-    /// Ends a client for good, as kill -9 does.
+    /// Crashes a client, as `kill -9` does. The client never returns.
     pub fn crash_client(&mut self, number: usize) {
-        self.trace
-            .line(self.now_us(), || format!("c{number} crashes"));
+        self.trace(|| format!("c{number} crashes"));
         self.clients[number].alive = false;
         self.end_links_of(Node::Client(number));
     }
 
-    /// Stops a machine for a while, as SIGSTOP does; what arrives meanwhile waits.
+    /// Stops a machine for a while, as SIGSTOP does. Its events are postponed.
     pub fn pause(&mut self, node: Node, span_us: u64) {
         if !self.is_alive(node) {
             return;
         }
         let until = self.now_us() + span_us;
-        self.trace
-            .line(self.now_us(), || format!("{node} pauses until {until}"));
+        self.trace(|| format!("{node} pauses until {until}"));
         if let Some(timing) = self.timing_of(node) {
             timing.stop_until(until);
         }

@@ -23,19 +23,19 @@ use super::change_state::Changes;
 use super::clock::Clock;
 use super::contents::Contents;
 use super::disk::Disk;
+use super::events::{Event, EventQueue, Notice};
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
-use super::schedule::{Event, Notice, Schedule};
 use super::setup::{Setup, client_ref};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
 use super::watch_check::WatchCheck;
 use super::work_limits::WorkLimits;
 use crate::kit::machine::{ClientMachine, ReplicaMachine};
-use crate::kit::node::{Flight, Message, Node};
+use crate::kit::node::{Envelope, Message, Node};
 use crate::kit::rng::Rng;
 
 /// A replica, its disk, its timing, and the server around it.
@@ -57,7 +57,7 @@ pub struct ReplicaNode {
     /// Whether it restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
-    pub(super) doomed: Option<u64>,
+    pub(super) crash_at_write: Option<u64>,
 }
 
 impl ReplicaNode {
@@ -103,14 +103,14 @@ pub struct World {
     pub(super) rng: Rng,
     /// Connections that nobody could dial because of a cut.
     pub(super) undialled: BTreeSet<Link>,
-    /// Clients that wait for a replica to take part.
+    /// Connections of clients that wait until a replica serves.
     pub(super) unserved: BTreeSet<Link>,
     pub(super) intercepts: Intercepts,
     now_us: u64,
     steps: u64,
     /// How many of the steps concerned malicious clients.
-    spam: u64,
-    schedule: Schedule<Self>,
+    malicious_steps: u64,
+    schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
 }
@@ -135,8 +135,8 @@ impl World {
             intercepts: Intercepts::default(),
             now_us: 0,
             steps: 0,
-            spam: 0,
-            schedule: Schedule::default(),
+            malicious_steps: 0,
+            schedule: EventQueue::new(),
             violations: Vec::new(),
             healing: false,
             first: Arc::clone(&configuration),
@@ -174,7 +174,7 @@ impl World {
             disk,
             timing: self.timing(),
             work_limits: WorkLimits::default(),
-            doomed: None,
+            crash_at_write: None,
         };
         self.replicas.insert(ReplicaId(number), node);
         if correct {
@@ -194,7 +194,7 @@ impl World {
         let identity = client_ref(&key, session);
         let options = self.setup.client_options(&self.first, key, session);
         let client = client::Client::new(options);
-        let machine = Box::new(BatchingClient::new(client, self.setup.gathers));
+        let machine = Box::new(BatchingClient::new(client, self.setup.batch_delay));
         self.observer.trust_client(identity);
         self.add_client_machine(machine, identity, true)
     }
@@ -231,8 +231,8 @@ impl World {
     }
 
     /// Returns how many of the events concerned malicious clients.
-    pub fn spam(&self) -> u64 {
-        self.spam
+    pub fn malicious_steps(&self) -> u64 {
+        self.malicious_steps
     }
 
     /// Returns whether the faults have ended.
@@ -242,7 +242,7 @@ impl World {
 
     /// Notes that the faults have ended.
     pub fn begin_healing(&mut self) {
-        self.trace.line(self.now_us, || "healing".to_owned());
+        self.trace(|| "healing".to_owned());
         self.healing = true;
     }
 
@@ -260,7 +260,7 @@ impl World {
 
     /// Records a violation, which ends the run.
     pub fn violation(&mut self, what: String) {
-        self.trace.line(self.now_us, || format!("VIOLATION {what}"));
+        self.trace(|| format!("VIOLATION {what}"));
         self.violations.push(what);
     }
 
@@ -272,10 +272,15 @@ impl World {
     }
 
     /// Records the violations that the observer has found.
-    pub fn object(&mut self) {
-        for objection in self.observer.take_objections() {
-            self.violation(objection);
+    pub fn collect_violations(&mut self) {
+        for violation in self.observer.take_violations() {
+            self.violation(violation);
         }
+    }
+
+    /// Adds a line to the trace, if tracing is on.
+    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
+        self.trace.line(self.now_us, text);
     }
 
     /// Plans a function call.
@@ -307,18 +312,18 @@ impl World {
 
     /// Handles the next event.
     pub fn step(&mut self) {
-        let Some(next) = self.schedule.pop() else {
+        let Some((slot, event)) = self.schedule.pop() else {
             return;
         };
-        self.now_us = self.now_us.max(next.at_us);
-        if let Some(later) = self.postponed(&next.event) {
-            return self.schedule.postpone(next, later);
+        self.now_us = self.now_us.max(slot.0);
+        if let Some(later) = self.postponed(&event) {
+            return self.schedule.postpone(slot, event, later);
         }
         self.steps += 1;
-        if let Some(Node::Client(number)) = next.event.node() {
-            self.spam += u64::from(!self.clients[number].correct);
+        if let Some(Node::Client(number)) = event.node() {
+            self.malicious_steps += u64::from(!self.clients[number].correct);
         }
-        match next.event {
+        match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
             Event::Connect(link) => self.on_connect(link),
             Event::Notice(node, notice) => self.on_notice(node, notice),
@@ -326,9 +331,7 @@ impl World {
             Event::Tick(node) => self.on_tick(node),
             Event::Act(act) => act(self),
         }
-        if self.observer.objects() {
-            self.object();
-        }
+        self.collect_violations();
     }
 
     pub(super) fn plan(&mut self, at_us: u64, event: Event<Self>) {
@@ -345,9 +348,8 @@ impl World {
         if !self.network.arrives(&delivery) {
             return;
         }
-        let Flight { from, to, message } = delivery.flight;
-        self.trace
-            .line(self.now_us, || format!("{from} => {to} {message}"));
+        let Envelope { from, to, message } = delivery.envelope;
+        self.trace(|| format!("{from} => {to} {message}"));
         match (from, to, message) {
             (Node::Client(from), Node::Replica(to), Message::Request(request)) => {
                 let from = self.clients[from].identity;
@@ -363,14 +365,15 @@ impl World {
                 self.drive_client(to, client::Input::Reply(from, reply));
             }
             (from, to, message) => {
-                self.violation(format!("{from} sent {to} what cannot be sent: {message}"));
+                self.violation(format!(
+                    "{from} sent {to} the wrong type of message: {message}"
+                ));
             }
         }
     }
 
     fn on_notice(&mut self, node: Node, notice: Notice) {
-        self.trace
-            .line(self.now_us, || format!("{node} {notice:?}"));
+        self.trace(|| format!("{node} {notice:?}"));
         match (node, notice) {
             (Node::Replica(id), Notice::Replica(input)) => self.drive_replica(id, input),
             (Node::Client(number), Notice::Client(input)) => self.drive_client(number, input),

@@ -30,9 +30,10 @@ fn deployment() -> Deployment {
 
 /// Returns the settings of a client. They always name the first configuration.
 fn config(cluster: &Cluster, number: usize) -> Config {
-    let deployment = cluster.deployment();
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    config.expect("a client").with_connect_timeout(TIMEOUT)
+    cluster
+        .deployment()
+        .config(number)
+        .with_connect_timeout(TIMEOUT)
 }
 
 async fn space(cluster: &Cluster, number: usize, name: &str) -> Space {
@@ -96,14 +97,7 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
         assert!(cluster.node(replica.0).stop());
         cluster.node(replica.0).clear_log();
         cluster.restart(replica.0);
-        let has_started = async || {
-            cluster
-                .node(replica.0)
-                .log()
-                .contains("a quorum (")
-                .then_some(())
-        };
-        until("the replica has rejoined", has_started).await;
+        cluster.wait_for_log(replica.0, "a quorum (").await;
         workers.operations(10).await;
     }
 
@@ -137,7 +131,7 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     assert!(
         liar.is_alive() && liar.log().contains("in configuration 6"),
         "{}",
-        liar.last_words()
+        liar.end_of_log()
     );
     other.out(("last", 7u64)).await.expect("a quorum");
     let last: (String, u64) = waiting.await.expect("no panic").expect("it has waited");
@@ -208,7 +202,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     let deployment = deployment();
     let settings = deployment.settings_of(ReplicaId(LIAR));
     let text = fs::read_to_string(&settings).expect("the settings");
-    fs::write(settings, text.replace("= \"sync\"", "= \"memory\"")).expect("our folder");
+    fs::write(settings, text.replace("= \"sync\"", "= \"memory\"")).expect("a writable folder");
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let workers = start_work(&cluster).await;
     let first = cluster.deployment().cluster().clone();
@@ -231,7 +225,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     let [mut one, mut other] = [first.unchanged(), first.unchanged()];
     one.policy.remove(&key(&cluster, STOLEN));
     other.policy.remove(&key(&cluster, 2));
-    // One operator key cannot stop a replica, however often it approves. Neither can a client that is no operator.
+    // One operator key cannot stop a replica, however often it approves. Neither can a client that is not an operator.
     for _ in 0..2 {
         assert!(matches!(
             show(0, 0, &one).await,
@@ -271,10 +265,9 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     workers.operations(20).await;
 
     let data = cluster.deployment().data_of(ReplicaId(2));
-    fs::remove_dir_all(&data).expect("our folder");
+    fs::remove_dir_all(&data).expect("a writable folder");
     cluster.restart(2);
-    let is_rejected = async || cluster.node(2).log().contains("lost records").then_some(());
-    until("the peers reject the replica without data", is_rejected).await;
+    cluster.wait_for_log(2, "lost records").await;
     change(&cluster, |_| {}).await;
     cluster.node(0).kill();
     workers.operations(20).await;

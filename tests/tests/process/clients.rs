@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bts_client::{Client, Config, template};
+use bts_client::template;
 use bts_core::counters;
 use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::tuple::Tuple;
@@ -53,7 +53,7 @@ async fn die_after(
     recorder: &Arc<HistoryRecorder>,
 ) -> bool {
     let mut scripted = cluster.scripted_client().await;
-    let tuple = || Tuple(vec![key.into(), recorder.number().into()]);
+    let tuple = || recorder.new_tuple(key);
     let (taken, replacement) = (tuple(), swaps.then(tuple));
     let began = recorder.moment();
     let target = scripted.write(taken.clone()).await;
@@ -65,25 +65,25 @@ async fn die_after(
     );
     scripted.begin_inp(of_key(key)).await;
     let began = recorder.moment();
-    match engage(votes, &mut scripted, &target, replacement.clone()).await {
+    match request_votes(votes, &mut scripted, &target, replacement.clone()).await {
         CrashPoint::Nothing => {}
         CrashPoint::Begun => {
-            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement))
+            recorder.note_possible("dying", began, ClientResult::MaybeTaken(taken, replacement))
         }
         CrashPoint::Lost => {
-            recorder.suspect("dying", began, ClientResult::MaybeTaken(taken, replacement));
+            recorder.note_possible("dying", began, ClientResult::MaybeTaken(taken, replacement));
             return false;
         }
         // From here on a program may know that it won, so nobody else may get the tuple.
         CrashPoint::Won => {
-            let (call, told) = match replacement {
+            let (call, result) = match replacement {
                 None => (Call::Take(of_key(key)), ClientResult::Found(taken)),
                 Some(replacement) => (
                     Call::Swap(of_key(key)),
                     ClientResult::Swapped(taken, replacement),
                 ),
             };
-            recorder.note("dying", call, began, told);
+            recorder.note("dying", call, began, result);
         }
     }
     true
@@ -98,7 +98,7 @@ enum CrashPoint {
 }
 
 /// Sends a take request to this many replicas, and waits for their replies.
-async fn engage(
+async fn request_votes(
     votes: usize,
     scripted: &mut ScriptedClient,
     target: &Target,
@@ -136,10 +136,7 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
         let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
             .connect_to(&[replica])
             .await;
-        let tuple = Tuple(vec![
-            key.as_str().into(),
-            workers.recorder().number().into(),
-        ]);
+        let tuple = workers.recorder().new_tuple(&key);
         let entry = scripted.new_entry(&space_name(), tuple);
         let request = scripted.send(&[replica], ClientBody::Out { entry });
         scripted.answers(request, 1, Some).await;
@@ -153,10 +150,7 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
             .await
             .expect("three replicas answer");
         cluster.node(replica.0).resume();
-        assert!(
-            second.is_some(),
-            "what was read at {replica} is there no more"
-        );
+        assert!(second.is_some(), "the entry of {replica} is gone");
     }
     workers.finish().await;
 }
@@ -165,14 +159,13 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
 #[tokio::test]
 async fn clients_r69_end_their_session_when_they_close() {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
-    let connect = |number| {
-        let deployment = cluster.deployment();
-        let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-        Client::connect(config.expect("a client"))
-    };
     for (number, takes, ended) in [(1, false, 0), (1, true, 3)] {
-        let client = connect(number).await.expect("the cluster is there");
-        let space = client.space("jobs").expect("a good name");
+        let client = cluster
+            .deployment()
+            .connect(number)
+            .await
+            .expect("a quorum");
+        let space = client.space("jobs").expect("a valid name");
         space.out(("job", 1u64)).await.expect("written");
         if takes {
             let (_, number) = space.take(template!["job", ?u64]).await.expect("taken");
@@ -189,7 +182,7 @@ async fn clients_r69_end_their_session_when_they_close() {
         }
         assert!(
             knowing >= ended && (ended > 0 || knowing == 0),
-            "{knowing} know of it"
+            "{knowing} replicas know of the end"
         );
     }
 }

@@ -9,7 +9,7 @@ mod crash;
 mod durable;
 mod farm;
 mod faulty;
-mod full_cluster;
+mod full_disks;
 mod join;
 mod keys;
 mod killed;

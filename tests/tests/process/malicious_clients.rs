@@ -7,11 +7,12 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Refused, ReplyBody, TakeMessage};
+use bts_core::ids::{Ballot, ReplicaId};
+use bts_core::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
+use bts_tests::kit::messages::client_request;
 use bts_tests::process::{
     ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, of_key,
     space_name,
@@ -25,12 +26,12 @@ const ATTACKED: usize = 8;
 
 #[tokio::test]
 async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         let one = take_request(&mut scripted, &target, None);
         let other = take_request(&mut scripted, &target, Some(replacement.clone()));
         suspect(workers.recorder(), &taken, None);
@@ -56,7 +57,7 @@ fn take_request(
     })
 }
 
-/// Returns whether a take request has won, when all replicas know it. Asserts that they agree.
+/// Waits until all replicas know the outcome of a take request, and returns whether it has won. Asserts that they agree.
 async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: ClientBody) -> bool {
     let request = scripted.send(replicas, take);
     let outcome = |body| match body {
@@ -72,7 +73,7 @@ async fn has_won(scripted: &mut ScriptedClient, replicas: &[ReplicaId], take: Cl
 
 #[tokio::test]
 async fn malicious_client_with_two_contents_for_one_id_is_reported() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
@@ -82,7 +83,7 @@ async fn malicious_client_with_two_contents_for_one_id_is_reported() {
             let tuple = Tuple(vec![key.into(), number.into()]);
             let entry = scripted.entry(id.clone(), tuple.clone());
             let recorder = workers.recorder();
-            recorder.suspect(
+            recorder.note_possible(
                 "malicious",
                 recorder.moment(),
                 ClientResult::MaybeWritten(tuple),
@@ -104,12 +105,12 @@ async fn malicious_client_with_two_contents_for_one_id_is_reported() {
 /// The proof of a replacement is the decision of its swap.
 #[tokio::test]
 async fn malicious_client_with_forged_decisions_is_reported() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
         let (target, _) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         let take = scripted.take_of(&target, Some(replacement));
         for (kind, ballot) in [
             (VoteKind::First, 0),
@@ -147,13 +148,13 @@ async fn malicious_client_with_forged_decisions_is_reported() {
 
 #[tokio::test]
 async fn malicious_client_that_replays_old_messages_changes_nothing() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     workers.start(12);
     let replicas = cluster.correct();
     let mut old = Vec::new();
     for _ in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
-        let replacement = new_tuple(workers.recorder(), "b");
+        let replacement = workers.recorder().new_tuple("b");
         suspect(workers.recorder(), &taken, Some(replacement.clone()));
         let take = scripted.take_of(&target, Some(replacement));
         scripted.ask_for_votes(&replicas, &target, &take).await;
@@ -177,7 +178,7 @@ async fn malicious_client_that_replays_old_messages_changes_nothing() {
 
 #[tokio::test]
 async fn malicious_client_that_never_finishes_does_not_block_others() {
-    let (cluster, mut workers, mut scripted) = scene().await;
+    let (cluster, mut workers, mut scripted) = start().await;
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
         let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
@@ -192,25 +193,25 @@ async fn malicious_client_that_never_finishes_does_not_block_others() {
     workers.finish().await;
     assert!(
         scripted.ended(replicas[0]).is_none(),
-        "it is still there, and does nothing"
+        "the malicious client was disconnected"
     );
 }
 
 #[tokio::test]
 async fn malicious_client_that_floods_does_not_block_others() {
-    let (cluster, mut workers, scripted) = scene().await;
+    let (cluster, mut workers, scripted) = start().await;
     let replicas = cluster.correct();
     let flood = Flood::start(cluster.deployment());
     workers.start(6);
     workers.finish().await;
     flood.stop();
     drop(scripted);
-    let mut calm = ScriptedClient::new(cluster.deployment(), 1)
+    let mut observer = ScriptedClient::new(cluster.deployment(), 1)
         .connect_to(&replicas)
         .await;
-    let report = calm.report(replicas[0]).await;
+    let report = observer.report(replicas[0]).await;
     let checked = report.signatures_checked;
-    assert!(checked > 500, "the flood came through: {report:?}");
+    assert!(checked > 500, "the flood did not arrive: {report:?}");
 }
 
 /// A client in its own thread. It sends each replica invalid signatures without pause, which are cheap to make and expensive to
@@ -234,11 +235,7 @@ impl Flood {
                 scripted = scripted.connect_to(&replicas).await;
                 let mut entry = scripted.new_entry(&space_name(), Tuple(vec!["spam".into()]));
                 entry.signature.of_root[0] ^= 1;
-                let frame = codec::encode(&ClientRequest {
-                    request: RequestId(1),
-                    settled_below: TakeNumber(0),
-                    body: ClientBody::Out { entry },
-                });
+                let frame = codec::encode(&client_request(1, ClientBody::Out { entry }));
                 for replica in replicas {
                     tokio::spawn(scripted.flood(replica, frame.clone()));
                 }
@@ -263,7 +260,7 @@ impl Flood {
     }
 }
 
-async fn scene() -> (Cluster, Workers, ScriptedClient) {
+async fn start() -> (Cluster, Workers, ScriptedClient) {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
     let workers = Workers::connect(cluster.deployment(), 1..=3).await;
     let scripted = cluster.scripted_client().await;
@@ -275,7 +272,7 @@ async fn write(
     recorder: &HistoryRecorder,
     key: &str,
 ) -> (Target, Tuple) {
-    let tuple = new_tuple(recorder, key);
+    let tuple = recorder.new_tuple(key);
     let began = recorder.moment();
     let target = scripted.write(tuple.clone()).await;
     recorder.note(
@@ -288,12 +285,8 @@ async fn write(
 }
 
 fn suspect(recorder: &HistoryRecorder, taken: &Tuple, replacement: Option<Tuple>) {
-    let told = ClientResult::MaybeTaken(taken.clone(), replacement);
-    recorder.suspect("malicious", recorder.moment(), told);
-}
-
-fn new_tuple(recorder: &HistoryRecorder, key: &str) -> Tuple {
-    Tuple(vec![key.into(), recorder.number().into()])
+    let result = ClientResult::MaybeTaken(taken.clone(), replacement);
+    recorder.note_possible("malicious", recorder.moment(), result);
 }
 
 /// Returns a certificate with enough votes, all of them signed by the malicious client.
@@ -304,12 +297,12 @@ fn forged(
     kind: VoteKind,
     ballot: Ballot,
 ) -> QuorumCertificate {
-    let said = Statement {
+    let statement = Statement {
         id: target.id.clone(),
         ballot,
         hash: take_hash_of(scripted.configuration(), take),
     };
-    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &said);
+    let vote = |replica| SignedVote::new(scripted.signer(), replica, kind, &statement);
     let votes: Vec<_> = scripted.configuration().replicas().map(vote).collect();
     certificate(&votes).expect("a cluster has replicas")
 }

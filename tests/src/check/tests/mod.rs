@@ -1,17 +1,17 @@
-//! Tests of the checkers. They use histories that are correct by construction, the same with planted faults, and a simple checker
-//! that tries every order.
+//! Tests of the checkers. They use histories that are correct by construction, the same histories with injected faults, and a
+//! brute-force checker that tries every order.
 
-mod planted;
-mod right;
-mod twin;
+mod brute_force;
+mod correct;
+mod injected;
 
 use super::fast;
 use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 use super::linearize::{self, Verdict};
 use crate::kit::rng::Rng;
-use planted::{FAULTS, shake};
-use right::{HistoryShape, all, found, only, op, replacement, right, show};
-use twin::any_order;
+use brute_force::any_order;
+use correct::{HistoryShape, all, correct_history, found, only, op, out, read, replacement, show};
+use injected::{FAULTS, perturb};
 
 /// Numbers of short histories, for which all orders are tried, and of long ones, for which the two checkers are compared.
 const SHORT: u64 = 6_000;
@@ -20,11 +20,11 @@ const LONG: u64 = 1_000;
 #[test]
 fn check_correct_histories_pass() {
     for seed in 0..600 {
-        let history = right(&mut Rng::new(seed), HistoryShape::of(40));
+        let history = correct_history(&mut Rng::new(seed), HistoryShape::of(40));
         let verdict = linearize::check(&history);
         assert_eq!(verdict, Verdict::Linearizable, "{}", show(&history));
-        let objections = fast::violations(&history);
-        assert_eq!(objections, Vec::<String>::new(), "{}", show(&history));
+        let violations = fast::violations(&history);
+        assert_eq!(violations, Vec::<String>::new(), "{}", show(&history));
     }
 }
 
@@ -35,33 +35,29 @@ fn check_agrees_with_every_order_tried() {
     for seed in 0..SHORT {
         let mut rng = Rng::new(seed);
         let style = HistoryShape {
-            spread: *rng.pick(&[90, 250, 600]).expect("three"),
+            spread: rng.one_of([90, 250, 600]),
             unknown_per_mille: 200,
             lists: rng.chance(200),
             ..HistoryShape::of(3 + rng.below(4))
         };
-        let mut history = right(&mut rng, style);
-        shake(&mut rng, &mut history);
+        let mut history = correct_history(&mut rng, style);
+        perturb(&mut rng, &mut history);
         if history.len() > 6 || history.is_empty() {
             continue;
         }
         let possible = any_order(&history);
         let right = linearize::check(&history) == Verdict::Linearizable;
         assert_eq!(right, possible, "seed {seed}\n{}", show(&history));
-        let objections = fast::violations(&history);
-        let sound = objections.is_empty() || !possible;
-        assert!(sound, "seed {seed} {objections:?}\n{}", show(&history));
+        let violations = fast::violations(&history);
+        let sound = violations.is_empty() || !possible;
+        assert!(sound, "seed {seed} {violations:?}\n{}", show(&history));
         bad += usize::from(!possible);
-        fast_found += usize::from(!objections.is_empty());
+        fast_found += usize::from(!violations.is_empty());
     }
+    assert!(bad * 12 > SHORT as usize, "only {bad} are wrong");
     assert!(
-        bad * 12 > SHORT as usize,
-        "shaken ones that are wrong: {bad}"
-    );
-    let share = fast_found * 100 / bad;
-    assert!(
-        share >= 90,
-        "the fast checker sees most of them: {fast_found} of {bad}"
+        fast_found * 100 / bad >= 90,
+        "the fast checker finds only {fast_found} of {bad}"
     );
 }
 
@@ -70,29 +66,28 @@ fn check_fast_rejects_only_histories_that_exact_rejects() {
     let (mut bad, mut fast_found) = (0, 0);
     for seed in 0..LONG {
         let mut rng = Rng::new(seed);
-        let mut history = right(&mut rng, HistoryShape::of(30));
+        let mut history = correct_history(&mut rng, HistoryShape::of(30));
         for _ in 0..=rng.below(3) {
-            shake(&mut rng, &mut history);
+            perturb(&mut rng, &mut history);
         }
         let exact = linearize::check(&history);
-        let objections = fast::violations(&history);
-        let agree = objections.is_empty() || matches!(exact, Verdict::Violation(_));
-        assert!(agree, "seed {seed} {objections:?}\n{}", show(&history));
+        let violations = fast::violations(&history);
+        let agree = violations.is_empty() || matches!(exact, Verdict::Violation(_));
+        assert!(agree, "seed {seed} {violations:?}\n{}", show(&history));
         bad += usize::from(matches!(exact, Verdict::Violation(_)));
-        fast_found += usize::from(!objections.is_empty());
+        fast_found += usize::from(!violations.is_empty());
     }
-    let share = fast_found * 100 / bad;
     assert!(
-        share >= 90,
-        "the fast checker sees most of them: {fast_found} of {bad}"
+        fast_found * 100 / bad >= 90,
+        "the fast checker finds only {fast_found} of {bad}"
     );
 }
 
 /// The exact checker detects each fault, and the fast one reports it by its name.
 #[test]
-fn check_planted_faults_are_seen_by_both() {
+fn check_injected_faults_are_found_by_both() {
     for fault in FAULTS {
-        let mut planted = 0;
+        let mut injected = 0;
         for seed in 0..300 {
             let mut rng = Rng::new(seed);
             let length = rng.between(6, 30);
@@ -100,22 +95,24 @@ fn check_planted_faults_are_seen_by_both() {
                 unknown_per_mille: 50,
                 ..HistoryShape::of(length)
             };
-            let history = right(&mut rng, style);
-            let Some(wrong) = fault.plant(&mut rng, &history) else {
+            let history = correct_history(&mut rng, style);
+            let Some(wrong) = fault.inject(&mut rng, &history) else {
                 continue;
             };
-            planted += 1;
+            injected += 1;
             let exact = linearize::check(&wrong);
             let text = show(&wrong);
             assert!(
                 matches!(exact, Verdict::Violation(_)),
                 "{fault:?} {seed}\n{text}"
             );
-            let objections = fast::violations(&wrong);
-            let called = objections.iter().any(|o| o.starts_with(fault.called));
-            assert!(called, "{fault:?} {seed} {objections:?}\n{text}");
+            let violations = fast::violations(&wrong);
+            let violation_name = violations
+                .iter()
+                .any(|o| o.starts_with(fault.violation_name));
+            assert!(violation_name, "{fault:?} {seed} {violations:?}\n{text}");
         }
-        assert!(planted > 50, "{fault:?} was planted {planted} times only");
+        assert!(injected > 50, "{fault:?} was planted {injected} times only");
     }
 }
 
@@ -123,40 +120,26 @@ fn check_planted_faults_are_seen_by_both() {
 fn check_a_tuple_taken_twice_is_a_violation() {
     let taken = found(1, "a");
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(taken.tuple.clone()),
-            Answer::Written(taken.id.clone()),
-        ),
+        out(1, &taken),
         op(3, Some(6), Call::Take(all()), Answer::Found(taken.clone())),
         op(4, Some(5), Call::Take(all()), Answer::Found(taken)),
     ];
-    demand_violation(&history, "taken twice");
+    assert_violation(&history, "taken twice");
 }
 
 #[test]
 fn check_none_beside_a_present_entry_is_a_violation() {
     let there = found(1, "a");
-    let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(there.tuple.clone()),
-            Answer::Written(there.id),
-        ),
-        op(3, Some(4), Call::Read(all()), Answer::None),
-    ];
-    demand_violation(&history, "overlooked");
+    let history = [out(1, &there), read(3, Answer::None)];
+    assert_violation(&history, "overlooked");
 }
 
 #[test]
 fn check_none_beside_a_hidden_entry_is_right() {
     let there = found(1, "a");
-    let out = Answer::Written(there.id.clone());
-    let none = op(3, Some(4), Call::Read(all()), Answer::None);
+    let none = read(3, Answer::None);
     let history = [
-        op(1, Some(2), Call::Out(there.tuple.clone()), out),
+        out(1, &there),
         Operation {
             hidden: vec![there],
             ..none
@@ -168,13 +151,8 @@ fn check_none_beside_a_hidden_entry_is_right() {
 
 #[test]
 fn check_an_entry_nobody_wrote_is_a_violation() {
-    let history = [op(
-        3,
-        Some(4),
-        Call::Read(all()),
-        Answer::Found(found(1, "a")),
-    )];
-    demand_violation(&history, "never written");
+    let history = [read(3, Answer::Found(found(1, "a")))];
+    assert_violation(&history, "never written");
 }
 
 #[test]
@@ -182,12 +160,7 @@ fn check_a1_both_halves_of_a_swap_missing_is_a_violation() {
     let (old, new) = (found(1, "old"), replacement(1, "new"));
     let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new])]);
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(old.tuple.clone()),
-            Answer::Written(old.id),
-        ),
+        out(1, &old),
         op(3, None, Call::Swap(only("old")), swapped),
         op(4, Some(5), Call::Read(only("old")), Answer::None),
         op(6, Some(7), Call::Read(only("new")), Answer::None),
@@ -206,7 +179,6 @@ fn check_unanswered_operations_may_or_may_not_take_effect() {
     let new = found(1, "a");
     let write = Answer::Open(vec![Effect::Write(new.clone())]);
     let out = op(1, None, Call::Out(new.tuple.clone()), write);
-    let read = |at, answer| op(at, Some(at + 1), Call::Read(all()), answer);
     let none_then_found = [
         out.clone(),
         read(3, Answer::None),
@@ -214,7 +186,7 @@ fn check_unanswered_operations_may_or_may_not_take_effect() {
     ];
     assert_eq!(linearize::check(&none_then_found), Verdict::Linearizable);
     let found_then_none = [out, read(3, Answer::Found(new)), read(5, Answer::None)];
-    demand_violation(&found_then_none, "");
+    assert_violation(&found_then_none, "");
 }
 
 #[test]
@@ -222,49 +194,40 @@ fn check_half_a_swap_is_a_violation() {
     let (old, new) = (found(1, "old"), replacement(1, "new"));
     let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new.clone()])]);
     let history = [
-        op(
-            1,
-            Some(2),
-            Call::Out(old.tuple.clone()),
-            Answer::Written(old.id.clone()),
-        ),
+        out(1, &old),
         op(3, None, Call::Swap(only("old")), swapped),
         op(4, Some(5), Call::Read(only("new")), Answer::Found(new)),
         op(6, Some(7), Call::Read(only("old")), Answer::Found(old)),
     ];
-    demand_violation(&history, "seen after it was gone");
+    assert_violation(&history, "seen after it was gone");
 }
 
 #[test]
 fn check_contents_of_one_id_are_removed_together() {
     let (one, other) = (found(1, "a"), found(1, "b"));
     let ghost = |content: &TupleVersion| {
-        op(
-            0,
-            None,
-            Call::Ghost,
-            Answer::Open(vec![Effect::Write(content.clone())]),
-        )
+        let write = Answer::Open(vec![Effect::Write(content.clone())]);
+        op(0, None, Call::Ghost, write)
     };
     let history = [
         ghost(&one),
         ghost(&other),
         op(1, Some(2), Call::Take(all()), Answer::Found(one.clone())),
-        op(3, Some(4), Call::Read(all()), Answer::Found(other.clone())),
+        read(3, Answer::Found(other.clone())),
     ];
-    demand_violation(&history, "");
+    assert_violation(&history, "");
 }
 
-fn demand_violation(history: &[Operation], words: &str) {
+fn assert_violation(history: &[Operation], words: &str) {
     assert!(
         matches!(linearize::check(history), Verdict::Violation(_)),
         "{}",
         show(history)
     );
-    let objections = fast::violations(history);
+    let violations = fast::violations(history);
     assert!(
-        words.is_empty() || objections.iter().any(|o| o.contains(words)),
-        "{objections:?}"
+        words.is_empty() || violations.iter().any(|o| o.contains(words)),
+        "{violations:?}"
     );
 }
 

@@ -6,7 +6,7 @@
 //! The network holds every reply that a correct replica could have given. It delivers any of them to any replica, repeatedly or
 //! never. To find these replies, the model asks each replica in each of its states.
 //!
-//! The model leaves out ballots, and votes for the replacement. Comparisons and repeated questions only cause replies, so they
+//! The model leaves out ballots, and votes for the replacement. Anti-entropy and repeated fetches only cause replies, so they
 //! occur only when real replicas finish (`check.rs`).
 
 mod check;
@@ -34,15 +34,13 @@ const TAKEN_STATES_MAX: usize = 5_000_000;
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct ForgetBounds {
-    /// The replacement of the decision.
+    /// What the winning take request puts in place of the entry.
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
     /// Whether two replicas have applied the decision at the beginning, instead of one. They also know that the other one has,
     /// and that the winner has settled its take request. If the replacement may be taken, both have applied that decision too.
     pub ahead: bool,
-    /// Whether the faulty replica claims at the beginning that it has applied everything, instead of at any time.
-    pub liar_at_once: bool,
     /// Whether the faulty replica claims that a replacement was taken, although there is no replacement. The others then ask
     /// their peers for the decision.
     pub invented: bool,
@@ -54,8 +52,6 @@ pub struct ForgetBounds {
     pub broken: Option<BrokenForgetRule>,
     /// Whether it is a violation to forget a decision against the rules. Otherwise only the consequences count.
     pub strict: bool,
-    /// Whether real replicas continue without clients from one state of each kind, and must then agree (see `check.rs`).
-    pub finish: bool,
     /// The search stops after this many states.
     pub states_max: usize,
 }
@@ -66,13 +62,11 @@ impl Default for ForgetBounds {
             in_place: Replacement::Nothing,
             late_holds: true,
             ahead: false,
-            liar_at_once: true,
             invented: false,
             dropped: true,
             restarts: 0,
             broken: None,
             strict: true,
-            finish: true,
             states_max: 200_000_000,
         }
     }

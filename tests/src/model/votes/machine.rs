@@ -8,14 +8,16 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ClientRef, ReplicaId};
-use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody, TakeMessage};
+use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::{codec, key};
 
 use crate::adversary::forge;
+use crate::kit::messages::client_request;
+use crate::kit::messages::take_message;
 use crate::model::automaton::{Machine, strip};
-use crate::model::cluster::{BEGIN, Cluster, handle, request, session_of, tuple};
+use crate::model::cluster::{BEGIN, Cluster, handle, session_of, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -23,7 +25,7 @@ pub(super) const CORRECT: usize = 3;
 pub(super) const LIAR: u16 = CORRECT as u16;
 /// So long that no ballot times out, except in `finish`.
 const WINDOW: Span = Span::from_millis(10_000);
-/// The time that first votes wait for others that are sent with them.
+/// The time for which a replica batches first votes.
 const MOMENT: Span = Span::from_millis(5);
 /// Longer than replicas wait for missing votes, and much shorter than the ballot timeout.
 const WAIT: Span = Span::from_millis(300);
@@ -97,8 +99,10 @@ impl SignedMessages {
         let takes: Vec<_> = (0..takes).map(take).collect();
         let lies = takes.iter().map(|(take, _)| {
             [VoteKind::First, VoteKind::Commit].map(|kind| {
-                let said = forge::first_statement(&cluster.keys.configuration, take);
-                let votes = cluster.keys.batch(LIAR, kind, said.expect("a Take"));
+                let statement = forge::first_statement(&cluster.keys.configuration, take);
+                let votes = cluster
+                    .keys
+                    .batch(LIAR, kind, statement.expect("a take request"));
                 Event::Message(ReplicaId(LIAR), PeerMessage::Votes(votes).into())
             })
         });
@@ -116,7 +120,7 @@ impl SignedMessages {
             .takes
             .iter()
             .position(|(take, _)| self.hash_of(take) == hash);
-        found.expect("one of the Takes")
+        found.expect("one of the take requests")
     }
 
     fn hash_of(&self, take: &SignedBytes) -> Digest {
@@ -129,8 +133,9 @@ impl SignedMessages {
             return None;
         };
         let (_, payload) = batch.votes.iter().find(|vote| vote.0 == VoteKind::Commit)?;
-        let said: Statement = codec::decode_payload(payload).expect("a vote");
-        (said.ballot == Ballot::ZERO).then(|| ReplicaOutput::Committed(self.number_of(said.hash.0)))
+        let statement: Statement = codec::decode_payload(payload).expect("a vote");
+        (statement.ballot == Ballot::ZERO)
+            .then(|| ReplicaOutput::Committed(self.number_of(statement.hash.0)))
     }
 
     fn answer_with(&self, content: Option<Content>) -> Answer {
@@ -197,7 +202,10 @@ impl Voter {
             new.feed(Input::ClientConnected(client));
         }
         if let Some(entry) = signed.entry.clone() {
-            new.feed(Input::Client(writer, request(1, ClientBody::Out { entry })));
+            new.feed(Input::Client(
+                writer,
+                client_request(1, ClientBody::Out { entry }),
+            ));
         }
         if is_connected {
             new.connect(LIAR);
@@ -225,7 +233,9 @@ impl Voter {
         for (_, record) in out.records {
             if let Record::Decided(decision) = record {
                 let take = takes().position(|(take, _)| *take == decision.take);
-                done.push(ReplicaOutput::Decided(take.expect("one of the Takes")));
+                done.push(ReplicaOutput::Decided(
+                    take.expect("one of the take requests"),
+                ));
             }
         }
         for sent in out.send {
@@ -273,16 +283,15 @@ impl Voter {
     }
 }
 
-/// Returns whether a message is about votes. The others only help replicas that missed something.
-pub(super) fn is_of_votes(message: &PeerMessage, ballots: bool) -> bool {
-    match message {
+/// Returns whether a message belongs to ballot 0. The search delivers only these.
+pub(super) fn is_of_votes(message: &PeerMessage) -> bool {
+    matches!(
+        message,
         PeerMessage::Votes(_)
-        | PeerMessage::Decide(_)
-        | PeerMessage::Fetch(FetchTarget::Take(..))
-        | PeerMessage::FetchReply(FetchReply::Take(_)) => true,
-        PeerMessage::Promise { .. } | PeerMessage::Propose(_) => ballots,
-        _ => false,
-    }
+            | PeerMessage::Decide(_)
+            | PeerMessage::Fetch(FetchTarget::Take(..))
+            | PeerMessage::FetchReply(FetchReply::Take(_))
+    )
 }
 
 impl Machine for Voter {
@@ -293,18 +302,17 @@ impl Machine for Voter {
         let mut done = match event {
             Event::Take(number) => {
                 let (take, client) = self.signed.takes[*number].clone();
-                let take = TakeMessage {
-                    take,
-                    content: None,
-                };
-                let request = request(*number as u64, ClientBody::Take(take));
+                let request = client_request(*number as u64, take_message(take, None));
                 self.feed(Input::Client(client, request))
             }
             Event::Message(from, message) => self.feed(Input::Peer(*from, (**message).clone())),
             Event::Get => {
                 let cluster = &self.signed.cluster;
                 let (reader, id) = (session_of(&cluster.writer), cluster.id.clone());
-                self.feed(Input::Client(reader, request(1, ClientBody::Get { id })))
+                self.feed(Input::Client(
+                    reader,
+                    client_request(1, ClientBody::Get { id }),
+                ))
             }
             Event::Wait => self.wait_until(self.now + WAIT),
         };

@@ -1,9 +1,9 @@
-//! Full clusters. A client that stores as much as it can harms no others, and can store again after taking its
+//! Full clusters. A client that stores as much as it can harms no others, and frees space by taking its
 //! tuples.
 
 use std::time::Duration;
 
-use bts_client::{Client, Config, Error, Space, template};
+use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
 use bts_tests::process::{Cluster, Deployment, ScriptedClient, until};
 
@@ -22,9 +22,7 @@ async fn small_cluster(limits: &str) -> Cluster {
 }
 
 async fn space_of(cluster: &Cluster, number: usize) -> Space {
-    let deployment = cluster.deployment();
-    let config = Config::new(deployment.cluster().clone(), deployment.client(number));
-    let client = Client::connect(config.expect("a client")).await;
+    let client = cluster.deployment().connect(number).await;
     client.expect("connected").space("jobs").expect("a name")
 }
 
@@ -42,7 +40,7 @@ async fn fill(space: &Space) -> (u64, String) {
             Err(error) => panic!("{error}"),
         }
     }
-    panic!("the store is full, and nobody says so");
+    panic!("a full store refused nothing");
 }
 
 async fn take_junk(space: &Space, count: u64) {
@@ -54,7 +52,7 @@ async fn take_junk(space: &Space, count: u64) {
 
 /// By default one client can use a quarter of the space.
 #[tokio::test]
-async fn quota_r72_one_client_fills_its_account_and_empties_it() {
+async fn full_disks_r72_one_client_fills_its_account_and_empties_it() {
     let cluster = small_cluster("").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     let (written, refusal) = fill(&one).await;
@@ -64,12 +62,12 @@ async fn quota_r72_one_client_fills_its_account_and_empties_it() {
         other.out(junk(number)).await.expect("its own quota");
     }
     take_junk(&one, written / 2).await;
-    one.out(("task", 1_u64)).await.expect("it fits again");
+    one.out(("task", 1_u64)).await.expect("within the quota");
 }
 
 /// Two clients may use the whole space. The reserve lets them take tuples, which frees space for new ones.
 #[tokio::test]
-async fn disk_r33_full_cluster_recovers_by_takes() {
+async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     other.out(("task", 7_u64)).await.expect("it fits");

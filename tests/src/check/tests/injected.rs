@@ -1,17 +1,17 @@
-//! Plants faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
-//! [`shake`] makes a random change, after which the history may still be correct.
+//! Injects faults into correct histories. A [`Fault`] violates one condition of the fast checker, so both checkers must detect it.
+//! [`perturb`] makes a random change, after which the history may still be correct.
 
 #![expect(clippy::ptr_arg, reason = "all faults have one signature")]
 
 use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
-use super::right::{all, found, op, tuple};
+use super::correct::{all, found, op, out, read, tuple};
 use crate::kit::rng::Rng;
 
 /// A kind of fault, and the name that the fast checker gives it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
-    pub(super) called: &'static str,
-    plant: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
+    pub(super) violation_name: &'static str,
+    inject: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
 }
 
 pub(super) const FAULTS: &[Fault] = &[
@@ -34,17 +34,20 @@ pub(super) const FAULTS: &[Fault] = &[
 ];
 
 const fn fault(
-    called: &'static str,
-    plant: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
+    violation_name: &'static str,
+    inject: fn(&mut Rng, &mut Vec<Operation>) -> Option<()>,
 ) -> Fault {
-    Fault { called, plant }
+    Fault {
+        violation_name,
+        inject,
+    }
 }
 
 impl Fault {
-    /// Plants the fault, if the history has a place for it.
-    pub(super) fn plant(self, rng: &mut Rng, history: &[Operation]) -> Option<Vec<Operation>> {
+    /// Injects the fault, if the history has a place for it.
+    pub(super) fn inject(self, rng: &mut Rng, history: &[Operation]) -> Option<Vec<Operation>> {
         let mut wrong = history.to_vec();
-        (self.plant)(rng, &mut wrong)?;
+        (self.inject)(rng, &mut wrong)?;
         Some(wrong)
     }
 }
@@ -54,10 +57,6 @@ fn end_of(history: &[Operation]) -> u64 {
     let ended = history.iter().filter_map(|operation| operation.ended);
     let started = history.iter().map(|operation| operation.started);
     ended.chain(started).max().unwrap_or(0) + 10
-}
-
-fn read(at: u64, answer: Answer) -> Operation {
-    op(at, Some(at + 1), Call::Read(all()), answer)
 }
 
 /// Returns a random operation for which `pick` returns something, with this result.
@@ -79,7 +78,7 @@ fn written(operation: &Operation) -> Option<TupleVersion> {
 
 fn answer_another_question(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, _) = some(rng, history, |o| (!o.seen().is_empty()).then_some(()))?;
-    let other = super::right::only("c");
+    let other = super::correct::only("c");
     history[one].call = match history[one].call {
         Call::Read(_) => Call::Read(other),
         Call::Take(_) => Call::Take(other),
@@ -123,7 +122,7 @@ fn read_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// A replacement is seen before the entry was written that it replaced. Its swap may have begun long before.
+/// A replacement is seen before the entry that it replaced was written. Its swap may have begun long before.
 fn read_a_replacement_too_early(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (one, origin) = some(rng, history, |o| written(o).filter(|_| o.started > 10))?;
     let replacement = child(&origin);
@@ -169,7 +168,7 @@ fn read_what_was_missed(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<(
     let (_, new) = some(rng, history, written)?;
     let end = end_of(history);
     let taken = Answer::Open(vec![Effect::Replace(new.clone(), Vec::new())]);
-    let none = Call::Read(super::right::only(&text_of(&new)));
+    let none = Call::Read(super::correct::only(&text_of(&new)));
     history.retain(|o| o.taken().is_none_or(|taken| taken.id != new.id));
     history.push(op(0, None, Call::Ghost, taken));
     history.push(op(end, Some(end + 1), none, Answer::None));
@@ -211,8 +210,7 @@ fn see_both_effects(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
         Answer::Open(swap.collect()),
     );
     for one in &pairs {
-        let out = Answer::Written(one.id.clone());
-        history.push(op(end, Some(end + 1), Call::Out(one.tuple.clone()), out));
+        history.push(out(end, one));
         let wait = rng.below(9);
         history.push(read(end + 4 + wait, Answer::Found(child(one))));
     }
@@ -222,7 +220,7 @@ fn see_both_effects(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
 
 fn miss_what_is_there(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, new) = some(rng, history, written)?;
-    history.retain(|o| takes(o, &new).is_none());
+    history.retain(|o| !may_take(o, &new));
     history.push(read(end_of(history), Answer::None));
     Some(())
 }
@@ -231,12 +229,8 @@ fn miss_what_is_there(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()>
 fn miss_what_hands_over(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let end = end_of(history) + rng.below(9);
     let [first, second] = [found(901, "a"), found(902, "b")];
-    let write = |at, new: &TupleVersion| {
-        let out = Answer::Written(new.id.clone());
-        op(at, Some(at + 1), Call::Out(new.tuple.clone()), out)
-    };
-    history.push(write(end, &first));
-    history.push(write(end + 20, &second));
+    history.push(out(end, &first));
+    history.push(out(end + 20, &second));
     history.push(op(
         end + 30,
         Some(end + 31),
@@ -260,12 +254,11 @@ fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Op
         tuple: tuple("new"),
         ..child(&old)
     };
-    let out = Answer::Written(old.id.clone());
-    history.push(op(end, Some(end + 1), Call::Out(old.tuple.clone()), out));
+    history.push(out(end, &old));
     let swap = Answer::Open(vec![Effect::Replace(old, vec![new])]);
     history.push(op(end + 2, None, Call::Swap(all()), swap));
     for (at, key) in [(3, "old"), (5, "new")] {
-        let none = Call::Read(super::right::only(key));
+        let none = Call::Read(super::correct::only(key));
         history.push(op(end + at, Some(end + at + 1), none, Answer::None));
     }
     Some(())
@@ -273,15 +266,15 @@ fn miss_both_halves_of_a_swap(rng: &mut Rng, history: &mut Vec<Operation>) -> Op
 
 fn leave_out_of_a_listing(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, new) = some(rng, history, written)?;
-    history.retain(|o| takes(o, &new).is_none());
+    history.retain(|o| !may_take(o, &new));
     let end = end_of(history);
     let list = Answer::Listed(Vec::new());
     history.push(op(end, Some(end + 1), Call::List(all()), list));
     Some(())
 }
 
-/// Returns the operation if it took this entry, or may have.
-fn takes<'a>(operation: &'a Operation, content: &TupleVersion) -> Option<&'a Operation> {
+/// Returns whether the operation took this entry, or may have.
+fn may_take(operation: &Operation, content: &TupleVersion) -> bool {
     let sure = operation
         .taken()
         .is_some_and(|taken| taken.id == content.id);
@@ -289,15 +282,12 @@ fn takes<'a>(operation: &'a Operation, content: &TupleVersion) -> Option<&'a Ope
         Effect::Replace(taken, _) => taken.id == content.id,
         Effect::Write(_) => false,
     };
-    (sure || operation.possible().iter().any(may)).then_some(operation)
+    sure || operation.possible().iter().any(may)
 }
 
 /// Returns the replacement of a swap of this entry. No other entry in these histories has its tuple.
 fn child(origin: &TupleVersion) -> TupleVersion {
-    TupleVersion {
-        id: origin.id.at(origin.id.version() + 7),
-        tuple: tuple("child"),
-    }
+    TupleVersion::new(origin.id.at(origin.id.version() + 7), tuple("child"))
 }
 
 fn text_of(found: &TupleVersion) -> String {
@@ -316,7 +306,7 @@ fn later(operation: &Operation) -> Operation {
 }
 
 /// Makes a random change: removes, exchanges, repeats or moves something.
-pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
+pub(super) fn perturb(rng: &mut Rng, history: &mut Vec<Operation>) {
     let one = rng.index(history.len());
     let other = rng.index(history.len());
     match rng.below(7) {
@@ -334,7 +324,7 @@ pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
             let again = history[one].clone();
             history.push(again);
         }
-        3 if history[one].template().is_some() && history[one].ended.is_some() => {
+        3 if history[one].call.template().is_some() && history[one].ended.is_some() => {
             history[one].answer = Answer::None;
         }
         4 => {
@@ -347,7 +337,7 @@ pub(super) fn shake(rng: &mut Rng, history: &mut Vec<Operation>) {
             history[one].ended = None;
         }
         5 => {
-            let template = history[one].template().is_some();
+            let template = history[one].call.template().is_some();
             let seen = history[other].seen().first().cloned();
             if let (true, Some(seen)) = (template && history[one].ended.is_some(), seen) {
                 history[one].call = Call::Read(all());
