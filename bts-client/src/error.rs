@@ -282,7 +282,7 @@ impl fmt::Display for LinkState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Connecting => f.write_str("not reached yet"),
-            Self::Connected => f.write_str("connected, but silent"),
+            Self::Connected => f.write_str("connected"),
             Self::Unreachable(reason) => write!(f, "unreachable: {reason}"),
             Self::RefusesUs(reason) => write!(f, "refuses this client: {reason}"),
             Self::NotTrusted(reason) => write!(f, "not the replica in the cluster file: {reason}"),
@@ -307,7 +307,11 @@ impl fmt::Display for ReplicaAnswers {
                 f,
                 "; {} ({}): {}",
                 silent.replica, silent.address, silent.link
-            )
+            )?;
+            match silent.link {
+                LinkState::Connected => f.write_str(", but silent"),
+                _ => Ok(()),
+            }
         })?;
         self.refused
             .iter()

@@ -14,7 +14,7 @@ use crate::consensus::certificate::{
 use crate::consensus::promise::ValidPromise;
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{ClientRef, ContentHash, PublicKey, Session, TakeHash, TakeNumber, VersionId};
+use crate::ids::{ClientId, ContentHash, PublicKey, Session, TakeHash, TakeNumber, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
@@ -49,7 +49,7 @@ impl Policy {
     /// Returns whether the policy allows a take request for a content with these attributes. The client needs the right to take
     /// and, for a swap, the right to insert. An expiry request needs no rights, because the author of the content may have lost
     /// them since the write.
-    pub fn allows(&self, take: &TakePayload, attributes: Option<&Attributes>) -> bool {
+    pub fn allows(&self, take: &TakeRequest, attributes: Option<&Attributes>) -> bool {
         if take.is_expiry() {
             return Attributes::expires(attributes);
         }
@@ -115,8 +115,8 @@ impl EndPayload {
         }
     }
 
-    pub fn session(&self) -> ClientRef {
-        ClientRef {
+    pub fn session(&self) -> ClientId {
+        ClientId {
             key: self.key,
             session: self.session,
         }
@@ -126,7 +126,7 @@ impl EndPayload {
 /// The signed payload of a take request. It asks to remove one version of an entry. A swap also puts the next version in its place.
 /// Votes name the hash of the whole request (A3).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TakePayload {
+pub struct TakeRequest {
     /// The public key of the client, which is also the signer. An expiry request names the author of the content instead, and uses
     /// the author's quota.
     pub client: PublicKey,
@@ -140,10 +140,10 @@ pub struct TakePayload {
     pub replacement: Option<NewTuple>,
 }
 
-impl TakePayload {
+impl TakeRequest {
     /// Returns the session that made the request.
-    pub fn taker(&self) -> ClientRef {
-        ClientRef {
+    pub fn taker(&self) -> ClientId {
+        ClientId {
             key: self.client,
             session: self.session,
         }
@@ -209,9 +209,9 @@ fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malf
 }
 
 /// A valid promise in an instance that decides a take request.
-pub type TakePromise = ValidPromise<Verified<TakePayload>>;
+pub type TakePromise = ValidPromise<Verified<TakeRequest>>;
 
-impl Verified<TakePayload> {
+impl Verified<TakeRequest> {
     /// Returns the hash by which votes name this take request.
     pub fn hash(&self) -> TakeHash {
         TakeHash(self.leaf())
@@ -223,7 +223,7 @@ impl Verified<TakePayload> {
     }
 }
 
-impl Value for Verified<TakePayload> {
+impl Value for Verified<TakeRequest> {
     fn instance(&self) -> &VersionId {
         &self.id
     }
@@ -241,14 +241,14 @@ impl Value for Verified<TakePayload> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PreparedTake {
     certificate: ValidQuorumCertificate,
-    take: Verified<TakePayload>,
+    take: Verified<TakeRequest>,
 }
 
 impl PreparedTake {
     /// Joins a prepared certificate with the take request that it names.
     pub fn new(
         certificate: ValidQuorumCertificate,
-        take: Verified<TakePayload>,
+        take: Verified<TakeRequest>,
     ) -> Result<Self, InvalidMessage> {
         match certificate.kind() {
             VoteKind::Commit => Err(InvalidMessage::NotPrepared),
@@ -261,7 +261,7 @@ impl PreparedTake {
         &self.certificate
     }
 
-    pub fn take(&self) -> &Verified<TakePayload> {
+    pub fn take(&self) -> &Verified<TakeRequest> {
         &self.take
     }
 }
@@ -278,14 +278,14 @@ pub struct Decision {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DecidedTake {
     certificate: ValidQuorumCertificate,
-    take: Verified<TakePayload>,
+    take: Verified<TakeRequest>,
 }
 
 impl DecidedTake {
     /// Joins a deciding certificate with the take request that it names.
     pub fn new(
         certificate: ValidQuorumCertificate,
-        take: Verified<TakePayload>,
+        take: Verified<TakeRequest>,
     ) -> Result<Self, InvalidMessage> {
         match certificate.meaning() {
             CertificateKind::Prepared => Err(InvalidMessage::NotADecision),
@@ -296,7 +296,7 @@ impl DecidedTake {
         }
     }
 
-    pub fn take(&self) -> &Verified<TakePayload> {
+    pub fn take(&self) -> &Verified<TakeRequest> {
         &self.take
     }
 
@@ -345,19 +345,19 @@ impl Verifier {
 
     /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
     /// expiry request, which is unsigned, without checking that the content has expired.
-    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakePayload>, InvalidMessage> {
+    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakeRequest>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
         }
-        let take: Verified<TakePayload> = self.payload(Kind::Take, signed)?;
+        let take: Verified<TakeRequest> = self.payload(Kind::Take, signed)?;
         take.well_formed(&take.signer())?;
         Ok(take)
     }
 
     /// Returns the take request that removes an expired content. All replicas compute the same bytes.
-    pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakePayload> {
+    pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakeRequest> {
         let (id, tuple) = (content.id.clone(), Some(&content.tuple));
-        self.unsigned(TakePayload::expiry(
+        self.unsigned(TakeRequest::expiry(
             content.author(),
             id,
             content.hash,
@@ -370,12 +370,12 @@ impl Verifier {
     fn unsigned_take(
         &self,
         received: &SignedBytes,
-    ) -> Result<Verified<TakePayload>, InvalidMessage> {
-        let take: TakePayload =
+    ) -> Result<Verified<TakeRequest>, InvalidMessage> {
+        let take: TakeRequest =
             codec::decode_payload(&received.payload).map_err(InvalidMessage::Undecodable)?;
         take.check_replacement()?;
         let tuple = take.replacement.as_ref().map(|new| &new.tuple);
-        let expected = self.unsigned(TakePayload::expiry(
+        let expected = self.unsigned(TakeRequest::expiry(
             take.client,
             take.id,
             take.content,
@@ -387,7 +387,7 @@ impl Verifier {
         }
     }
 
-    fn unsigned(&self, take: TakePayload) -> Verified<TakePayload> {
+    fn unsigned(&self, take: TakeRequest) -> Verified<TakeRequest> {
         let bytes = SignedBytes::unsigned(codec::encode(&take));
         self.assume_verified_own(Kind::Take, take, bytes)
     }

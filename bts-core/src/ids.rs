@@ -137,15 +137,15 @@ digest!(
     ContentHash
 );
 
-/// A client session: the client key and the session number. Take requests are numbered and settled per session. Rights and limits
-/// on storage belong to the client key (C3).
+/// The id of a client: its client key and its session. Take requests are numbered and settled per session. Rights and quotas belong
+/// to the client key (C3).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct ClientRef {
+pub struct ClientId {
     pub key: PublicKey,
     pub session: Session,
 }
 
-impl fmt::Display for ClientRef {
+impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.key, self.session)
     }

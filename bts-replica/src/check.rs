@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
-use bts_core::ids::{ClientRef, PublicKey, RequestId, Session, TakeNumber};
+use bts_core::ids::{ClientId, PublicKey, RequestId, Session, TakeNumber};
 use bts_core::message::{ClientBody, ClientRequest, Reply, ReplyBody, StatusReport};
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::Time;
@@ -114,7 +114,7 @@ fn inspect(mut replica: Replica, options: Option<&Options>) -> Option<Box<Status
         PublicKey(options.key.verifying_key().to_bytes())
     });
     let session = Session(0);
-    let client = ClientRef { key, session };
+    let client = ClientId { key, session };
     let request = ClientRequest {
         request: RequestId(0),
         settled_below: TakeNumber(0),

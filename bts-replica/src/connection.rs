@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bts_core::codec::{self, DecodeError};
-use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use bts_core::message::{Hello, HelloReply};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
@@ -53,7 +53,7 @@ pub(crate) async fn serve(
 
 async fn serve_client(
     shared: &Shared,
-    client: ClientRef,
+    client: ClientId,
     identity: &Identity,
     link: Link,
     handshake: HandshakeGuard,

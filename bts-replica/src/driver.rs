@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::{ClientRef, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
@@ -53,7 +53,7 @@ pub(crate) struct Driver<M, F> {
     /// Measures how long inputs take. Tests replace it.
     clock: Box<dyn Fn() -> Duration + Send>,
     out: Outputs,
-    clients: BTreeMap<ClientRef, Connection>,
+    clients: BTreeMap<ClientId, Connection>,
     peers: BTreeMap<ReplicaId, Connection>,
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
@@ -168,7 +168,7 @@ where
     }
 
     /// Replaces the connection of a session by a newer one. The old connection's absence checks and blocked operations end.
-    fn on_client_opened(&mut self, client: ClientRef, connection: Connection) {
+    fn on_client_opened(&mut self, client: ClientId, connection: Connection) {
         if let Some(old) = self.drop_client(&client) {
             old.closer
                 .close("your session has opened a newer connection");
@@ -182,7 +182,7 @@ where
         self.handle(Input::ClientConnected(client));
     }
 
-    fn drop_client(&mut self, client: &ClientRef) -> Option<Connection> {
+    fn drop_client(&mut self, client: &ClientId) -> Option<Connection> {
         let connection = self.clients.remove(client)?;
         self.log_client(EventKind::Left, client, &connection);
         self.handle(Input::ClientGone(*client));
@@ -213,7 +213,7 @@ where
         Some(connection)
     }
 
-    fn log_client(&self, kind: EventKind, client: &ClientRef, connection: &Connection) {
+    fn log_client(&self, kind: EventKind, client: &ClientId, connection: &Connection) {
         let name = format!("client {}", connection.name);
         let session = format!("session {}", client.session);
         self.shared

@@ -4,7 +4,7 @@
 //! key in its role, and whether both sides have the same configuration. The driver checks the write-ahead log of a peer (A8).
 
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::ids::{ClientRef, Incarnation, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
 use bts_link::cluster::Cluster;
@@ -16,7 +16,7 @@ pub(crate) const CHANGING: &str = "this replica waits for a change of the config
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admitted {
     /// A client session.
-    Client(ClientRef),
+    Client(ClientId),
     /// A peer, and the state of its write-ahead log, which is not checked yet.
     Replica(ReplicaId, ReportedWal),
 }
@@ -114,7 +114,7 @@ impl Handshake {
         match hello.role {
             HelloRole::Client { session } => {
                 let key = self.admit_client(identity)?;
-                Ok(Admitted::Client(ClientRef { key, session }))
+                Ok(Admitted::Client(ClientId { key, session }))
             }
             HelloRole::Replica {
                 replica,

@@ -2,7 +2,7 @@
 
 use bts_core::codec;
 use bts_core::consensus::certificate::{Statement, VoteBatch};
-use bts_core::content::TakePayload;
+use bts_core::content::TakeRequest;
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, StatusReport};
@@ -71,7 +71,7 @@ impl StateMachine for Liar {
         if self.denies_takes
             && let Input::Client(client, request) = &input
             && let ClientBody::Take(take) = &request.body
-            && let Ok(TakePayload { id, .. }) = codec::decode_payload(&take.take.payload)
+            && let Ok(TakeRequest { id, .. }) = codec::decode_payload(&take.take.payload)
         {
             let reply = Reply {
                 request: request.request,

@@ -71,7 +71,7 @@ fn reader<'scope>(
 
 #[cfg(test)]
 mod tests {
-    use bts_core::ids::{ClientRef, Incarnation, PublicKey, Session, TakeNumber};
+    use bts_core::ids::{ClientId, Incarnation, PublicKey, Session, TakeNumber};
     use bts_core::replica::{BadRecord, Outputs};
     use bts_core::time::Time;
 
@@ -84,7 +84,7 @@ mod tests {
     /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more take
     /// requests than the one before it.
     fn start(lsns: impl Iterator<Item = u64>) -> Result<Vec<u64>, Unreplayable> {
-        let client = ClientRef {
+        let client = ClientId {
             key: PublicKey([5; 32]),
             session: Session(6),
         };

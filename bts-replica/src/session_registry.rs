@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bts_core::ids::{ClientRef, PublicKey, ReplicaId, Session};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 use bts_link::Closer;
 
 use crate::settings::ConnectionLimits;
@@ -51,7 +51,7 @@ pub(crate) struct HandshakeGuard {
 #[derive(Debug)]
 pub(crate) struct SessionGuard {
     registry: SessionRegistry,
-    client: ClientRef,
+    client: ClientId,
 }
 
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl SessionRegistry {
     }
 
     /// Counts one more connection of a session.
-    pub(crate) fn begin_session(&self, client: ClientRef) -> Result<SessionGuard, TooMany> {
+    pub(crate) fn begin_session(&self, client: ClientId) -> Result<SessionGuard, TooMany> {
         let mut counts = self.counts();
         let total: usize = counts.sessions.values().map(BTreeMap::len).sum();
         let of_key = counts.sessions.get(&client.key);
@@ -138,7 +138,7 @@ impl Drop for HandshakeGuard {
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        let ClientRef { key, session } = self.client;
+        let ClientId { key, session } = self.client;
         let mut counts = self.registry.counts();
         let Some(sessions) = counts.sessions.get_mut(&key) else {
             return;
@@ -217,14 +217,14 @@ mod tests {
         assert!(registry.begin_session(client(3, 1)).is_ok());
     }
 
-    fn refusal(registry: &SessionRegistry, client: ClientRef) -> TooMany {
+    fn refusal(registry: &SessionRegistry, client: ClientId) -> TooMany {
         registry
             .begin_session(client)
             .expect_err("there are too many")
     }
 
-    fn client(seed: u8, session: u64) -> ClientRef {
-        ClientRef {
+    fn client(seed: u8, session: u64) -> ClientId {
+        ClientId {
             key: key(seed),
             session: Session(session),
         }

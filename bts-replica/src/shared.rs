@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientRef, Incarnation, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
 use bts_link::{Closer, FrameWriter, LinkError};
@@ -21,11 +21,11 @@ use crate::settings::Settings;
 #[derive(Debug)]
 pub(crate) enum Arrival {
     /// A client was admitted.
-    ClientOpened(ClientRef, Connection),
+    ClientOpened(ClientId, Connection),
     /// A client sent a request on this connection.
-    Client(ClientRef, ConnectionId, ClientRequest),
+    Client(ClientId, ConnectionId, ClientRequest),
     /// This connection of a client ended.
-    ClientClosed(ClientRef, ConnectionId),
+    ClientClosed(ClientId, ConnectionId),
     /// A peer admitted this replica, and accepted its write-ahead log. The number is that of the next decision that the peer
     /// expects.
     PeerOpened(ReplicaId, Connection, u64),

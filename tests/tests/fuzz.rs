@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{EntryPayload, TakePayload};
+use bts_core::content::{EntryPayload, TakeRequest};
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, Seq, Session, SpaceName, TakeHash, VersionId};
 use bts_core::message::{
@@ -246,7 +246,7 @@ fn assert_little_memory(target: &str, bytes: &[u8]) {
         "snapshot" => drop(codec::decode_peer::<Record>(bytes)),
         "payload" => {
             drop(codec::decode_payload::<EntryPayload>(inner));
-            drop(codec::decode_payload::<TakePayload>(inner));
+            drop(codec::decode_payload::<TakeRequest>(inner));
             drop(codec::decode_payload::<PromisePayload>(inner));
             drop(codec::decode_payload::<Tuple>(inner));
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
-use bts_core::ids::{ClientRef, PublicKey, RequestId, Session};
+use bts_core::ids::{ClientId, PublicKey, RequestId, Session};
 use bts_core::message::ClientRequest;
 use bts_link::Identity;
 use bts_link::traces::{Side, Span, Tracer, span_name};
@@ -18,7 +18,7 @@ const REQUESTS_MAX: usize = 32;
 /// The operations that have not ended.
 pub(super) struct Spans {
     pub(super) tracer: Tracer,
-    client: ClientRef,
+    client: ClientId,
     open: BTreeMap<Handle, Operation>,
 }
 
@@ -35,7 +35,7 @@ impl Spans {
         let key = PublicKey(identity.key);
         Some(Self {
             tracer: Tracer::from_env(Side::Client, &identity.name)?,
-            client: ClientRef { key, session },
+            client: ClientId { key, session },
             open: BTreeMap::new(),
         })
     }

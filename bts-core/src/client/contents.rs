@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::codec;
 use crate::content::{
-    Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakePayload,
+    Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakeRequest,
 };
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
@@ -122,7 +122,7 @@ fn entry(context: &SigningContext, id: &VersionId, signed: &SignedBytes) -> Opti
 fn replacement(context: &SigningContext, id: &VersionId, decision: &Decision) -> Option<Parts> {
     let signed = &decision.take;
     let hash = context.leaf(Kind::Take, &signed.signer, &signed.payload);
-    let take: TakePayload = codec::decode_payload(&signed.payload).ok()?;
+    let take: TakeRequest = codec::decode_payload(&signed.payload).ok()?;
     let replacement = take.replacement.filter(|_| take.id.next() == *id)?;
     Some((
         ContentHash(hash),

@@ -16,11 +16,9 @@ use super::takes::TakeNumbers;
 use super::{Options, Outputs};
 use crate::codec;
 use crate::configuration::Configuration;
-use crate::content::{EndPayload, EntryPayload, NewTuple, TakePayload};
+use crate::content::{EndPayload, EntryPayload, NewTuple, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::ids::{
-    ClientRef, ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId,
-};
+use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
@@ -32,7 +30,7 @@ use crate::verified::Verifier;
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) options: Options,
-    pub(super) me: ClientRef,
+    pub(super) me: ClientId,
     pub(super) signer: Signer,
     pub(super) verifier: Verifier,
     pub(super) requests: Requests,
@@ -55,7 +53,7 @@ impl Shared {
     pub(super) fn new(options: Options) -> Self {
         let context = *options.configuration.signing_context();
         let signer = Signer::new(options.key.clone(), context).remembering(options.roots.clone());
-        let me = ClientRef {
+        let me = ClientId {
             key: signer.public(),
             session: options.session,
         };
@@ -282,9 +280,9 @@ impl Step<'_> {
         id: VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
-    ) -> Result<TakePayload, Malformed> {
+    ) -> Result<TakeRequest, Malformed> {
         let (me, number) = (self.shared.me, self.shared.takes.allocate());
-        let take = TakePayload {
+        let take = TakeRequest {
             client: me.key,
             session: me.session,
             number,
@@ -302,7 +300,7 @@ impl Step<'_> {
     }
 
     /// Notes that the outcome of a take request is known, or that the request will never be sent.
-    pub(super) fn end_take(&mut self, take: &TakePayload) {
+    pub(super) fn end_take(&mut self, take: &TakeRequest) {
         self.shared.takes.settle(take.number);
         self.shared.taken_entries.end_attempt(&take.id);
     }

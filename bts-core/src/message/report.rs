@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::AntiEntropyProgress;
 use crate::codec;
 use crate::evidence::Evidence;
-use crate::ids::{ClientRef, PublicKey, ReplicaId, SpaceName};
+use crate::ids::{ClientId, PublicKey, ReplicaId, SpaceName};
 use crate::limits::{REPLICAS_MAX, REPORTED_BLOCKED_MAX};
 use crate::template::Template;
 
@@ -61,7 +61,7 @@ impl StatusReport {
 /// An `rd` or `in` that waits for a tuple.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Blocked {
-    pub client: ClientRef,
+    pub client: ClientId,
     pub space: SpaceName,
     /// Whether the operation will take the tuple.
     pub is_take: bool,

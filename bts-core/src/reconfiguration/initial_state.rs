@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::merge::MergedState;
 use crate::codec;
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
-use crate::content::{ContentProof, Decision, TakePayload};
+use crate::content::{ContentProof, Decision, TakeRequest};
 use crate::crypto::batch;
 use crate::crypto::sign::SigningContext;
 use crate::hash::{Digest, Domain, Hasher};
@@ -73,7 +73,7 @@ impl InitialState {
 }
 
 /// Returns the statement of the votes for a take request. Its ballot does not matter any more.
-fn statement_of(take: &Verified<TakePayload>) -> Vec<u8> {
+fn statement_of(take: &Verified<TakeRequest>) -> Vec<u8> {
     codec::encode(&Statement {
         id: take.id.clone(),
         ballot: Ballot(1),

@@ -8,9 +8,9 @@ use thiserror::Error;
 use super::snapshot::Snapshot;
 use crate::configuration::{Configuration, Policy};
 use crate::consensus::choose::{ReportedVotes, forced};
-use crate::content::{ContentProof, DecidedTake, HeldContent, TakePayload};
+use crate::content::{ContentProof, DecidedTake, HeldContent, TakeRequest};
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ClientRef, ContentHash, TakeNumber, VersionId};
+use crate::ids::{ClientId, ContentHash, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 use crate::verified::Verified;
@@ -40,15 +40,15 @@ pub struct MergedState {
     /// Decisions with their votes.
     pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
     /// Take requests that win because the votes in the snapshots determine them. They have no certificate.
-    pub recovered: BTreeMap<VersionId, Verified<TakePayload>>,
+    pub recovered: BTreeMap<VersionId, Verified<TakeRequest>>,
     /// The present contents of version 0.
     pub written: BTreeMap<(VersionId, ContentHash), HeldContent>,
     /// The later versions that are present. Each is the replacement of a swap in `decided` or `recovered`.
     pub swapped: BTreeSet<VersionId>,
     /// The settled watermark of each session with a take request in `decided` or `recovered`.
-    pub settled: BTreeMap<ClientRef, TakeNumber>,
+    pub settled: BTreeMap<ClientId, TakeNumber>,
     /// The signed ends of sessions.
-    pub ended: BTreeMap<ClientRef, SignedBytes>,
+    pub ended: BTreeMap<ClientId, SignedBytes>,
 }
 
 impl MergedState {
@@ -65,7 +65,7 @@ impl MergedState {
     }
 
     /// Returns all known take requests that won, each with the version that it removed.
-    pub fn takes(&self) -> impl Iterator<Item = (&VersionId, &Verified<TakePayload>)> {
+    pub fn takes(&self) -> impl Iterator<Item = (&VersionId, &Verified<TakeRequest>)> {
         let decided = self
             .decided
             .iter()
@@ -74,7 +74,7 @@ impl MergedState {
     }
 
     /// Returns the take request that won the latest taken version of an entry, if it is known.
-    pub fn last_take(&self, id: &VersionId) -> Option<&Verified<TakePayload>> {
+    pub fn last_take(&self, id: &VersionId) -> Option<&Verified<TakeRequest>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone()).next_back();
         let decided = decided.map(|(_, decided)| decided.take());
@@ -204,7 +204,7 @@ impl Merge<'_> {
 
     /// Finds the present replacements. An entry has one if its last take request is a swap, unless the entry was removed.
     fn find_swapped(&mut self) {
-        let is_last = |take: &&Verified<TakePayload>| {
+        let is_last = |take: &&Verified<TakeRequest>| {
             let last = self.merged.last_take(&take.id);
             last.is_some_and(|last| last.id == take.id)
         };

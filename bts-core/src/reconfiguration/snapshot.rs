@@ -11,10 +11,10 @@ use super::files::decode_records;
 use crate::codec::{self, DecodeError};
 use crate::configuration::Configuration;
 use crate::consensus::choose::ReportedVotes;
-use crate::content::{DecidedTake, HeldContent, TakePayload};
+use crate::content::{DecidedTake, HeldContent, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
-use crate::ids::{ClientRef, ContentHash, Lsn, ReplicaId, TakeHash, TakeNumber, VersionId};
+use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::{DurableState, VerifiedRecord};
 use crate::replica::ranges::RemovedRanges;
@@ -92,7 +92,7 @@ pub struct Snapshot {
     replica: ReplicaId,
     state: DurableState,
     /// The signed ends of sessions.
-    pub(super) ends: BTreeMap<ClientRef, SignedBytes>,
+    pub(super) ends: BTreeMap<ClientId, SignedBytes>,
 }
 
 impl Snapshot {
@@ -139,12 +139,12 @@ impl Snapshot {
     }
 
     /// Returns the number below which the take requests of a session are settled.
-    pub(super) fn settled(&self, session: &ClientRef) -> TakeNumber {
+    pub(super) fn settled(&self, session: &ClientId) -> TakeNumber {
         self.state.settled(session)
     }
 
     /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
-    pub(super) fn take(&self, id: &VersionId, hash: TakeHash) -> Option<&Verified<TakePayload>> {
+    pub(super) fn take(&self, id: &VersionId, hash: TakeHash) -> Option<&Verified<TakeRequest>> {
         self.state.acceptor_state(id)?.take(&hash)
     }
 }

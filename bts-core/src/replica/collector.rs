@@ -9,7 +9,7 @@ use super::context::Context;
 use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::counters;
-use crate::ids::{ClientRef, ReplicaId, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
@@ -35,7 +35,7 @@ pub(super) struct Collector {
 
 impl Collector {
     /// Raises a client's watermark: its take requests with numbers less than `below` are settled.
-    pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientRef, below: TakeNumber) {
+    pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientId, below: TakeNumber) {
         // Decisions below the previous watermark were checked when they were applied.
         let settled = ctx.kernel.note_settled(client, below);
         if !settled.is_empty() {
@@ -47,7 +47,7 @@ impl Collector {
     pub(super) fn check_won(
         &mut self,
         ctx: &mut Context,
-        client: &ClientRef,
+        client: &ClientId,
         numbers: Range<TakeNumber>,
     ) {
         let won: Vec<_> = ctx.state().won_between(client, numbers).cloned().collect();
@@ -162,7 +162,7 @@ impl Collector {
 }
 
 /// Logs the watermarks of these winners, and drops those that no kept decision needs.
-fn log_watermarks(ctx: &mut Context, winners: BTreeSet<ClientRef>) {
+fn log_watermarks(ctx: &mut Context, winners: BTreeSet<ClientId>) {
     for winner in winners {
         ctx.kernel.log_watermark(winner);
         if !ctx.sessions.connected().contains(&winner) {

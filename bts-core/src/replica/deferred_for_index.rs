@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::collections::round_robin;
 use super::context::{Context, Deferred};
 use super::derived::index::Shape;
-use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
+use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
 use crate::limits::READS_KEPT_PER_CLIENT_MAX;
 use crate::message::Refused;
 use crate::template::Template;
@@ -23,7 +23,7 @@ pub(super) const ANSWERS_AT_ONCE: usize = 16;
 
 /// The space and the shape of an index that a read needs.
 type Wanted = (SpaceName, Shape);
-type WaitingRead = (ClientRef, RequestId);
+type WaitingRead = (ClientId, RequestId);
 
 /// The deferred reads that wait for an index.
 #[derive(Debug, Default)]
@@ -102,7 +102,7 @@ impl DeferredForIndex {
     }
 
     /// Returns whether one more read of this client key may wait.
-    fn may_wait(&self, from: &ClientRef, request: RequestId) -> bool {
+    fn may_wait(&self, from: &ClientId, request: RequestId) -> bool {
         let (first, last) = (
             client(from.key, Session(0)),
             client(from.key, Session(u64::MAX)),
@@ -122,11 +122,11 @@ impl DeferredForIndex {
     }
 
     /// Drops a read that its client has cancelled.
-    pub(super) fn cancel(&mut self, from: ClientRef, request: RequestId) {
+    pub(super) fn cancel(&mut self, from: ClientId, request: RequestId) {
         self.remove(&(from, request));
     }
 
-    pub(super) fn drop_session(&mut self, from: ClientRef) {
+    pub(super) fn drop_session(&mut self, from: ClientId) {
         let range = (from, RequestId(0))..=(from, RequestId(u64::MAX));
         let gone: Vec<_> = self.kept.range(range).map(|(read, _)| *read).collect();
         gone.iter().for_each(|read| drop(self.remove(read)));
@@ -189,6 +189,6 @@ impl DeferredForIndex {
     }
 }
 
-fn client(key: PublicKey, session: Session) -> ClientRef {
-    ClientRef { key, session }
+fn client(key: PublicKey, session: Session) -> ClientId {
+    ClientId { key, session }
 }

@@ -2,13 +2,13 @@
 
 use super::context::Context;
 use crate::content::{Content, HeldContent};
-use crate::ids::{ClientRef, RequestId, VersionId};
+use crate::ids::{ClientId, RequestId, VersionId};
 use crate::message::{Disclosed, Refused};
 
 impl Context {
     /// Returns whether this is a key that the client may not read. Such a client must not even learn which versions are removed. It
     /// can compute the id of any key, and the version may reveal the value of a counter.
-    pub(super) fn hides_key(&self, to: &ClientRef, id: &VersionId) -> bool {
+    pub(super) fn hides_key(&self, to: &ClientId, id: &VersionId) -> bool {
         id.is_key()
             && !self
                 .options
@@ -17,7 +17,7 @@ impl Context {
                 .may_read(&to.key, id.space(), None)
     }
 
-    pub(super) fn refuse_key(&mut self, to: ClientRef, request: RequestId, id: &VersionId) {
+    pub(super) fn refuse_key(&mut self, to: ClientId, request: RequestId, id: &VersionId) {
         let why = format!("no right to read keys in space {}", id.space().base());
         self.refuse(to, request, Refused::Forbidden(why));
     }
@@ -25,7 +25,7 @@ impl Context {
     /// Returns the content with its proof, if the client may read it.
     pub(super) fn disclose_content(
         &self,
-        to: &ClientRef,
+        to: &ClientId,
         content: &HeldContent,
     ) -> Option<Disclosed<Content>> {
         let (space, attributes) = (content.id.space(), content.attributes.as_ref());

@@ -29,7 +29,7 @@ mod restart;
 mod streams;
 mod timers;
 
-use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId};
+use crate::ids::{ClientId, Lsn, ReplicaId, RequestId};
 use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
 
@@ -58,11 +58,11 @@ const TIMERS_AT_ONCE: usize = 256;
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client session connected, and its Hello was accepted.
-    ClientConnected(ClientRef),
+    ClientConnected(ClientId),
     /// The last connection of a client session ended.
-    ClientGone(ClientRef),
+    ClientGone(ClientId),
     /// A request of a connected client.
-    Client(ClientRef, ClientRequest),
+    Client(ClientId, ClientRequest),
     /// The connection to a peer is up. The number is `stream_next` in the peer's answer to the Hello.
     PeerConnected(ReplicaId, u64),
     /// The connection to a peer is down.
@@ -204,7 +204,7 @@ impl Replica {
         self.streams.expected_next(peer)
     }
 
-    fn on_client(&mut self, from: ClientRef, message: ClientRequest) {
+    fn on_client(&mut self, from: ClientId, message: ClientRequest) {
         let ctx = &mut self.ctx;
         if !ctx.refuse_if_disk_full(from, message.request, &message.body) {
             self.collector.on_settled(ctx, from, message.settled_below);
@@ -212,7 +212,7 @@ impl Replica {
         }
     }
 
-    fn dispatch(&mut self, from: ClientRef, request: RequestId, body: ClientBody) {
+    fn dispatch(&mut self, from: ClientId, request: RequestId, body: ClientBody) {
         let ctx = &mut self.ctx;
         match body {
             ClientBody::Out { entry } => self.on_out(from, request, entry),
@@ -309,7 +309,7 @@ impl Replica {
         }
     }
 
-    fn on_client_gone(&mut self, client: ClientRef) {
+    fn on_client_gone(&mut self, client: ClientId) {
         self.ctx.sessions.leave(client, self.ctx.now);
         self.readers.disconnect(client, self.ctx.now);
         self.ctx

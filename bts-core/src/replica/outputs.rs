@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::kernel::{Outgoing, Record};
 use super::timers::{Timer, Timers};
 use crate::evidence::Evidence;
-use crate::ids::{ClientRef, Lsn, ReplicaId};
+use crate::ids::{ClientId, Lsn, ReplicaId};
 use crate::invalid::InvalidMessage;
 use crate::time::Time;
 
@@ -27,7 +27,7 @@ pub struct Outputs {
 /// The client or replica that sent something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Principal {
-    Client(ClientRef),
+    Client(ClientId),
     Replica(ReplicaId),
 }
 

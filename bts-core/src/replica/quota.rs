@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::codec;
-use crate::content::{Attributes, TakePayload};
+use crate::content::{Attributes, TakeRequest};
 use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
 use crate::tuple::Tuple;
@@ -104,7 +104,7 @@ pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
 }
 
 /// Returns the bytes that are charged for the replacement of a take request, or 0 if there is none.
-pub(super) fn charge_of_replacement(take: &TakePayload) -> u64 {
+pub(super) fn charge_of_replacement(take: &TakeRequest) -> u64 {
     let replacement = take.replacement.as_ref();
     replacement.map_or(0, |replacement| {
         u64::from(charge_of(

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
-use crate::ids::{ClientRef, ContentHash, Lsn, PublicKey, VersionId};
+use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, VersionId};
 use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::StatusReport;
 
@@ -19,7 +19,7 @@ impl Replica {
     }
 
     /// Returns the entries whose decisions are kept, and their winners.
-    pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientRef)> {
+    pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientId)> {
         let kept = self.ctx.state().kept_from(Lsn(0));
         kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
     }
@@ -59,7 +59,7 @@ impl Replica {
 
     /// Returns the part of this replica's state that the client may see. An operator sees everything. Other clients see the names
     /// of the spaces that they may read, and accusations against replicas and against themselves.
-    pub(super) fn report(&self, to: &ClientRef) -> StatusReport {
+    pub(super) fn report(&self, to: &ClientId) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();
         let is_operator = policy.operators.contains(&to.key);

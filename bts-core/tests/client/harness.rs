@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bts_core::client::{Client, Handle, Input, Op, Options, Outcome, Outputs, WatchEvent};
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Content, Decision, NewTuple, TakePayload};
+use bts_core::content::{Content, Decision, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
     ContentHash, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
@@ -219,7 +219,7 @@ impl Harness {
     }
 
     /// Returns the take request that was just sent to all replicas, and the message that each of them got.
-    pub(crate) fn take_request(&mut self) -> (RequestId, TakePayload, Vec<TakeMessage>) {
+    pub(crate) fn take_request(&mut self) -> (RequestId, TakeRequest, Vec<TakeMessage>) {
         let takes = self.sent_of(|body| match body {
             ClientBody::Take(take) => Some(take.clone()),
             _ => None,
@@ -331,7 +331,7 @@ pub(crate) fn receivers(sent: &[(u16, RequestId)]) -> Vec<u16> {
     sent.iter().map(|(to, _)| *to).collect()
 }
 
-pub(crate) fn payload_of(take: &SignedBytes) -> TakePayload {
+pub(crate) fn payload_of(take: &SignedBytes) -> TakeRequest {
     codec::decode_payload(&take.payload).expect("a take request")
 }
 

@@ -1,7 +1,7 @@
 //! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken one.
 
 use bts_core::client::Outcome;
-use bts_core::content::{Content, TakePayload};
+use bts_core::content::{Content, TakeRequest};
 use bts_core::ids::{RequestId, TakeNumber};
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 
@@ -26,7 +26,7 @@ fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
 }
 
 /// Returns the take requests that were sent since the last call, with their contents.
-fn takes(harness: &mut Harness) -> Vec<(u16, TakePayload, Option<Content>)> {
+fn takes(harness: &mut Harness) -> Vec<(u16, TakeRequest, Option<Content>)> {
     let sent = harness.sent_of(|body| match body {
         ClientBody::Take(take) => Some((payload_of(&take.take), take.content.clone())),
         _ => None,
@@ -119,7 +119,7 @@ fn take_is_repeated_while_replicas_do_not_answer() {
     harness.assert_pending();
     let again = takes(&mut harness);
     assert!(again.len() > 40);
-    let is_same = |take: &TakePayload| (take.number, &take.id) == (TakeNumber(0), &entry.id);
+    let is_same = |take: &TakeRequest| (take.number, &take.id) == (TakeNumber(0), &entry.id);
     assert!(again.iter().all(|(_, take, _)| is_same(take)));
 }
 

@@ -2,7 +2,7 @@
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::ids::{Seq, Session, SpaceName, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
@@ -17,7 +17,7 @@ fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<Inva
     cluster.verifier.entry(signed).err()
 }
 
-fn take_refusal(cluster: &Keys, client: &Signer, take: &TakePayload) -> Option<InvalidMessage> {
+fn take_refusal(cluster: &Keys, client: &Signer, take: &TakeRequest) -> Option<InvalidMessage> {
     let signed = signed(client, Kind::Take, take);
     cluster.verifier.take(signed).err()
 }
@@ -132,7 +132,7 @@ fn entry_and_take_lists_are_bounded_while_decoding() {
     let undecodable = |refused| matches!(refused, Some(InvalidMessage::Undecodable(_)));
     let refused = refusal(&cluster, &writer, &fields(FIELDS_MAX + 1));
     assert!(undecodable(refused));
-    let swap = |count| TakePayload {
+    let swap = |count| TakeRequest {
         replacement: Some(NewTuple::from(Tuple(vec![true.into(); count]))),
         ..take_payload(&writer, &id_in("a", writer.public(), 1))
     };
@@ -149,7 +149,7 @@ fn take_ill_formed_is_refused() {
     assert_eq!(take_refusal(&cluster, &client, &good), None);
     let foreign = Some(InvalidMessage::Malformed(Malformed::ForeignSigner));
     assert_eq!(take_refusal(&cluster, &cluster.client(41), &good), foreign);
-    let check = |take: TakePayload, why| {
+    let check = |take: TakeRequest, why| {
         assert_eq!(
             take_refusal(&cluster, &client, &take),
             Some(InvalidMessage::Malformed(why))
@@ -157,7 +157,7 @@ fn take_ill_formed_is_refused() {
     };
     let swap = |length, attributes| {
         let tuple = Tuple(vec![vec![0; length].into()]);
-        TakePayload {
+        TakeRequest {
             replacement: Some(NewTuple { tuple, attributes }),
             ..good.clone()
         }
@@ -219,7 +219,7 @@ fn content_for_another_id_is_refused() {
     assert_eq!(check(&replacement, &next).unwrap().id, next);
     assert_eq!(check(&replacement, &entry.id), wrong);
     assert_eq!(check(&replacement, &next.next()), wrong);
-    let take = TakePayload {
+    let take = TakeRequest {
         replacement: None,
         ..take_payload(&client, &entry.id)
     };

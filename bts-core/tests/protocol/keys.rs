@@ -1,7 +1,7 @@
 //! Keys, logs, expiry and watches: samples of their messages, the form of their take requests, and the rights for them.
 
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{Lsn, PublicKey, Session, SpaceName, TakeNumber, VersionId};
@@ -37,7 +37,7 @@ const CURSOR: Cursor = Cursor {
 
 impl Samples {
     /// Returns the first write of a key, with a value that expires.
-    pub(crate) fn key_take(&self) -> Verified<TakePayload> {
+    pub(crate) fn key_take(&self) -> Verified<TakeRequest> {
         write(
             self.cluster(),
             &key::id(&jobs(), "k", 0),
@@ -47,7 +47,7 @@ impl Samples {
     }
 
     /// Returns the take request that deletes this value.
-    pub(crate) fn expiry_take(&self) -> Verified<TakePayload> {
+    pub(crate) fn expiry_take(&self) -> Verified<TakeRequest> {
         self.cluster().verifier.expiry_take(&self.key_content())
     }
 
@@ -111,9 +111,9 @@ fn write(
     cluster: &Keys,
     id: &VersionId,
     replacement: Option<NewTuple>,
-) -> Result<Verified<TakePayload>, InvalidMessage> {
+) -> Result<Verified<TakeRequest>, InvalidMessage> {
     let client = cluster.client(41);
-    let take = TakePayload {
+    let take = TakeRequest {
         content: key::UNWRITTEN,
         replacement,
         ..take_payload(&client, id)
@@ -204,7 +204,7 @@ fn expiry_r85_take_has_exactly_one_form() {
     let samples = Samples::new();
     let (cluster, expiry) = (samples.cluster(), samples.expiry_take());
     assert!(cluster.verifier.take(expiry.signed().clone()).is_ok());
-    let edits: [fn(&mut TakePayload); 5] = [
+    let edits: [fn(&mut TakeRequest); 5] = [
         |take| take.session = Session(1),
         |take| take.number = TakeNumber(1),
         |take| take.replacement = value(None),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteBatch};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Content, Decision, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::invalid::InvalidMessage;
@@ -204,7 +204,7 @@ fn codec_random_bytes_never_panic() {
             }
         }
         let _ = codec::decode_payload::<EntryPayload>(&bytes);
-        let _ = codec::decode_payload::<TakePayload>(&bytes);
+        let _ = codec::decode_payload::<TakeRequest>(&bytes);
         let _ = codec::decode_payload::<PromisePayload>(&bytes);
         let _ = codec::decode_payload::<Statement>(&bytes);
         Ok(())

@@ -3,7 +3,7 @@
 use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload, ValidPromise};
-use bts_core::content::TakePayload;
+use bts_core::content::TakeRequest;
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
@@ -17,8 +17,8 @@ use crate::support::{
 /// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
 struct Fixture {
     cluster: Keys,
-    take: Verified<TakePayload>,
-    foreign_takes: Vec<Verified<TakePayload>>,
+    take: Verified<TakeRequest>,
+    foreign_takes: Vec<Verified<TakeRequest>>,
 }
 
 impl Fixture {

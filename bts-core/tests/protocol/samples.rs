@@ -4,12 +4,12 @@ use bts_core::consensus::certificate::{
     QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
 };
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    AbsenceCheckId, Ballot, ClientRef, ContentHash, Incarnation, Lsn, ReplicaId, RequestId,
-    Session, SpaceName, TakeHash, TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
+    SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
     Blocked, Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget,
@@ -26,7 +26,7 @@ use crate::support::{entry_payload, signed, take_payload, verified_take};
 pub(crate) struct Samples {
     cluster: Keys,
     entry: Verified<EntryPayload>,
-    take: Verified<TakePayload>,
+    take: Verified<TakeRequest>,
 }
 
 pub(crate) type Named<T> = (&'static str, T);
@@ -71,7 +71,7 @@ impl Samples {
         &self.entry
     }
 
-    pub(crate) fn take(&self) -> &Verified<TakePayload> {
+    pub(crate) fn take(&self) -> &Verified<TakeRequest> {
         &self.take
     }
 
@@ -130,7 +130,7 @@ impl Samples {
         self.decision_of(&self.take)
     }
 
-    pub(crate) fn decision_of(&self, take: &Verified<TakePayload>) -> Decision {
+    pub(crate) fn decision_of(&self, take: &Verified<TakeRequest>) -> Decision {
         let stmt = statement(&take.id, 0, take.hash());
         Decision {
             certificate: self.cluster.certificate(VoteKind::First, &stmt, 0..4),
@@ -380,7 +380,7 @@ impl Samples {
             entries: 3,
             spaces: vec![(self.id().space().clone(), 3)],
             blocked: vec![Blocked {
-                client: ClientRef {
+                client: ClientId {
                     key: self.cluster.key(3),
                     session: Session(5),
                 },

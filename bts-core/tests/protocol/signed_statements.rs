@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bts_core::consensus::certificate::{ValidQuorumCertificate, VoteKind};
 use bts_core::consensus::choose::{Choice, choose};
 use bts_core::consensus::promise::{PromiseFault, PromisePayload};
-use bts_core::content::{TakePayload, TakePromise};
+use bts_core::content::{TakePromise, TakeRequest};
 use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
@@ -31,7 +31,7 @@ pub(crate) struct ReportedVotes {
 pub(crate) struct Statements {
     pub(crate) cluster: Keys,
     pub(crate) id: VersionId,
-    takes: Vec<Verified<TakePayload>>,
+    takes: Vec<Verified<TakeRequest>>,
     allowed: Vec<bool>,
     certificates: RefCell<BTreeMap<(u32, Pick), ValidQuorumCertificate>>,
     promises: RefCell<BTreeMap<(u16, u32, ReportedVotes), TakePromise>>,
@@ -56,7 +56,7 @@ impl Statements {
         }
     }
 
-    pub(crate) fn take(&self, number: u8) -> &Verified<TakePayload> {
+    pub(crate) fn take(&self, number: u8) -> &Verified<TakeRequest> {
         &self.takes[usize::from(number)]
     }
 
@@ -122,7 +122,7 @@ impl Statements {
         &self,
         ballot: u32,
         promises: &[ReportedVotes],
-    ) -> Choice<Verified<TakePayload>> {
+    ) -> Choice<Verified<TakeRequest>> {
         let promises = (0..).zip(promises);
         let promises = promises.map(|(replica, reported)| self.promise(replica, ballot, reported));
         let valid: Vec<_> = promises
@@ -157,7 +157,7 @@ impl Statements {
             .signed_promise(bytes)
             .expect("signed and well-formed");
         let known = |hash: &TakeHash| self.takes.iter().find(|take| take.hash() == *hash).cloned();
-        let allows = |take: &Verified<TakePayload>| {
+        let allows = |take: &Verified<TakeRequest>| {
             let same = |number: &u8| self.take(*number) == take;
             (0..self.takes.len() as u8)
                 .find(same)

@@ -2,7 +2,7 @@
 
 use bts_core::codec;
 use bts_core::configuration::Policy;
-use bts_core::content::{EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::Digest;
 use bts_core::ids::{
@@ -47,8 +47,8 @@ pub(crate) fn entry_payload(writer: &Signer, seq: u64) -> EntryPayload {
     }
 }
 
-pub(crate) fn take_payload(client: &Signer, id: &VersionId) -> TakePayload {
-    TakePayload {
+pub(crate) fn take_payload(client: &Signer, id: &VersionId) -> TakeRequest {
+    TakeRequest {
         client: client.public(),
         session: Session(5),
         number: TakeNumber(1),
@@ -66,8 +66,8 @@ pub(crate) fn signed(signer: &Signer, kind: Kind, payload: &impl serde::Serializ
 pub(crate) fn verified_take(
     cluster: &Keys,
     client: &Signer,
-    take: &TakePayload,
-) -> Verified<TakePayload> {
+    take: &TakeRequest,
+) -> Verified<TakeRequest> {
     let take = signed(client, Kind::Take, take);
     cluster.verifier.take(take).unwrap()
 }

@@ -2,7 +2,7 @@
 
 use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Attributes, TakePayload};
+use bts_core::content::{Attributes, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::ids::VersionId;
@@ -166,7 +166,7 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     let verifier = &world.keys.verifier;
     let content = verifier.content(target.content.clone(), &target.id);
     let expiry = verifier.expiry_take(&content.expect("a valid entry"));
-    let of_other_author = SignedBytes::unsigned(codec::encode(&TakePayload {
+    let of_other_author = SignedBytes::unsigned(codec::encode(&TakeRequest {
         client: world.client(2).at.key,
         ..(*expiry).clone()
     }));

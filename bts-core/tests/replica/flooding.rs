@@ -2,7 +2,7 @@
 //! clients must neither hide tuples from others nor make the requests of others expensive.
 
 use bts_core::content::Attributes;
-use bts_core::ids::{ClientRef, Session};
+use bts_core::ids::{ClientId, Session};
 use bts_core::limits::{
     CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX,
     WAITING_SHAPES_PER_CLIENT_MAX,
@@ -188,7 +188,7 @@ fn flooding_h2_long_templates_are_limited_by_their_bytes() {
     assert!(registered > 200 && refused > 0);
     // Absence checks exceed the limit too, so the answer does not say that nothing matches.
     assert_eq!(world.find(&client, long(1000), ReadMode::Rdp).1, None);
-    let first = ClientRef {
+    let first = ClientId {
         session: Session(1000),
         ..client.at
     };

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::consensus::certificate::{Statement, VoteKind};
-use bts_core::content::{Decision, TakePayload};
+use bts_core::content::{Decision, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::replica::{Input, Record};
@@ -42,7 +42,7 @@ impl Rng {
 struct Attempt {
     client: usize,
     take: SignedBytes,
-    verified: Verified<TakePayload>,
+    verified: Verified<TakeRequest>,
 }
 
 /// A cluster with a random history.

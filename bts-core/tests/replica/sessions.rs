@@ -2,7 +2,7 @@
 //! sessions a key may have, and what the next configuration inherits.
 
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ClientRef, Lsn, Session};
+use bts_core::ids::{ClientId, Lsn, Session};
 use bts_core::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 use bts_core::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use bts_core::replica::{Event, Input, Record};
@@ -26,11 +26,11 @@ fn assert_all_forgotten(world: &mut World, client: &Client, target: &Target) {
 }
 
 /// Returns the end of this session, signed by this client.
-fn end_of(signer: &Client, session: ClientRef) -> SignedBytes {
+fn end_of(signer: &Client, session: ClientId) -> SignedBytes {
     signer.key.end(session.key, session.session)
 }
 
-fn end_session(world: &mut World, by: &Client, at: u16, session: ClientRef) -> Option<ReplyBody> {
+fn end_session(world: &mut World, by: &Client, at: u16, session: ClientId) -> Option<ReplyBody> {
     world.ask(by, at, ClientBody::EndSession(end_of(by, session)))
 }
 
@@ -227,7 +227,7 @@ fn sessions_f4_ends_of_unused_sessions_use_bounded_memory() {
     let (mut world, client) = World::with_client(&[0]);
     let flood = 3 * ENDED_SESSIONS_PER_CLIENT_MAX as u64;
     for session in 0..flood {
-        let session = ClientRef {
+        let session = ClientId {
             session: Session(1000 + session),
             ..client.at
         };

@@ -6,7 +6,7 @@ use bts_core::content::{Attributes, Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
+    Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
 };
 use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, TakeMessage};
 use bts_core::template::{Pattern, Template};
@@ -42,7 +42,7 @@ impl Target {
 
 pub(crate) struct Client {
     pub(crate) key: ClientForge,
-    pub(crate) at: ClientRef,
+    pub(crate) at: ClientId,
 }
 
 impl Client {

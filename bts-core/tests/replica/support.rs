@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Content, Decision, TakePayload};
+use bts_core::content::{Content, Decision, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ClientRef, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
+    ClientId, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
 };
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use bts_core::reconfiguration::InitialState;
@@ -34,7 +34,7 @@ pub(crate) struct World {
     pub(crate) keys: Keys,
     pub(crate) now: Time,
     /// Replies to clients, in order.
-    pub(crate) replies: Vec<(u16, ClientRef, RequestId, ReplyBody)>,
+    pub(crate) replies: Vec<(u16, ClientId, RequestId, ReplyBody)>,
     /// Messages between replicas, in order.
     pub(crate) wire: Vec<(u16, u16, PeerMessage)>,
     /// For each input: the replica that handled it, and where the messages that it then sent begin in `wire`.
@@ -54,7 +54,7 @@ pub(crate) struct World {
     queue: VecDeque<(u16, u16, PeerMessage)>,
     next_request: u64,
     /// The number below which each client says that its take requests are settled.
-    pub(crate) settled: BTreeMap<ClientRef, u64>,
+    pub(crate) settled: BTreeMap<ClientId, u64>,
     obsolete: Vec<Vec<Lsn>>,
 }
 
@@ -326,7 +326,7 @@ impl World {
     /// Connects a client to every real replica.
     pub(crate) fn client(&mut self, seed: u8) -> Client {
         let key = self.keys.session(100 + seed, Session(u64::from(seed)));
-        let at = ClientRef {
+        let at = ClientId {
             key: key.public(),
             session: key.session(),
         };
@@ -373,7 +373,7 @@ impl World {
         client: &Client,
         request: RequestId,
     ) -> Option<ReplyBody> {
-        let mine = |(i, to, r, _): &&(u16, ClientRef, RequestId, ReplyBody)| {
+        let mine = |(i, to, r, _): &&(u16, ClientId, RequestId, ReplyBody)| {
             (*i, *to, *r) == (from, client.at, request)
         };
         self.replies
@@ -408,7 +408,7 @@ impl World {
         }
     }
 
-    pub(crate) fn verified(&self, take: &SignedBytes) -> Verified<TakePayload> {
+    pub(crate) fn verified(&self, take: &SignedBytes) -> Verified<TakeRequest> {
         self.keys
             .verifier
             .take(take.clone())

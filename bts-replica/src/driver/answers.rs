@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::ids::{ClientRef, PublicKey};
+use bts_core::ids::{ClientId, PublicKey};
 use bts_core::message::{Reply, ReplyBody};
 use bts_core::replica::Unreplayable;
 use bts_link::SendError;
@@ -30,7 +30,7 @@ impl<M: StateMachine, F> Driver<M, F>
 where
     F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
 {
-    pub(super) fn send_to_client(&mut self, client: ClientRef, mut reply: Reply) {
+    pub(super) fn send_to_client(&mut self, client: ClientId, mut reply: Reply) {
         if let Some(spans) = &mut self.observed.spans {
             spans.on_reply(client, &reply);
         }
@@ -75,7 +75,7 @@ where
         }
     }
 
-    fn drop_slow_client(&mut self, client: &ClientRef) {
+    fn drop_slow_client(&mut self, client: &ClientId) {
         let Some(connection) = self.drop_client(client) else {
             return;
         };
@@ -93,14 +93,14 @@ where
 struct Queues {
     bytes: usize,
     /// Sorted by length, with the longest queue last.
-    sessions: Vec<(usize, ClientRef)>,
+    sessions: Vec<(usize, ClientId)>,
 }
 
 /// Chooses the sessions to disconnect, so that the remaining queues respect the limits.
 fn choose_slow(
-    queues: impl Iterator<Item = (ClientRef, usize)>,
+    queues: impl Iterator<Item = (ClientId, usize)>,
     limits: &ConnectionLimits,
-) -> Vec<ClientRef> {
+) -> Vec<ClientId> {
     let (mut by_key, mut total) = (BTreeMap::<PublicKey, Queues>::new(), 0);
     for (client, bytes) in queues.filter(|(_, bytes)| *bytes > 0) {
         let of_key = by_key.entry(client.key).or_default();
@@ -153,14 +153,14 @@ mod tests {
         assert_eq!(slow(&queues[1..]), []);
     }
 
-    fn slow(queues: &[(u8, u64, usize)]) -> Vec<ClientRef> {
+    fn slow(queues: &[(u8, u64, usize)]) -> Vec<ClientId> {
         let queues = queues.iter();
         let queues = queues.map(|(key, session, bytes)| (client(*key, *session), *bytes));
         choose_slow(queues, &LIMITS)
     }
 
-    fn client(key: u8, session: u64) -> ClientRef {
-        ClientRef {
+    fn client(key: u8, session: u64) -> ClientId {
+        ClientId {
             key: PublicKey([key; 32]),
             session: Session(session),
         }

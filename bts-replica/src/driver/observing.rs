@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bts_core::counters;
-use bts_core::ids::ClientRef;
+use bts_core::ids::ClientId;
 use bts_core::message::{ClientRequest, RequestKind, StatusReport};
 use bts_core::replica::{DiskState, Unreplayable};
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ impl Observations {
         }
     }
 
-    pub(super) fn on_request(&mut self, client: ClientRef, request: &ClientRequest) {
+    pub(super) fn on_request(&mut self, client: ClientId, request: &ClientRequest) {
         let kind = RequestKind::of(&request.body);
         if let Some(count) = self.requests.get_mut(kind as usize) {
             *count += 1;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use bts_core::ids::{ClientRef, RequestId};
+use bts_core::ids::{ClientId, RequestId};
 use bts_core::message::{ClientRequest, Reply, ReplyBody};
 use bts_link::traces::{Side, Span, Tracer, span_name};
 
@@ -13,7 +13,7 @@ const OPEN_MAX: usize = 16_384;
 /// The requests that have no reply yet.
 pub(super) struct Spans {
     tracer: Tracer,
-    open: BTreeMap<(ClientRef, RequestId), (&'static str, SystemTime)>,
+    open: BTreeMap<(ClientId, RequestId), (&'static str, SystemTime)>,
 }
 
 impl Spans {
@@ -22,7 +22,7 @@ impl Spans {
         Self { tracer, open }
     }
 
-    pub(super) fn on_request(&mut self, client: ClientRef, request: &ClientRequest) {
+    pub(super) fn on_request(&mut self, client: ClientId, request: &ClientRequest) {
         if self.open.len() >= OPEN_MAX {
             self.open.clear();
         }
@@ -32,7 +32,7 @@ impl Spans {
         }
     }
 
-    pub(super) fn on_reply(&mut self, client: ClientRef, reply: &Reply) {
+    pub(super) fn on_reply(&mut self, client: ClientId, reply: &Reply) {
         let Some((name, began)) = self.open.remove(&(client, reply.request)) else {
             return;
         };

@@ -9,7 +9,7 @@ mod otlp;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use bts_core::ids::{ClientRef, RequestId};
+use bts_core::ids::{ClientId, RequestId};
 use bts_core::message::{ClientBody, RequestKind};
 
 /// Sends spans to a collector. Recording never waits: if the collector is too slow, spans are dropped.
@@ -22,7 +22,7 @@ pub struct Tracer(Arc<dyn Exporter>);
 pub struct Span {
     pub side: Side,
     pub name: &'static str,
-    pub client: ClientRef,
+    pub client: ClientId,
     pub request: RequestId,
     pub began: SystemTime,
     /// One word that says how the work ended. `Err` marks the span as failed.

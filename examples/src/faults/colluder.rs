@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 
 use bts_client::Tuple;
 use bts_core::codec;
-use bts_core::content::{Content, EntryPayload, TakePayload};
+use bts_core::content::{Content, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
-use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, ReplicaId, Seq, Session, VersionId};
+use bts_core::ids::{AbsenceCheckId, ClientId, ContentHash, ReplicaId, Seq, Session, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, ReadRequest, Reply,
     ReplyBody, Since,
@@ -69,7 +69,7 @@ struct Colluder {
     replica: Replica,
     collusion: Collusion,
     /// The first `inp` for each encoded template, or `None` after a second client has sent one.
-    first_takers: BTreeMap<Vec<u8>, Option<(ClientRef, ClientRequest)>>,
+    first_takers: BTreeMap<Vec<u8>, Option<(ClientId, ClientRequest)>>,
 }
 
 impl Colluder {
@@ -77,7 +77,7 @@ impl Colluder {
     fn serve(
         &mut self,
         now: Time,
-        client: ClientRef,
+        client: ClientId,
         request: ClientRequest,
         out: &mut Outputs,
     ) -> Option<ReplyBody> {
@@ -106,7 +106,7 @@ impl Colluder {
             }
             (ClientBody::Take(_), Lie::AllWin) => return Some(ReplyBody::Won),
             (ClientBody::Take(take), Lie::AllLose) => {
-                let TakePayload { id, .. } = codec::decode_payload(&take.take.payload).ok()?;
+                let TakeRequest { id, .. } = codec::decode_payload(&take.take.payload).ok()?;
                 reply = Some(ReplyBody::Removed { id });
             }
             _ => {}

@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{
     QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
 };
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::batch;
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
 use bts_core::ids::{
@@ -164,7 +164,7 @@ impl ClientForge {
         content: ContentHash,
         replacement: Option<NewTuple>,
     ) -> SignedBytes {
-        let payload = TakePayload {
+        let payload = TakeRequest {
             client: self.public(),
             session: self.session,
             number: TakeNumber(number),
@@ -182,7 +182,7 @@ impl ClientForge {
     }
 
     /// Signs a take request, even one that names another client.
-    pub fn sign_take(&self, payload: &TakePayload) -> SignedBytes {
+    pub fn sign_take(&self, payload: &TakeRequest) -> SignedBytes {
         self.signer.sign(Kind::Take, codec::encode(payload))
     }
 }
@@ -209,7 +209,7 @@ pub fn take_hash_of(configuration: &Configuration, take: &SignedBytes) -> TakeHa
 
 /// Returns the statement of a first vote for this take request.
 pub fn first_statement(configuration: &Configuration, take: &SignedBytes) -> Option<Statement> {
-    let payload: TakePayload = codec::decode_payload(&take.payload).ok()?;
+    let payload: TakeRequest = codec::decode_payload(&take.payload).ok()?;
     Some(statement(&payload.id, 0, take_hash_of(configuration, take)))
 }
 

@@ -4,7 +4,7 @@ use bts_core::consensus::ballot;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
-use bts_core::ids::{AbsenceCheckId, Ballot, ClientRef, ContentHash, Lsn, ReplicaId, VersionId};
+use bts_core::ids::{AbsenceCheckId, Ballot, ClientId, ContentHash, Lsn, ReplicaId, VersionId};
 use bts_core::message::{
     ClientBody, ClientRequest, Disclosed, PeerMessage, Proposal, ReplyBody, Since,
 };
@@ -70,7 +70,7 @@ pub fn extra_messages(
 }
 
 /// Claims that a request was executed.
-fn false_ack(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn false_ack(to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
             ReplyBody::Ack
@@ -82,7 +82,7 @@ fn false_ack(to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
 }
 
 /// Claims that an entry is gone, or that a take request has votes or has won, whether that is true or not.
-fn contradict(context: &mut LiarContext, to: ClientRef, request: &ClientRequest) -> Vec<Outgoing> {
+fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
             let statement = forge::first_statement(context.adversaries.configuration(), &take.take);
@@ -129,11 +129,7 @@ fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
 }
 
 /// Answers a read at once, even if the correct core defers it.
-fn find_nothing(
-    context: &mut LiarContext,
-    to: ClientRef,
-    request: &ClientRequest,
-) -> Vec<Outgoing> {
+fn find_nothing(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Read(_) => ReplyBody::Found {
             candidates: Vec::new(),
@@ -150,7 +146,7 @@ fn find_nothing(
 /// Reports a known entry as present and uncontested, even if it is not.
 fn find_something(
     context: &mut LiarContext,
-    to: ClientRef,
+    to: ClientId,
     request: &ClientRequest,
 ) -> Vec<Outgoing> {
     let body = match &request.body {
@@ -206,7 +202,7 @@ fn forged_decision(context: &mut LiarContext) -> Option<Decision> {
 /// Sends a reader a replacement with a forged decision.
 fn forge_to_client(
     context: &mut LiarContext,
-    to: ClientRef,
+    to: ClientId,
     request: &ClientRequest,
 ) -> Vec<Outgoing> {
     let decision = forged_decision(context);

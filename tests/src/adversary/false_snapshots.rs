@@ -3,7 +3,7 @@
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::Statement;
-use bts_core::content::{EntryPayload, TakePayload};
+use bts_core::content::{EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::encode_records;
@@ -115,9 +115,9 @@ impl StoppedWals {
             Lie::Settled => {
                 let clients = self.all().flat_map(takes_of);
                 let clients = clients
-                    .filter_map(|take| codec::decode_payload::<TakePayload>(&take.payload).ok());
+                    .filter_map(|take| codec::decode_payload::<TakeRequest>(&take.payload).ok());
                 let settled =
-                    |take: TakePayload| Record::Settled(take.taker(), TakeNumber(u64::MAX));
+                    |take: TakeRequest| Record::Settled(take.taker(), TakeNumber(u64::MAX));
                 records.extend(clients.map(settled));
             }
             Lie::Mixed => {

@@ -3,7 +3,7 @@
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, Content, Decision, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, Decision, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, Lsn, Session, TakeNumber, VersionId};
 use bts_core::key;
@@ -134,7 +134,7 @@ pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
 }
 
 /// Returns the expiry take request of any known content, even of one without a TTL.
-fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> {
+fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakeRequest> {
     let knowledge = adversaries.knowledge();
     let entries = knowledge
         .contents
@@ -157,7 +157,7 @@ fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> 
     // An expiry must delete the value. Some of these take requests keep it.
     let replacement = key
         .map(|(name, value)| key::tuple(name, value.filter(|_| rng.chance(200)).cloned()).into());
-    Some(TakePayload {
+    Some(TakeRequest {
         client,
         session: Session(0),
         number: TakeNumber::EXPIRY,
@@ -167,7 +167,7 @@ fn some_expiry(adversaries: &Adversaries, rng: &mut Rng) -> Option<TakePayload> 
     })
 }
 
-pub(super) fn unsigned(take: &TakePayload) -> SignedBytes {
+pub(super) fn unsigned(take: &TakeRequest) -> SignedBytes {
     SignedBytes::unsigned(codec::encode(take))
 }
 

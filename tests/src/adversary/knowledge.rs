@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Content, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Content, Decision, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, ReplicaId, TakeHash, VersionId};
 use bts_core::message::PeerMessage;
@@ -43,7 +43,7 @@ pub struct Knowledge {
     /// Keys of malicious clients.
     pub clients: Vec<ClientForge>,
     /// Take requests, by hash.
-    pub takes: BTreeMap<TakeHash, (SignedBytes, TakePayload)>,
+    pub takes: BTreeMap<TakeHash, (SignedBytes, TakeRequest)>,
     pub contents: BTreeMap<VersionId, Vec<(ContentHash, Content)>>,
     /// Votes, by statement.
     pub votes: BTreeMap<Statement, BTreeMap<(ReplicaId, VoteKind), SignedVote>>,
@@ -137,7 +137,7 @@ impl Adversaries {
         id: Option<&VersionId>,
     ) -> Option<(TakeHash, SignedBytes)> {
         let knowledge = self.knowledge();
-        let fits = |payload: &TakePayload| id.is_none_or(|id| payload.id == *id);
+        let fits = |payload: &TakeRequest| id.is_none_or(|id| payload.id == *id);
         let all = knowledge
             .takes
             .iter()
@@ -159,7 +159,7 @@ impl Knowledge {
                 }
             }
             Part::Take(signed) if self.seen.insert(mark(signed)) => {
-                if let Ok(take) = codec::decode_payload::<TakePayload>(&signed.payload) {
+                if let Ok(take) = codec::decode_payload::<TakeRequest>(&signed.payload) {
                     let hash = forge::take_hash_of(configuration, signed);
                     self.takes.insert(hash, (signed.clone(), take));
                 }
@@ -226,7 +226,7 @@ impl Knowledge {
         let Ok(Statement { id, hash, .. }) = statement else {
             return;
         };
-        let is_swap = |(_, take): &(SignedBytes, TakePayload)| take.replacement.is_some();
+        let is_swap = |(_, take): &(SignedBytes, TakeRequest)| take.replacement.is_some();
         if self.takes.get(&hash).is_some_and(is_swap) {
             let hash = ContentHash(hash.0);
             let contents = self.contents.entry(id.next()).or_default();

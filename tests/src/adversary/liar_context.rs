@@ -1,6 +1,6 @@
 //! The keys and the knowledge of a [liar](super::liar), and functions that create messages. All its misbehaviors use them.
 
-use bts_core::ids::{ClientRef, ReplicaId};
+use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::Outgoing;
 
@@ -58,7 +58,7 @@ impl LiarContext {
 }
 
 /// Returns a reply to a request.
-pub(super) fn answer(to: ClientRef, request: &ClientRequest, body: ReplyBody) -> Outgoing {
+pub(super) fn answer(to: ClientId, request: &ClientRequest, body: ReplyBody) -> Outgoing {
     Outgoing::Client(
         to,
         Reply {

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use bts_core::ids::{ClientRef, ReplicaId};
+use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::replica::{Input, Outputs};
 use bts_core::time::Time;
@@ -16,7 +16,7 @@ use crate::kit::machine::ReplicaMachine;
 #[derive(Clone, Debug)]
 pub enum Received {
     /// From a client.
-    Client(ClientRef, ClientRequest),
+    Client(ClientId, ClientRequest),
     /// From a replica.
     Peer(ReplicaId, PeerMessage),
 }

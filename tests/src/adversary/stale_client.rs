@@ -8,7 +8,7 @@ use bts_core::client::{Input, Outputs};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
-use bts_core::content::{Content, Decision, TakePayload};
+use bts_core::content::{Content, Decision, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::ClientBody;
@@ -74,7 +74,7 @@ fn requests_of(record: &Record, configuration: &Configuration) -> Vec<ClientBody
 
 /// Returns a write-back of what a decision put, if its take request is a swap.
 fn replacement_by(decision: Decision) -> Option<ClientBody> {
-    let take: TakePayload = codec::decode_payload(&decision.take.payload).ok()?;
+    let take: TakeRequest = codec::decode_payload(&decision.take.payload).ok()?;
     take.replacement.is_some().then(|| ClientBody::WriteBack {
         id: take.id.next(),
         content: Content::Replacement(Box::new(decision)),

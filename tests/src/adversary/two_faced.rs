@@ -1,7 +1,7 @@
 //! Two correct replicas with one key. Each of them communicates with a different subset of the nodes. Each message of either
 //! *face* is plausible, but together they equivocate (the "Twins" method of Bano et al. 2020).
 
-use bts_core::ids::{ClientRef, ReplicaId};
+use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
@@ -47,7 +47,7 @@ impl TwoFaced {
         (bytes.iter().fold(self.salt, mix) & 1) as usize
     }
 
-    fn face_for_client(&self, client: &ClientRef) -> usize {
+    fn face_for_client(&self, client: &ClientId) -> usize {
         self.face_for(&client.key.0)
     }
 

@@ -5,7 +5,7 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, Statement, VoteBatch, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, ClientRef, Seq, TakeHash, VersionId};
+use bts_core::ids::{Ballot, ClientId, Seq, TakeHash, VersionId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use bts_core::replica::Outgoing;
 
@@ -20,7 +20,7 @@ type Votes = Vec<(VoteKind, Statement)>;
 /// Votes for every take request that a client sends.
 pub(super) fn agree_with_client(
     context: &mut LiarContext,
-    to: ClientRef,
+    to: ClientId,
     request: &ClientRequest,
 ) -> Vec<Outgoing> {
     let ClientBody::Take(take) = &request.body else {

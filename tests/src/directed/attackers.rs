@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ContentHash, VersionId};
+use bts_core::ids::{Ballot, ClientId, ContentHash, VersionId};
 use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::time::{Span, Time};
 
@@ -28,7 +28,7 @@ pub const FAULTY: u16 = 3;
 pub struct Item {
     pub id: VersionId,
     pub content: ContentHash,
-    signed: SignedBytes,
+    pub signed: SignedBytes,
 }
 
 /// A client that sends only what a schedule makes it send.
@@ -44,7 +44,7 @@ impl MaliciousClient {
     pub fn join<const N: usize>(c: &mut Cluster) -> [Self; N] {
         let clients = std::array::from_fn(|number| {
             let forge = c.client_forge(number);
-            let identity = ClientRef {
+            let identity = ClientId {
                 key: forge.public(),
                 session: forge.session(),
             };

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::content::{Content, EntryPayload, TakePayload};
+use bts_core::content::{Content, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, VersionId};
 use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Since};
@@ -95,7 +95,7 @@ impl Colluder {
         if self.forgets.load(Ordering::Relaxed)
             && let ClientBody::Take(request) = asked
         {
-            let take: TakePayload = codec::decode_payload(&request.take.payload).ok()?;
+            let take: TakeRequest = codec::decode_payload(&request.take.payload).ok()?;
             return Some(ReplyBody::Removed { id: take.id });
         }
         Some(match asked {
@@ -133,7 +133,7 @@ impl Colluder {
 
     fn learn_replacement(&mut self, take: &SignedBytes) -> Option<()> {
         let hash = take_hash_of(&self.configuration, take);
-        let payload: TakePayload = codec::decode_payload(&take.payload).ok()?;
+        let payload: TakeRequest = codec::decode_payload(&take.payload).ok()?;
         if let Some(replacement) = payload.replacement {
             let hash = ContentHash(hash.0);
             self.known

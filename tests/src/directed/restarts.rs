@@ -2,10 +2,14 @@
 //! instance, with a power cut in the middle.
 
 use bts_core::ids::ReplicaId;
+use bts_core::message::PeerMessage;
 
 use super::Schedule;
-use super::scenario::Scenario;
-use super::steps::{decide_twice, first_vote_after, prepared_carried_on, propose_both, run_attack};
+use super::attackers::send_as_faulty;
+use super::scenario::{BALLOT_TIMEOUT_MS, Scenario};
+use super::steps::{
+    decide_slowly, decide_twice, first_vote_after, prepared_carried_on, propose_both, run_attack,
+};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -14,7 +18,8 @@ pub(super) const ALL: &[Schedule] = schedules![
     a11_first_vote_forgotten,
     a11_promise_forgotten,
     prepared_forgotten,
-    a8_power_cut_between_two_takes
+    a8_power_cut_between_two_takes,
+    a8_promise_after_disk_loss
 ];
 
 /// A replica loses its disk and votes nevertheless (A8). This schedule must fail, which shows why peers keep such a replica out.
@@ -93,4 +98,30 @@ fn a8_disk_lost() {
             cut_power(s, &[0]);
         })
     });
+}
+
+/// s0, s1 and the faulty replica decide A. Then s0 restarts with an empty disk. Its correct peers refuse it, but the faulty replica
+/// accepts it, and asks for a promise. This promise would hide the commit vote of s0, so that ballot 1 could decide B.
+fn a8_promise_after_disk_loss() {
+    // Without s0 and the faulty replica there is no quorum, so no operation can follow the attack.
+    promise_after_disk_loss(&mut Scenario::of(Setup::fault_free(4, 1)));
+}
+
+fn promise_after_disk_loss(s: &mut Scenario) -> Option<()> {
+    let item = s.item();
+    let (b, a) = s.competing_takes(&item);
+    let one = decide_slowly(s, &item, &a, &[0, 1]).expect("q replicas vote");
+    s.c.world.lose_log(ReplicaId(0), None, AWAY_MS * 1_000);
+    s.advance_ms(2 * AWAY_MS);
+    let entry = item.signed.clone();
+    send_as_faulty(&mut s.c, &[0], &PeerMessage::Relay { entry });
+    s.announce_takes(&item, 1, &[&b], &[0]);
+    s.advance_ms(2 * BALLOT_TIMEOUT_MS);
+    let without_votes = s.promise_of(0, &item, 1)?;
+    let [_, of_s2] = s.enter_ballot(&item, 1, &[&b], [1, 2]);
+    let promises = [without_votes, of_s2, s.false_promise(&item, 1, None, &[&b])];
+    let other = s.lead_ballot(&s.statement(&item, 1, &b), &promises, &[&b], &[1, 2])?;
+    s.decide(&one, &a, &[1]);
+    s.decide(&other, &b, &[2]);
+    Some(())
 }

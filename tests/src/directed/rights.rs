@@ -3,7 +3,7 @@
 use bts_core::client::Outcome;
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::consensus::ballot::proposer;
-use bts_core::content::TakePayload;
+use bts_core::content::TakeRequest;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId, Seq, Session, TakeNumber, VersionId};
 
@@ -28,7 +28,7 @@ pub(super) const ALL: &[Schedule] = schedules![
 /// Returns a take request in the name of a correct client, signed by a malicious one.
 fn impersonated_take(s: &mut Scenario, item: &Item) -> SignedBytes {
     let victim = s.c.client();
-    let payload = TakePayload {
+    let payload = TakeRequest {
         client: public(&s.c.world.setup.client_key(victim)),
         session: Session(victim as u64 + 1),
         number: TakeNumber(0),
@@ -71,7 +71,7 @@ fn a3_take_by_nobody() {
     run_attack(|s| {
         let item = s.item();
         let take = impersonated_take(s, &item);
-        let payload: TakePayload =
+        let payload: TakeRequest =
             bts_core::codec::decode_payload(&take.payload).expect("a take request");
         let signer = payload.client;
         try_to_decide(s, &item, &SignedBytes { signer, ..take });

@@ -11,7 +11,7 @@ use bts_core::consensus::ballot::proposer;
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ReplicaId, TakeHash};
+use bts_core::ids::{Ballot, ClientId, ReplicaId, TakeHash};
 use bts_core::message::{ClientRequest, PeerMessage, Proposal};
 use bts_core::time::Span;
 use bts_test_signing::statement;
@@ -56,7 +56,7 @@ pub struct Scenario {
     promises_connected: Arc<AtomicU8>,
     heard: Vec<(ReplicaId, PeerMessage)>,
     /// Requests of correct clients to the faulty replica.
-    asked: Vec<(ClientRef, ClientRequest)>,
+    asked: Vec<(ClientId, ClientRequest)>,
     /// The take requests that replicas were asked to vote for.
     takes: Vec<SignedBytes>,
     written: u64,

@@ -125,7 +125,7 @@ pub(super) fn decide_twice(s: &mut Scenario, between: impl FnOnce(&mut Scenario)
 }
 
 /// Lets these replicas and the faulty replica give first votes, accept them as a prepared certificate, and give commit votes.
-fn decide_slowly(
+pub(super) fn decide_slowly(
     s: &mut Scenario,
     item: &Item,
     take: &SignedBytes,

@@ -4,7 +4,7 @@
 
 use bts_core::client::{Handle, Input, Outcome, Outputs};
 use bts_core::codec;
-use bts_core::ids::{ClientRef, ReplicaId};
+use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::ClientRequest;
 use bts_core::time::Time;
 
@@ -51,7 +51,7 @@ struct FuzzedCluster {
     faulty: Faulty,
     correct: Vec<usize>,
     malicious: Vec<usize>,
-    asked: Vec<(ClientRef, ClientRequest)>,
+    asked: Vec<(ClientId, ClientRequest)>,
     operations: Vec<Handle>,
 }
 
@@ -60,7 +60,7 @@ impl FuzzedCluster {
         let mut cluster = Cluster::of(Setup::fault_free(4, 1), &[FAULTY]);
         let faulty = Faulty::new(&cluster.world.setup, &[FAULTY]);
         let correct = vec![cluster.client(), cluster.client()];
-        let malicious = |name: &ClientRef| {
+        let malicious = |name: &ClientId| {
             let passive = Box::new(PassiveClient(faulty.adversaries.clone()));
             let number = cluster.world.add_client_machine(passive, *name, false);
             cluster.world.connect_client(number, 1);

@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{EntryPayload, TakePayload};
+use bts_core::content::{EntryPayload, TakeRequest};
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::{Hello, HelloReply};
 use bts_core::replica::Record;
@@ -123,7 +123,7 @@ fn of_entry(bytes: &[u8]) {
 }
 
 fn of_take(bytes: &[u8]) {
-    if let Some(take) = round_trip::<TakePayload>(bytes, codec::decode_payload) {
+    if let Some(take) = round_trip::<TakeRequest>(bytes, codec::decode_payload) {
         check_versions(&take.id);
         if take.well_formed(&take.client).is_ok() {
             let _ = take.id.next();

@@ -2,7 +2,7 @@
 
 use bts_core::client::Op;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ClientRef, ReplicaId, RequestId, Session, TakeNumber};
+use bts_core::ids::{ClientId, ReplicaId, RequestId, Session, TakeNumber};
 use bts_core::message::{ClientRequest, PeerMessage, Reply};
 
 use crate::adversary::Adversaries;
@@ -31,7 +31,7 @@ pub fn message_from(bytes: &[u8]) -> Message {
 /// The keys and the knowledge of some faulty replicas and two malicious clients.
 pub(super) struct Faulty {
     pub(super) adversaries: Adversaries,
-    pub(super) names: Vec<ClientRef>,
+    pub(super) names: Vec<ClientId>,
 }
 
 impl Faulty {

@@ -8,7 +8,7 @@ use std::sync::{Arc, PoisonError};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::FileId;
-use bts_core::ids::{ClientRef, Lsn, ReplicaId, Session, TakeNumber, VersionId};
+use bts_core::ids::{ClientId, Lsn, ReplicaId, Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
@@ -208,7 +208,7 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
         6 => forgotten(random, id),
         7..=9 => {
             let (key, session) = (random.client()?.public(), Session(random.number(4)));
-            Record::Settled(ClientRef { key, session }, TakeNumber(random.number(5)))
+            Record::Settled(ClientId { key, session }, TakeNumber(random.number(5)))
         }
         _ => Record::Ended(random.session_end()?),
     })
@@ -229,7 +229,7 @@ fn forgotten(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
 fn bound_in(record: &Record) -> Option<VersionId> {
     match record {
         Record::FirstVote(take) => {
-            let take = codec::decode_payload::<bts_core::content::TakePayload>(&take.payload);
+            let take = codec::decode_payload::<bts_core::content::TakeRequest>(&take.payload);
             take.ok().map(|take| take.id)
         }
         Record::PrepareVote(id, ..) => Some(id.clone()),

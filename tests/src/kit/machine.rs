@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientRef, ContentHash, ReplicaId, VersionId};
+use bts_core::ids::{ClientId, ContentHash, ReplicaId, VersionId};
 use bts_core::replica::Replica;
 use bts_core::time::Time;
 use bts_replica::StateMachine;
@@ -18,7 +18,7 @@ pub trait ReplicaMachine: StateMachine + Debug + Send {
     }
 
     /// Returns the entries whose decisions the replica keeps, and the clients that won them.
-    fn kept(&self) -> Vec<(VersionId, ClientRef)> {
+    fn kept(&self) -> Vec<(VersionId, ClientId)> {
         Vec::new()
     }
 }
@@ -29,7 +29,7 @@ impl ReplicaMachine for Replica {
         live.collect()
     }
 
-    fn kept(&self) -> Vec<(VersionId, ClientRef)> {
+    fn kept(&self) -> Vec<(VersionId, ClientId)> {
         let kept = Self::kept(self);
         kept.collect()
     }

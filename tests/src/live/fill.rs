@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bts_core::codec;
 use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
-use bts_core::ids::{ClientRef, Lsn, PublicKey, ReplicaId, Seq, Session, SpaceName, VersionId};
+use bts_core::ids::{ClientId, Lsn, PublicKey, ReplicaId, Seq, Session, SpaceName, VersionId};
 use bts_core::message::ClientBody;
 use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::{Span, Time};
@@ -61,8 +61,8 @@ impl Share {
         }
     }
 
-    fn client(&self) -> ClientRef {
-        ClientRef {
+    fn client(&self) -> ClientId {
+        ClientId {
             key: self.key,
             session: self.session,
         }

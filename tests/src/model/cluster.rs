@@ -1,7 +1,7 @@
 //! The cluster that all models share: its keys, an entry, and the means to run replicas and clients of bts-core.
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientRef, Incarnation, ReplicaId, Session, SpaceName, VersionId};
+use bts_core::ids::{ClientId, Incarnation, ReplicaId, Session, SpaceName, VersionId};
 use bts_core::replica::{Input, Options, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -78,8 +78,8 @@ pub(super) fn tuple(number: u8) -> Tuple {
 }
 
 /// Returns the client with this key.
-pub(super) fn session_of(client: &ClientForge) -> ClientRef {
-    ClientRef {
+pub(super) fn session_of(client: &ClientForge) -> ClientId {
+    ClientId {
         key: client.public(),
         session: client.session(),
     }

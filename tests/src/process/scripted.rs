@@ -9,7 +9,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::NewTuple;
 use bts_core::crypto::sign::{PROTOCOL_VERSION, SignedBytes, Signer};
-use bts_core::ids::{ClientRef, ContentHash, ReplicaId, RequestId, Session, SpaceName, VersionId};
+use bts_core::ids::{ClientId, ContentHash, ReplicaId, RequestId, Session, SpaceName, VersionId};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::tuple::Tuple;
@@ -119,8 +119,8 @@ impl ScriptedClient {
     }
 
     /// Returns the key and the session of the client.
-    pub fn client(&self) -> ClientRef {
-        ClientRef {
+    pub fn client(&self) -> ClientId {
+        ClientId {
             key: self.forge.public(),
             session: self.forge.session(),
         }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
-use bts_core::content::{EntryPayload, NewTuple, TakePayload};
+use bts_core::content::{EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::replica::Record;
@@ -112,8 +112,8 @@ impl Contents {
     }
 
     /// Decodes a take request. Fails if the take request is an expiry, and the TTL is not over even by the fastest clock.
-    fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakePayload, String> {
-        let take: TakePayload =
+    fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakeRequest, String> {
+        let take: TakeRequest =
             codec::decode_payload(&signed.payload).expect("a logged take request");
         let is_over = |(began_us, ttl_ms): (u64, u64)| {
             ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000

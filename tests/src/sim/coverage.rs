@@ -8,7 +8,7 @@ use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, TakePayload};
+use bts_core::content::{Attributes, TakeRequest};
 use bts_core::ids::{Ballot, TakeNumber};
 use bts_core::message::{
     EntryStatus, FetchTarget, PeerMessage, Proposal, Refused, ReplyBody, Since,
@@ -249,7 +249,7 @@ impl Coverage {
     /// Counts a decided take request of a content with these attributes.
     pub(super) fn note_winner(
         &mut self,
-        take: &TakePayload,
+        take: &TakeRequest,
         attributes: Option<&Attributes>,
         ballot: Ballot,
     ) {

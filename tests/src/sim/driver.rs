@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bts_core::counters;
-use bts_core::ids::{ClientRef, Lsn, ReplicaId};
+use bts_core::ids::{ClientId, Lsn, ReplicaId};
 use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
@@ -183,7 +183,7 @@ impl World {
         }
     }
 
-    fn client_at(&self, identity: ClientRef) -> Option<Node> {
+    fn client_at(&self, identity: ClientId) -> Option<Node> {
         let at = self
             .clients
             .iter()

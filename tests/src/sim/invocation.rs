@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
-use bts_core::content::{NewTuple, TakePayload};
+use bts_core::content::{NewTuple, TakeRequest};
 use bts_core::ids::{SpaceName, VersionId};
 use bts_core::message::FoundEntry;
 use bts_core::tuple::Tuple;
@@ -59,7 +59,7 @@ pub(super) type SwapResults = Arc<Mutex<BTreeMap<Tuple, Option<NewTuple>>>>;
 impl Invocation {
     /// Derives the taken entry from the replacement in a take request. This is necessary because the observer may never have seen
     /// the entry of a malicious client.
-    pub(super) fn offered(&self, take: &TakePayload) -> Option<TupleVersion> {
+    pub(super) fn offered(&self, take: &TakeRequest) -> Option<TupleVersion> {
         let swap_results = self.swap_results.lock().expect("not poisoned");
         let mut tuples = swap_results
             .iter()

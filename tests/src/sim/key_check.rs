@@ -2,7 +2,7 @@
 //! needs no search to find a linearization.
 
 use bts_core::client::{KeyVersion, Outcome};
-use bts_core::content::{Attributes, TakePayload};
+use bts_core::content::{Attributes, TakeRequest};
 use bts_core::ids::{ContentHash, PublicKey, Seq, VersionId};
 use bts_core::key;
 use bts_core::message::Refused;
@@ -32,7 +32,7 @@ impl World {
         wrong.into_iter().for_each(|what| self.violation(what));
     }
 
-    fn check_write(&self, take: &TakePayload) -> Result<(), &'static str> {
+    fn check_write(&self, take: &TakeRequest) -> Result<(), &'static str> {
         let (id, Seq(index)) = (&take.id, take.id.seq());
         let new = take.replacement.as_ref().ok_or("removes the key")?;
         let (name, value) = key::parse(&new.tuple).ok_or("is not the tuple of a key")?;

@@ -12,10 +12,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
-use bts_core::content::{Attributes, Decision, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, Decision, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{
-    Ballot, ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, TakeHash, VersionId,
+    Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, TakeHash, VersionId,
 };
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::{Event, Principal, Record};
@@ -30,7 +30,7 @@ use crate::kit::parts::{self, Mark, Part};
 /// A take request that any node has sent.
 #[derive(Clone, Debug)]
 pub struct SeenTake {
-    pub payload: TakePayload,
+    pub payload: TakeRequest,
     /// When it was first seen.
     pub since: Moment,
 }
@@ -52,7 +52,7 @@ pub struct Observer {
     secrets: Secrets,
     size: ClusterSize,
     replicas: BTreeSet<ReplicaId>,
-    clients: BTreeMap<PublicKey, Vec<ClientRef>>,
+    clients: BTreeMap<PublicKey, Vec<ClientId>>,
     known: HashSet<Mark>,
     takes: BTreeMap<TakeHash, SeenTake>,
     sent_entries: Vec<SentEntry>,
@@ -101,7 +101,7 @@ impl Observer {
     }
 
     /// Notes that a client is correct, like all others with its key.
-    pub fn trust_client(&mut self, client: ClientRef) {
+    pub fn trust_client(&mut self, client: ClientId) {
         self.clients.entry(client.key).or_default().push(client);
     }
 
@@ -204,7 +204,7 @@ impl Observer {
     pub fn on_lost(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (lsn, record) in records {
             let was_sent = match record {
-                Record::FirstVote(take) => codec::decode_payload::<TakePayload>(&take.payload)
+                Record::FirstVote(take) => codec::decode_payload::<TakeRequest>(&take.payload)
                     .is_ok_and(|take| {
                         let voting = (id, VoteKind::First, take.id, Ballot::ZERO);
                         self.votes.contains_key(&voting)
@@ -327,7 +327,7 @@ impl Observer {
             self.context
                 .leaf(Kind::Take, &signed.signer, &signed.payload),
         );
-        if let Ok(payload) = codec::decode_payload::<TakePayload>(&signed.payload) {
+        if let Ok(payload) = codec::decode_payload::<TakeRequest>(&signed.payload) {
             self.secrets.note_take(&payload);
             let seen = SeenTake {
                 payload,
@@ -366,7 +366,7 @@ impl Observer {
     }
 
     /// Returns the attributes of the entry that a take request names, if they are known.
-    fn attributes_of(&self, take: &TakePayload) -> Option<&Attributes> {
+    fn attributes_of(&self, take: &TakeRequest) -> Option<&Attributes> {
         match take.id.previous() {
             None => self.contents.get(&take.content)?.1.as_ref(),
             Some(previous) => {

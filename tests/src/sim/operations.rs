@@ -1,7 +1,7 @@
 //! The operations of clients, and the history that results.
 
 use bts_core::client::{self, Handle, Op, Outcome};
-use bts_core::content::TakePayload;
+use bts_core::content::TakeRequest;
 use bts_core::ids::VersionId;
 
 use super::invocation::{Invocation, KeyCall, SwapResults, describe};
@@ -293,7 +293,7 @@ impl World {
     }
 
     /// Returns the entry that a take request names, if its tuple is known.
-    fn content_of(&self, take: &TakePayload) -> Option<TupleVersion> {
+    fn content_of(&self, take: &TakeRequest) -> Option<TupleVersion> {
         let tuple = match take.id.previous() {
             None => self.observer.tuple_of(&take.content).cloned(),
             Some(previous) => {
@@ -323,7 +323,7 @@ fn all_written(operation: &Operation) -> Vec<VersionId> {
     written.chain(possible).collect()
 }
 
-fn replace(take: &TakePayload, taken: TupleVersion) -> Effect {
+fn replace(take: &TakeRequest, taken: TupleVersion) -> Effect {
     let replacement = take
         .replacement
         .as_ref()

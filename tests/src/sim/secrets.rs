@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bts_core::codec;
 use bts_core::configuration::Policy;
-use bts_core::content::{Attributes, EntryPayload, TakePayload};
+use bts_core::content::{Attributes, EntryPayload, TakeRequest};
 use bts_core::ids::{PublicKey, SpaceName, VersionId};
 use bts_core::message::{JournalEvent, ReplyBody};
 use bts_core::tuple::Tuple;
@@ -37,7 +37,7 @@ impl Secrets {
     }
 
     /// Records the attributes of the replacement in a take request.
-    pub(super) fn note_take(&mut self, take: &TakePayload) {
+    pub(super) fn note_take(&mut self, take: &TakeRequest) {
         if let Some(replacement) = &take.replacement {
             self.note(
                 take.id.next(),
@@ -91,7 +91,7 @@ impl Secrets {
                 }
             }
             Part::Take(signed) if signed.signer != *client => {
-                if let Ok(take) = codec::decode_payload::<TakePayload>(&signed.payload) {
+                if let Ok(take) = codec::decode_payload::<TakeRequest>(&signed.payload) {
                     let replacement = take.replacement.iter();
                     replacement.for_each(|replacement| {
                         look(

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::client::Op;
-use bts_core::ids::{ClientRef, PublicKey, ReplicaId, Session};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 
 use super::run::Run;
 use super::setup::public;
@@ -221,7 +221,7 @@ impl World {
         let of_keys = of_keys.filter(|(_, (entry, _))| {
             !entry.is_key() || self.observer.decided_on(&entry.next()).is_some()
         });
-        let line = |(id, (entry, winner)): (&ReplicaId, (_, ClientRef))| {
+        let line = |(id, (entry, winner)): (&ReplicaId, (_, ClientId))| {
             format!("{id} keeps the decision that {winner} took {entry}")
         };
         of_keys.map(line).collect()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::ids::{ClientRef, ClusterId, Incarnation, ReplicaId, Session};
+use bts_core::ids::{ClientId, ClusterId, Incarnation, ReplicaId, Session};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_core::{client, replica};
@@ -139,8 +139,8 @@ pub fn incarnation(id: ReplicaId) -> Incarnation {
     Incarnation(u64::from(id.0) + 1)
 }
 
-pub fn client_ref(key: &SigningKey, session: Session) -> ClientRef {
-    ClientRef {
+pub fn client_ref(key: &SigningKey, session: Session) -> ClientId {
+    ClientId {
         key: public(key),
         session,
     }

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Decision, EndPayload, EntryPayload, TakePayload};
+use bts_core::content::{Decision, EndPayload, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::{Candidate, ClientBody, EntryStatus, FetchReply, PeerMessage, ReplyBody};
 
@@ -130,7 +130,7 @@ fn entry_of(signed: &SignedBytes) -> String {
 }
 
 fn take_of(signed: &SignedBytes) -> String {
-    match codec::decode_payload::<TakePayload>(&signed.payload) {
+    match codec::decode_payload::<TakeRequest>(&signed.payload) {
         Ok(take) => {
             let replacement = take
                 .replacement

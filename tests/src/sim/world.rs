@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientRef, ReplicaId, Session};
+use bts_core::ids::{ClientId, ReplicaId, Session};
 use bts_core::message::ReplyBody;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::Replica;
@@ -71,7 +71,7 @@ impl ReplicaNode {
 #[derive(Debug)]
 pub struct ClientNode {
     pub(super) machine: Box<dyn ClientMachine>,
-    pub(super) identity: ClientRef,
+    pub(super) identity: ClientId,
     pub(super) configuration: Arc<Configuration>,
     /// The replicas that have accepted the client in its configuration.
     pub(super) accepted_by: BTreeSet<ReplicaId>,
@@ -203,7 +203,7 @@ impl World {
     pub fn add_client_machine(
         &mut self,
         machine: Box<dyn ClientMachine>,
-        identity: ClientRef,
+        identity: ClientId,
         correct: bool,
     ) -> usize {
         let node = ClientNode {

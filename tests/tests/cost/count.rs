@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientRef, ReplicaId, Session};
+use bts_core::ids::{ClientId, ReplicaId, Session};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};
@@ -102,7 +102,7 @@ enum Message {
 
 pub(crate) struct Counted {
     replicas: Vec<Replica>,
-    clients: Vec<(ClientRef, Client, VerifiedRoots)>,
+    clients: Vec<(ClientId, Client, VerifiedRoots)>,
     configuration: Arc<Configuration>,
     now: Time,
     messages: Vec<Message>,
@@ -158,7 +158,7 @@ impl Counted {
                 let next = self.replicas[usize::from(peer.0)].stream_next(*id);
                 self.tell(*id, vec![replica::Input::PeerConnected(*peer, next)]);
             }
-            let clients: Vec<ClientRef> = self.clients.iter().map(|(at, _, _)| *at).collect();
+            let clients: Vec<ClientId> = self.clients.iter().map(|(at, _, _)| *at).collect();
             let connected = clients.into_iter().map(replica::Input::ClientConnected);
             self.tell(*id, connected.collect());
             for client in 0..self.clients.len() {

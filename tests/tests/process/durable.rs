@@ -262,7 +262,9 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     let trouble = report.trouble.expect("it says so");
     assert!(trouble.contains(" is full"), "{trouble}");
     fs::remove_file(&hog).expect("it exists");
-    cluster.wait_for_log(2, "the disk has enough free space again").await;
+    cluster
+        .wait_for_log(2, "the disk has enough free space again")
+        .await;
     workers.finish().await;
     stop_and_start(&mut cluster, 2).await;
 }

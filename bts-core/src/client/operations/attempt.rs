@@ -8,7 +8,7 @@ use crate::client::contents::UnverifiedContent;
 use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
-use crate::content::{Content, HeldContent, TakePayload};
+use crate::content::{Content, HeldContent, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::limits::SESSION_LINGERS_MS;
@@ -31,7 +31,7 @@ const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 pub(super) struct Attempt {
     /// The content to take, for replicas that lack it.
     content: Option<UnverifiedContent>,
-    take: Verified<TakePayload>,
+    take: Verified<TakeRequest>,
     began: Time,
     request: RequestId,
     voted: ReplicaSet,
@@ -63,7 +63,7 @@ impl Attempt {
     /// `holders` also get the content.
     pub(super) fn begin(
         step: &mut Step<'_>,
-        take: TakePayload,
+        take: TakeRequest,
         signed: SignedBytes,
         content: Option<UnverifiedContent>,
         holders: &[ReplicaId],
@@ -76,7 +76,7 @@ impl Attempt {
     fn send(
         step: &mut Step<'_>,
         mut content: Option<UnverifiedContent>,
-        take: Verified<TakePayload>,
+        take: Verified<TakeRequest>,
         holders: &[ReplicaId],
     ) -> Self {
         let without_content = Arc::new(request_of(&take, None));
@@ -273,12 +273,12 @@ impl Attempt {
         ContentHash(self.take.hash().0)
     }
 
-    pub(super) fn take(&self) -> &TakePayload {
+    pub(super) fn take(&self) -> &TakeRequest {
         &self.take
     }
 }
 
-fn request_of(take: &Verified<TakePayload>, content: Option<Content>) -> ClientBody {
+fn request_of(take: &Verified<TakeRequest>, content: Option<Content>) -> ClientBody {
     ClientBody::Take(TakeMessage {
         take: take.signed().clone(),
         content,

@@ -5,7 +5,7 @@ use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::{NewTuple, TakePayload};
+use crate::content::{NewTuple, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ContentHash, ReplicaId, VersionId};
 use crate::message::Reply;
@@ -15,7 +15,7 @@ pub(super) enum CompareAndSwap {
     /// No take request exists yet. The operation stays here while another operation of this client tries to take the same version.
     Waiting(VersionId, ContentHash, Option<NewTuple>),
     /// The take request waits to be signed.
-    Signing(Box<TakePayload>),
+    Signing(Box<TakeRequest>),
     /// The take request was sent, so it may win.
     Taking(Box<Attempt>),
 }
@@ -24,7 +24,7 @@ impl Operation for CompareAndSwap {
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
         if let Self::Signing(take) = self {
             // Replicas that lack the version fetch it from their peers.
-            let attempt = Attempt::begin(step, TakePayload::clone(take), signed, None, &[]);
+            let attempt = Attempt::begin(step, TakeRequest::clone(take), signed, None, &[]);
             *self = Self::Taking(Box::new(attempt));
         }
     }

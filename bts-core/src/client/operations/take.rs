@@ -11,7 +11,7 @@ use super::{Cancelled, Operation};
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::TakePayload;
+use crate::content::TakeRequest;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::message::{FoundEntry, ReadMode, Refused, Reply};
@@ -35,7 +35,7 @@ enum Stage {
     /// The client looks for an entry.
     Choosing,
     /// The take request for this entry waits to be signed.
-    Signing(Box<TakePayload>, Box<FoundEntry>),
+    Signing(Box<TakeRequest>, Box<FoundEntry>),
     /// The take request for this entry was sent, so it may win.
     Taking(Box<Attempt>, Box<FoundEntry>),
     /// The callback declined the tuple. The operation checks that the tuple was present.

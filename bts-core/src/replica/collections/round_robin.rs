@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
-use crate::ids::{ClientRef, PublicKey, RequestId, Session};
+use crate::ids::{ClientId, PublicKey, RequestId, Session};
 
 /// Returns the waiting requests. Those of the client key after `last`, which was served last, come first.
 pub(in crate::replica) fn in_turn<T>(
-    waiting: &BTreeMap<(ClientRef, RequestId), T>,
+    waiting: &BTreeMap<(ClientId, RequestId), T>,
     last: Option<PublicKey>,
-) -> impl Iterator<Item = (&(ClientRef, RequestId), &T)> {
+) -> impl Iterator<Item = (&(ClientId, RequestId), &T)> {
     let last_of = |key| {
         let session = Session(u64::MAX);
-        Excluded((ClientRef { key, session }, RequestId(u64::MAX)))
+        Excluded((ClientId { key, session }, RequestId(u64::MAX)))
     };
     let after = last.map_or(Unbounded, last_of);
     waiting.range((after, Unbounded)).chain(waiting)

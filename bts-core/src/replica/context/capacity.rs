@@ -5,9 +5,9 @@
 //! what was dropped, and the other replicas are a quorum without this one.
 
 use super::Context;
-use crate::content::{HeldContent, TakePayload};
+use crate::content::{HeldContent, TakeRequest};
 use crate::counters;
-use crate::ids::{ClientRef, RequestId};
+use crate::ids::{ClientId, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::present::PresentContent;
 use crate::replica::quota::{Quota, charge_of, charge_of_replacement, surcharge};
@@ -60,7 +60,7 @@ impl Context {
     /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
     pub(in crate::replica) fn refuse_if_disk_full(
         &mut self,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         body: &ClientBody,
     ) -> bool {
@@ -111,7 +111,7 @@ impl Context {
 
     /// Returns a refusal if the replacement of a take request does not fit. Also refuses a swap if kept decisions contain too many
     /// earlier replacements of its client. Requests without a replacement are never refused, because they free space.
-    pub(in crate::replica) fn check_replacement_fits(&self, take: &TakePayload) -> Option<Refused> {
+    pub(in crate::replica) fn check_replacement_fits(&self, take: &TakeRequest) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
             return None;
@@ -137,11 +137,11 @@ impl Context {
 
     /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,
     /// replicas do not vote for such a request. So a faulty proposer cannot use up the reserve.
-    pub(in crate::replica) fn exceeds_reserve(&self, take: &TakePayload) -> bool {
+    pub(in crate::replica) fn exceeds_reserve(&self, take: &TakeRequest) -> bool {
         matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }
 
-    pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakePayload) -> bool {
+    pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakeRequest) -> bool {
         let taken = self.state().find(&take.id, &take.content);
         charge_of_replacement(take) > taken.map_or(0, PresentContent::charge)
     }

@@ -19,7 +19,7 @@ use super::fetches::EXPECT_WITHIN;
 use crate::codec;
 use crate::hash::Digest;
 use crate::ids::{
-    ClientRef, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, VersionId,
+    ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, VersionId,
 };
 use crate::limits::{CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX};
 use crate::message::{ClientBody, FetchTarget, PeerMessage};
@@ -41,10 +41,10 @@ pub(in crate::replica) struct Page {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Deferred {
     Peer(ReplicaId, PeerMessage),
-    Client(ClientRef, RequestId, ClientBody),
-    List(ClientRef, RequestId, Page),
+    Client(ClientId, RequestId, ClientBody),
+    List(ClientId, RequestId, Page),
     /// The read of a key, with the version that was current when the request arrived.
-    Get(ClientRef, RequestId, VersionId),
+    Get(ClientId, RequestId, VersionId),
 }
 
 /// The event that a deferred message waits for. It determines what the replica fetches or speeds up.
@@ -292,7 +292,7 @@ mod tests {
         let count = 2 * DEFERRED_PER_SENDER_MAX as u64;
         for session in (0..count).map(Session) {
             let key = PublicKey([1; 32]);
-            let client = ClientRef { key, session };
+            let client = ClientId { key, session };
             deferred.keep(
                 &id(0),
                 Deferred::Client(client, RequestId(1), ClientBody::Inspect),

@@ -17,7 +17,7 @@ use super::derived::Derived;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
-use crate::ids::{ClientRef, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
+use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
@@ -89,7 +89,7 @@ impl Context {
         out.events.append(&mut self.effects.events);
     }
 
-    pub(super) fn reply(&mut self, to: ClientRef, request: RequestId, body: ReplyBody) {
+    pub(super) fn reply(&mut self, to: ClientId, request: RequestId, body: ReplyBody) {
         self.kernel
             .send(Outgoing::Client(to, Reply { request, body }));
     }

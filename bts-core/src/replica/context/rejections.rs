@@ -7,7 +7,7 @@ use super::Context;
 use crate::consensus::certificate::SignedVote;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::evidence::Evidence;
-use crate::ids::{ClientRef, PublicKey, RequestId};
+use crate::ids::{ClientId, PublicKey, RequestId};
 use crate::invalid::InvalidMessage;
 use crate::message::{Refused, ReplyBody};
 use crate::replica::{Event, Principal};
@@ -27,7 +27,7 @@ pub(in crate::replica) struct Rejections {
 
 impl Context {
     /// Counts and reports a refusal, and sends it to the client.
-    pub(in crate::replica) fn refuse(&mut self, to: ClientRef, request: RequestId, why: Refused) {
+    pub(in crate::replica) fn refuse(&mut self, to: ClientId, request: RequestId, why: Refused) {
         self.rejections.refused += 1;
         self.effects.report(Event::Refused {
             by: Principal::Client(to),
@@ -47,7 +47,7 @@ impl Context {
     /// Counts and reports an invalid message of a client, and refuses the request.
     pub(in crate::replica) fn refuse_invalid(
         &mut self,
-        client: ClientRef,
+        client: ClientId,
         request: RequestId,
         what: InvalidMessage,
     ) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{ClientRef, PublicKey, Session};
+use crate::ids::{ClientId, PublicKey, Session};
 use crate::limits::SESSIONS_PER_CLIENT_MAX;
 use crate::time::{Span, Time};
 
@@ -10,7 +10,7 @@ use crate::time::{Span, Time};
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Sessions {
     lingers: Span,
-    connected: BTreeSet<ClientRef>,
+    connected: BTreeSet<ClientId>,
     /// When each session disconnected, by client key.
     left: BTreeMap<PublicKey, BTreeMap<Session, Time>>,
     /// When the replica handled its first input.
@@ -30,14 +30,14 @@ impl Sessions {
         self.began.get_or_insert(now);
     }
 
-    pub(in crate::replica) fn connect(&mut self, client: ClientRef) {
+    pub(in crate::replica) fn connect(&mut self, client: ClientId) {
         self.connected.insert(client);
         if let Some(left) = self.left.get_mut(&client.key) {
             left.remove(&client.session);
         }
     }
 
-    pub(in crate::replica) fn leave(&mut self, client: ClientRef, now: Time) {
+    pub(in crate::replica) fn leave(&mut self, client: ClientId, now: Time) {
         self.connected.remove(&client);
         let left = self.left.entry(client.key).or_default();
         left.retain(|_, at| now.since(*at) < self.lingers);
@@ -49,13 +49,13 @@ impl Sessions {
         }
     }
 
-    pub(in crate::replica) fn connected(&self) -> &BTreeSet<ClientRef> {
+    pub(in crate::replica) fn connected(&self) -> &BTreeSet<ClientId> {
         &self.connected
     }
 
     /// Returns the live sessions of a client key.
     pub(in crate::replica) fn live(&self, key: PublicKey, now: Time) -> BTreeSet<Session> {
-        let of = |session| ClientRef { key, session };
+        let of = |session| ClientId { key, session };
         let connected = self.connected.range(of(Session(0))..=of(Session(u64::MAX)));
         let connected = connected.map(|client| client.session);
         let left = self.left.get(&key).into_iter().flatten();

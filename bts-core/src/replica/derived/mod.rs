@@ -10,7 +10,7 @@ use super::kernel::{DurableState, Observer};
 use super::options::Limits;
 use super::present::PresentContent;
 use super::quota::{Quota, Quotas, charge_of_replacement};
-use crate::content::TakePayload;
+use crate::content::TakeRequest;
 use crate::ids::{Lsn, PublicKey};
 use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
 
@@ -70,11 +70,11 @@ impl Observer for Derived {
         self.journal.on_removed(lsn, held);
     }
 
-    fn on_decision_kept(&mut self, take: &TakePayload) {
+    fn on_decision_kept(&mut self, take: &TakeRequest) {
         self.quotas.charge(Quota::Own(take.client), DECISION_BYTES);
     }
 
-    fn on_decision_forgotten(&mut self, take: &TakePayload) {
+    fn on_decision_forgotten(&mut self, take: &TakeRequest) {
         self.quotas.release(Quota::Own(take.client), DECISION_BYTES);
         self.quotas
             .replacement_forgotten(take.client, charge_of_replacement(take));

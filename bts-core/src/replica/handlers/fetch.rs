@@ -1,7 +1,7 @@
 //! Answers the fetches of peers and clients, and handles the contents and take requests that this replica has fetched.
 
-use crate::content::TakePayload;
-use crate::ids::{ClientRef, ContentHash, ReplicaId, RequestId, VersionId};
+use crate::content::TakeRequest;
+use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, VersionId};
 use crate::message::{FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use crate::replica::context::Context;
 use crate::replica::instances::Instances;
@@ -13,7 +13,7 @@ use crate::verified::Verified;
 /// Sends a client a content that it may read.
 pub(in crate::replica) fn on_client_fetch(
     ctx: &mut Context,
-    from: ClientRef,
+    from: ClientId,
     request: RequestId,
     (id, hash): (VersionId, ContentHash),
 ) {
@@ -61,7 +61,7 @@ pub(in crate::replica) fn on_peer_fetch(
 }
 
 /// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
-pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientRef, id: &VersionId) {
+pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientId, id: &VersionId) {
     if ctx.state().is_known(id) {
         let target = FetchTarget::Decision(id.clone());
         ctx.fetch(target, Principal::Client(from));
@@ -116,7 +116,7 @@ impl Replica {
     }
 
     /// Handles a take request that was fetched because votes name it.
-    fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakePayload>) {
+    fn on_take_fetched(&mut self, from: ReplicaId, take: Verified<TakeRequest>) {
         let target = FetchTarget::Take(take.id.clone(), take.hash());
         if !self.ctx.fetches.contains(&target) {
             return;

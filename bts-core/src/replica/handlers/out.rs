@@ -4,7 +4,7 @@
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{ClientRef, ContentHash, PublicKey, ReplicaId, RequestId, VersionId};
+use crate::ids::{ClientId, ContentHash, PublicKey, ReplicaId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_ID_MAX;
 use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
 use crate::replica::context::{Context, Deferred, Need};
@@ -17,7 +17,7 @@ impl Replica {
     /// entry is taken early would wait forever.
     pub(in crate::replica) fn on_out(
         &mut self,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         entry: SignedBytes,
     ) {
@@ -58,7 +58,7 @@ impl Replica {
     /// (E8). If a swap wrote it, applies the whole decision.
     pub(in crate::replica) fn on_write_back(
         &mut self,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         id: &VersionId,
         content: Content,

@@ -2,7 +2,7 @@
 //! necessary. [`Readers`](crate::replica::readers::Readers) then finds the entries and replies.
 
 use crate::counters;
-use crate::ids::{ClientRef, RequestId, VersionId};
+use crate::ids::{ClientId, RequestId, VersionId};
 use crate::message::{ClientBody, ReadRequest, ReplyBody};
 use crate::replica::Replica;
 use crate::replica::context::{Context, Deferred, Need, Page};
@@ -11,7 +11,7 @@ impl Replica {
     /// Handles a read, or defers it until the index for its template is complete.
     pub(in crate::replica) fn on_read(
         &mut self,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         read: ReadRequest,
     ) {
@@ -32,7 +32,7 @@ impl Replica {
     }
 
     /// Handles a request for a page of a listing, or defers it until the index for its template is complete.
-    pub(in crate::replica) fn on_list(&mut self, from: ClientRef, request: RequestId, page: Page) {
+    pub(in crate::replica) fn on_list(&mut self, from: ClientId, request: RequestId, page: Page) {
         let (space, template) = (&page.space, &page.template);
         let viewer = match self.readers.admit(&self.ctx, &from, space, template, false) {
             Ok(viewer) => viewer,
@@ -52,7 +52,7 @@ impl Replica {
 /// Handles the read of a key.
 pub(in crate::replica) fn on_get(
     ctx: &mut Context,
-    from: ClientRef,
+    from: ClientId,
     request: RequestId,
     id: &VersionId,
 ) {
@@ -68,7 +68,7 @@ pub(in crate::replica) fn on_get(
 /// frequent writes cannot starve a reader.
 pub(in crate::replica) fn reply_current(
     ctx: &mut Context,
-    from: ClientRef,
+    from: ClientId,
     request: RequestId,
     at_arrival: &VersionId,
 ) {

@@ -5,7 +5,7 @@
 use crate::content::EndPayload;
 use crate::counters;
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ClientRef, ReplicaId, RequestId, TakeNumber};
+use crate::ids::{ClientId, ReplicaId, RequestId, TakeNumber};
 use crate::limits::SESSIONS_PER_CLIENT_MAX;
 use crate::message::{PeerMessage, Refused, ReplyBody};
 use crate::replica::Principal;
@@ -18,7 +18,7 @@ use crate::verified::Verified;
 pub(in crate::replica) fn on_end_session(
     ctx: &mut Context,
     collector: &mut Collector,
-    from: ClientRef,
+    from: ClientId,
     request: RequestId,
     end: SignedBytes,
 ) {
@@ -46,7 +46,7 @@ pub(in crate::replica) fn on_relayed_end(
 }
 
 /// Tells a client which sessions of its client key are live, and which others have not ended.
-pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientRef, request: RequestId) {
+pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientId, request: RequestId) {
     if ctx.sessions.is_starting(ctx.now) {
         // This does not count as a refusal, because the client only asks too early.
         return ctx.reply(from, request, ReplyBody::Refused(Refused::Starting));
@@ -61,7 +61,7 @@ pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientRef, reques
 }
 
 /// Returns a refusal if take requests of this session get no first vote.
-pub(super) fn check_session(ctx: &Context, session: ClientRef) -> Option<Refused> {
+pub(super) fn check_session(ctx: &Context, session: ClientId) -> Option<Refused> {
     let state = ctx.state();
     if state.has_ended(&session) {
         return Some(Refused::SessionEnded);

@@ -2,9 +2,9 @@
 
 use super::out::is_forbidden;
 use super::session::check_session;
-use crate::content::{Content, ContentProof, TakePayload};
+use crate::content::{Content, ContentProof, TakeRequest};
 use crate::counters;
-use crate::ids::{ClientRef, RequestId, TakeNumber, VersionId};
+use crate::ids::{ClientId, RequestId, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
@@ -18,11 +18,11 @@ enum NoVote {
     Invalid(InvalidMessage),
     Refused(Refused),
     /// The entry is gone.
-    Removed(Verified<TakePayload>),
+    Removed(Verified<TakeRequest>),
     /// The replica lacks the content.
-    NotHeld(Verified<TakePayload>),
+    NotHeld(Verified<TakeRequest>),
     /// The request, with its content, waits for the decision about this earlier version.
-    After(VersionId, Verified<TakePayload>, Option<Box<Content>>),
+    After(VersionId, Verified<TakeRequest>, Option<Box<Content>>),
 }
 
 impl From<Refused> for NoVote {
@@ -36,7 +36,7 @@ impl Replica {
     /// have neither promised a ballot nor voted for another request.
     pub(in crate::replica) fn on_take(
         &mut self,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         message: TakeMessage,
     ) {
@@ -79,8 +79,8 @@ impl Replica {
     /// Checks whether the replica may vote for a take request. Stores the content that came with it.
     fn admit_take(
         &mut self,
-        from: ClientRef,
-        take: Verified<TakePayload>,
+        from: ClientId,
+        take: Verified<TakeRequest>,
         content: Option<Content>,
     ) -> Result<AllowedTake, NoVote> {
         let is_lacking =
@@ -124,8 +124,8 @@ impl Replica {
     /// Verifies and stores the content that came with a take request, and returns it in wire format.
     fn store_content_of(
         &mut self,
-        from: ClientRef,
-        take: &TakePayload,
+        from: ClientId,
+        take: &TakeRequest,
         content: Content,
     ) -> Result<Content, NoVote> {
         let content = self
@@ -144,7 +144,7 @@ impl Replica {
     }
 }
 
-fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, why: NoVote) {
+fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, why: NoVote) {
     match why {
         NoVote::Invalid(invalid) => ctx.refuse_invalid(from, request, invalid),
         NoVote::Refused(refused) => ctx.refuse(from, request, refused),
@@ -166,7 +166,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientRef, request: RequestId, w
 
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
 /// votes, because refusing one is always safe (C6).
-fn check_limits(ctx: &Context, take: &Verified<TakePayload>) -> Option<Refused> {
+fn check_limits(ctx: &Context, take: &Verified<TakeRequest>) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;
     }

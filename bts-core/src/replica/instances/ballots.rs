@@ -8,7 +8,7 @@ use super::pending::{Opener, Pending, Promised, rank, rank_with_ties};
 use crate::consensus::ballot::proposer;
 use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
-use crate::content::{TakePayload, TakePromise};
+use crate::content::{TakePromise, TakeRequest};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
@@ -57,7 +57,7 @@ impl Instances {
     }
 
     /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (D3).
-    fn takes_to_name(&self, ctx: &Context, id: &VersionId) -> Vec<Verified<TakePayload>> {
+    fn takes_to_name(&self, ctx: &Context, id: &VersionId) -> Vec<Verified<TakeRequest>> {
         let first = ctx
             .state()
             .acceptor_state(id)
@@ -109,11 +109,11 @@ impl Instances {
         &mut self,
         ctx: &mut Context,
         signed: SignedPromise,
-        takes: Vec<Verified<TakePayload>>,
+        takes: Vec<Verified<TakeRequest>>,
     ) -> bool {
         let replica = signed.replica;
         let id = signed.promise.id.clone();
-        let is_new = |take: &&Verified<TakePayload>| {
+        let is_new = |take: &&Verified<TakeRequest>| {
             self.known_take(ctx.state(), &id, &take.hash()).is_none()
         };
         let new = takes.iter().filter(is_new);
@@ -126,7 +126,7 @@ impl Instances {
         let sent = |hash: &TakeHash| takes.iter().find(|take| take.hash() == *hash).cloned();
         let known =
             |hash: &TakeHash| sent(hash).or_else(|| self.known_take(ctx.state(), &id, hash));
-        let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);
+        let allows = |take: &Verified<TakeRequest>| ctx.kernel.allows(take);
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
             Err(fault) => {
@@ -229,7 +229,7 @@ impl Instances {
         id: &VersionId,
         promises: &[TakePromise],
         hash: TakeHash,
-    ) -> BTreeMap<TakeHash, Verified<TakePayload>> {
+    ) -> BTreeMap<TakeHash, Verified<TakeRequest>> {
         let mut takes = values_behind(promises);
         let chosen = self.known_take(ctx.state(), id, &hash);
         takes.extend(chosen.map(|take| (hash, take)));
@@ -256,7 +256,7 @@ pub(super) fn verify_takes(
     id: &VersionId,
     takes: &[SignedBytes],
     limit: usize,
-) -> Vec<Verified<TakePayload>> {
+) -> Vec<Verified<TakeRequest>> {
     let mut verified = Vec::new();
     for take in takes.iter().take(limit) {
         match ctx.verifier.take(take.clone()) {

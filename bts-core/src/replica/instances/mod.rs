@@ -17,9 +17,9 @@ use super::kernel::DurableState;
 use super::timers::Timer;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
-use crate::content::{DecidedTake, TakePayload};
+use crate::content::{DecidedTake, TakeRequest};
 use crate::counters;
-use crate::ids::{Ballot, ClientRef, ReplicaId, RequestId, TakeHash, VersionId};
+use crate::ids::{Ballot, ClientId, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
@@ -79,7 +79,7 @@ impl Instances {
     pub(super) fn add_take(
         &mut self,
         ctx: &mut Context,
-        take: Verified<TakePayload>,
+        take: Verified<TakeRequest>,
         opener: Option<Opener>,
     ) -> bool {
         let id = take.id.clone();
@@ -127,7 +127,7 @@ impl Instances {
     pub(super) fn add_client(
         &mut self,
         id: &VersionId,
-        client: ClientRef,
+        client: ClientId,
         request: RequestId,
         hash: TakeHash,
     ) {
@@ -263,7 +263,7 @@ impl Instances {
         state: &DurableState,
         id: &VersionId,
         hash: &TakeHash,
-    ) -> Option<Verified<TakePayload>> {
+    ) -> Option<Verified<TakeRequest>> {
         let pending = self.pending.get(id).and_then(|pending| pending.take(hash));
         let logged = || state.acceptor_state(id)?.take(hash);
         pending.or_else(logged).cloned()

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::choose::order;
 use crate::consensus::tally::Votes;
-use crate::content::{TakePayload, TakePromise};
+use crate::content::{TakePromise, TakeRequest};
 use crate::counters;
-use crate::ids::{Ballot, ClientRef, PublicKey, ReplicaId, RequestId, TakeHash};
+use crate::ids::{Ballot, ClientId, PublicKey, ReplicaId, RequestId, TakeHash};
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::Proposal;
 use crate::quorum::{ClusterSize, reached_by};
@@ -34,7 +34,7 @@ pub(super) struct Pending {
     pub(super) opened_at: Time,
     pub(super) opener: Option<Opener>,
     /// Valid take requests that the policy allows.
-    pub(super) takes: BTreeMap<TakeHash, Verified<TakePayload>>,
+    pub(super) takes: BTreeMap<TakeHash, Verified<TakeRequest>>,
     /// The latest valid promise of each replica, with the take requests that came with it.
     pub(super) promises: BTreeMap<ReplicaId, Promised>,
     /// For each replica, the bytes of the take requests that came with its promises.
@@ -43,7 +43,7 @@ pub(super) struct Pending {
     /// The proposal of this replica, if it is the proposer of its current ballot.
     pub(super) proposal: Option<Proposal>,
     /// Clients to be told whether their take requests won.
-    clients: BTreeMap<ClientRef, WaitingClient>,
+    clients: BTreeMap<ClientId, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
     is_awaited: bool,
     /// The deadline for the missing first votes.
@@ -68,7 +68,7 @@ pub(super) struct WaitingClient {
 #[derive(Debug)]
 pub(super) struct Promised {
     pub(super) promise: TakePromise,
-    pub(super) takes: Vec<Verified<TakePayload>>,
+    pub(super) takes: Vec<Verified<TakeRequest>>,
 }
 
 impl Pending {
@@ -139,7 +139,7 @@ impl Pending {
     }
 
     /// Returns a take request in full, if it is known.
-    pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
+    pub(super) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakeRequest>> {
         let promised = || self.promises.values().flat_map(|promised| &promised.takes);
         self.takes
             .get(hash)
@@ -147,7 +147,7 @@ impl Pending {
     }
 
     /// Notes a client that wants to know whether its take request wins.
-    pub(super) fn add_client(&mut self, client: ClientRef, request: RequestId, hash: TakeHash) {
+    pub(super) fn add_client(&mut self, client: ClientId, request: RequestId, hash: TakeHash) {
         let has_repeated = self.clients.contains_key(&client);
         if self.clients.len() < CLIENTS_MAX || has_repeated {
             let waiting = WaitingClient {
@@ -160,7 +160,7 @@ impl Pending {
     }
 
     /// Returns the clients that want to know whether their take requests won.
-    pub(super) fn clients(&self) -> impl Iterator<Item = (&ClientRef, &WaitingClient)> {
+    pub(super) fn clients(&self) -> impl Iterator<Item = (&ClientId, &WaitingClient)> {
         self.clients.iter()
     }
 
@@ -192,7 +192,7 @@ impl Pending {
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
 /// comes first, because somebody waits for the entry. Next comes a request that stores no more than it removes, because replicas
 /// with full disks refuse the others. If this replica's disk is full, requests that store more come last.
-pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
+pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (
         ctx.exceeds_reserve(take),
@@ -202,6 +202,6 @@ pub(super) fn rank(ctx: &Context, take: &TakePayload) -> (bool, bool, bool) {
 }
 
 /// Ranks take requests so that no two are equal.
-pub(super) fn rank_with_ties(ctx: &Context, take: &Verified<TakePayload>) -> impl Ord + use<> {
+pub(super) fn rank_with_ties(ctx: &Context, take: &Verified<TakeRequest>) -> impl Ord + use<> {
     (rank(ctx, take), order(&take.id, &take.client, take.hash()))
 }

@@ -9,7 +9,7 @@ use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
 use crate::consensus::proposal::{JustifiedProposal, Unjustified, justify};
-use crate::content::TakePayload;
+use crate::content::TakeRequest;
 use crate::counters;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::invalid::InvalidMessage;
@@ -21,7 +21,7 @@ use crate::replica::kernel::VotableTake;
 use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
-type Takes = BTreeMap<TakeHash, Verified<TakePayload>>;
+type Takes = BTreeMap<TakeHash, Verified<TakeRequest>>;
 
 impl Instances {
     pub(in crate::replica) fn on_propose(
@@ -64,7 +64,7 @@ impl Instances {
         let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = verify_takes(ctx, by, id, &proposal.takes, limit);
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
-        let allows = |take: &Verified<TakePayload>| ctx.kernel.allows(take);
+        let allows = |take: &Verified<TakeRequest>| ctx.kernel.allows(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);
         let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();

@@ -7,7 +7,7 @@ use super::pending::{Opener, Pending};
 use crate::consensus::certificate::{
     Statement, ValidQuorumCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
-use crate::content::{DecidedTake, TakePayload};
+use crate::content::{DecidedTake, TakeRequest};
 use crate::counters;
 use crate::ids::{ReplicaId, VersionId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
@@ -229,7 +229,7 @@ impl Instances {
         &self,
         ctx: &mut Context,
         votes: &ValidQuorumCertificate,
-    ) -> Option<Verified<TakePayload>> {
+    ) -> Option<Verified<TakeRequest>> {
         let Statement { id, hash, .. } = votes.statement();
         let known = self.known_take(ctx.state(), id, hash);
         if known.is_none() {
@@ -244,7 +244,7 @@ impl Instances {
     pub(in crate::replica) fn on_take_fetched(
         &mut self,
         ctx: &mut Context,
-        take: Verified<TakePayload>,
+        take: Verified<TakeRequest>,
     ) {
         let id = take.id.clone();
         // The votes prove that a correct replica has allowed this request. Without the entry, the replica runs no timer.

@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::Kernel;
 use super::observer::Observer;
 use super::record::Mutation;
-use crate::ids::{ClientRef, ReplicaId, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
@@ -51,7 +51,7 @@ impl Kernel {
     /// this newly settles.
     pub(crate) fn note_settled(
         &mut self,
-        client: ClientRef,
+        client: ClientId,
         below: TakeNumber,
     ) -> Range<TakeNumber> {
         let watermark = self.reported_watermarks.entry(client).or_default();
@@ -60,13 +60,13 @@ impl Kernel {
     }
 
     /// Returns the highest settled watermark that a client has reported since this replica started.
-    pub(crate) fn reported_watermark(&self, client: &ClientRef) -> TakeNumber {
+    pub(crate) fn reported_watermark(&self, client: &ClientId) -> TakeNumber {
         let watermark = self.reported_watermarks.get(client);
         watermark.copied().unwrap_or_default()
     }
 
     /// Logs the reported watermark of a client if it settles a kept decision, because the client may never report it again.
-    pub(crate) fn log_watermark(&mut self, client: ClientRef) {
+    pub(crate) fn log_watermark(&mut self, client: ClientId) {
         let reported = self.reported_watermark(&client);
         let won = || self.state.won_between(&client, TakeNumber(0)..reported);
         if reported > self.state.settled(&client) && won().next().is_some() {
@@ -75,7 +75,7 @@ impl Kernel {
     }
 
     /// Drops the reported watermark of a disconnected client, unless the replica keeps a decision that the client has won.
-    pub(crate) fn drop_reported_watermark(&mut self, client: &ClientRef) {
+    pub(crate) fn drop_reported_watermark(&mut self, client: &ClientId) {
         if !self.state.has_won(client) {
             self.reported_watermarks.remove(client);
         }

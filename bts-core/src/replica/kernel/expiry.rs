@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::Kernel;
 use super::record::Mutation;
 use super::state::DurableState;
-use crate::content::TakePayload;
+use crate::content::TakeRequest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 
 /// The step that a replica takes after it has counted an announcement.
@@ -85,7 +85,7 @@ impl ExpiryTallies {
     }
 
     /// Returns whether `q` replicas have announced the expiry that this request names.
-    pub(super) fn is_agreed(&self, take: &TakePayload) -> bool {
+    pub(super) fn is_agreed(&self, take: &TakeRequest) -> bool {
         let mut tallies = self.0.get(&take.id).into_iter().flatten();
         tallies.any(|it| it.is_agreed && it.hash == take.content && it.author == take.client)
     }

@@ -33,7 +33,7 @@ use super::options::Options;
 use crate::configuration::Configuration;
 use crate::content::{EndPayload, HeldContent};
 use crate::crypto::sign::Signer;
-use crate::ids::{ClientRef, PublicKey, ReplicaId, TakeNumber};
+use crate::ids::{ClientId, PublicKey, ReplicaId, TakeNumber};
 use crate::verified::{Verified, Verifier};
 
 pub(crate) use collect::WaitsFor;
@@ -61,7 +61,7 @@ pub(crate) struct Kernel {
     // The following fields hold what others have said without a signature. A restart loses them, which only causes delays.
     expiry_tallies: ExpiryTallies,
     forgotten_claims: ForgottenClaims,
-    reported_watermarks: BTreeMap<ClientRef, TakeNumber>,
+    reported_watermarks: BTreeMap<ClientId, TakeNumber>,
 }
 
 impl Kernel {

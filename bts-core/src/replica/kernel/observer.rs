@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::content::TakePayload;
+use crate::content::TakeRequest;
 use crate::ids::{Lsn, PublicKey};
 use crate::replica::present::PresentContent;
 
@@ -15,10 +15,10 @@ pub(crate) trait Observer {
     fn on_removed(&mut self, _lsn: Lsn, _held: Arc<PresentContent>) {}
 
     /// This take request has won, and the replica keeps the decision.
-    fn on_decision_kept(&mut self, _take: &TakePayload) {}
+    fn on_decision_kept(&mut self, _take: &TakeRequest) {}
 
     /// The replica no longer keeps the decision for this take request.
-    fn on_decision_forgotten(&mut self, _take: &TakePayload) {}
+    fn on_decision_forgotten(&mut self, _take: &TakeRequest) {}
 
     /// The number of ranges that the forgotten entries of one of this creator's sessions form has changed.
     fn on_ranges_changed(&mut self, _creator: PublicKey, _before: u64, _after: u64) {}

@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 use super::Kernel;
 use super::record::{Mutation, Record};
 use crate::consensus::certificate::{Statement, VoteKind};
-use crate::ids::{ClientRef, Lsn, ReplicaId, RequestId, VersionId};
+use crate::ids::{ClientId, Lsn, ReplicaId, RequestId, VersionId};
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 
 /// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outgoing {
-    Client(ClientRef, Reply),
+    Client(ClientId, Reply),
     /// To a peer, on the connection that this replica opened.
     Peer(ReplicaId, PeerMessage),
 }
@@ -143,7 +143,7 @@ impl Kernel {
     /// older `Found` arrived after it.
     pub(crate) fn send_entries(
         &mut self,
-        (to, request): (ClientRef, RequestId),
+        (to, request): (ClientId, RequestId),
         mode: ReadMode,
         reply: EntryReply,
     ) {

@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
 use crate::content::{
-    ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakePayload,
+    ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakeRequest,
 };
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{Ballot, ClientRef, ContentHash, PublicKey, TakeHash, TakeNumber, VersionId};
+use crate::ids::{Ballot, ClientId, ContentHash, PublicKey, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
@@ -33,7 +33,7 @@ pub enum Record {
     /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
     Forgot(CreatorSession, Vec<(u64, u64)>),
     /// All take requests of the session below this number are settled.
-    Settled(ClientRef, TakeNumber),
+    Settled(ClientId, TakeNumber),
     /// A session ended.
     Ended(SignedBytes),
     /// The replica announced that this content has expired.
@@ -61,13 +61,13 @@ impl Record {
 pub(super) enum Mutation {
     /// A content that `out` wrote. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
-    FirstVote(Verified<TakePayload>),
-    Entered(SignedPromise, Vec<Verified<TakePayload>>),
+    FirstVote(Verified<TakeRequest>),
+    Entered(SignedPromise, Vec<Verified<TakeRequest>>),
     PrepareVote(Statement),
     CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
     Forgot(CreatorSession, Vec<(u64, u64)>),
-    Settled(ClientRef, TakeNumber),
+    Settled(ClientId, TakeNumber),
     Ended(Verified<EndPayload>),
     Expired(VersionId, ContentHash),
 }

@@ -8,7 +8,7 @@ use super::observer::Observer;
 use super::outbox::Outgoing;
 use super::record::Mutation;
 use crate::content::DecidedTake;
-use crate::ids::{ClientRef, ReplicaId, RequestId, TakeHash, VersionId};
+use crate::ids::{ClientId, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::message::{Reply, ReplyBody};
 use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
@@ -93,7 +93,7 @@ impl Kernel {
     /// Tells a client whether its take request has won. The version must already be removed.
     pub(crate) fn reply_outcome(
         &mut self,
-        to: ClientRef,
+        to: ClientId,
         request: RequestId,
         id: &VersionId,
         hash: TakeHash,

@@ -15,9 +15,9 @@ use super::record::Mutation;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
-use crate::content::{Attributes, DecidedTake, HeldContent, TakePayload};
+use crate::content::{Attributes, DecidedTake, HeldContent, TakeRequest};
 use crate::ids::{
-    Ballot, ClientRef, ContentHash, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber,
+    Ballot, ClientId, ContentHash, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber,
     VersionId,
 };
 use crate::key;
@@ -36,11 +36,11 @@ use sessions::SessionEnds;
 pub(crate) struct AcceptorState {
     pub(crate) acceptor: Acceptor,
     /// The take request of the first vote.
-    pub(crate) first: Option<Verified<TakePayload>>,
+    pub(crate) first: Option<Verified<TakeRequest>>,
     /// The take request that came with the prepared certificate.
-    pub(crate) prepared: Option<Verified<TakePayload>>,
+    pub(crate) prepared: Option<Verified<TakeRequest>>,
     /// The latest promise, and the take requests that were sent with it.
-    pub(crate) promise: Option<(SignedPromise, Vec<Verified<TakePayload>>)>,
+    pub(crate) promise: Option<(SignedPromise, Vec<Verified<TakeRequest>>)>,
     /// The records of these votes and promises.
     logged: Vec<Lsn>,
 }
@@ -57,7 +57,7 @@ pub(crate) struct DurableState {
     /// The present contents that this replica has announced as expired, with the records that say so.
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
     /// For each session, the number below which its take requests are settled, and the record that says so.
-    settled: BTreeMap<ClientRef, (TakeNumber, Lsn)>,
+    settled: BTreeMap<ClientId, (TakeNumber, Lsn)>,
     session_ends: SessionEnds,
     /// Undecided first votes per client key.
     open_votes: Usage<PublicKey>,
@@ -209,7 +209,7 @@ impl DurableState {
         &self,
         space: &SpaceName,
         until: Lsn,
-    ) -> impl Iterator<Item = &Verified<TakePayload>> {
+    ) -> impl Iterator<Item = &Verified<TakeRequest>> {
         let first = VersionId::written(space.clone(), PublicKey([0; 32]), Session(0), Seq(0));
         let ids = self.swaps.range((Bound::Included(first), Bound::Unbounded));
         let ids = ids.take_while(move |id| id.space() == space);
@@ -307,7 +307,7 @@ impl DurableState {
         }
     }
 
-    fn first_vote(&mut self, lsn: Lsn, take: &Verified<TakePayload>) {
+    fn first_vote(&mut self, lsn: Lsn, take: &Verified<TakeRequest>) {
         let state = self.acceptor_state_mut(&take.id);
         state.logged.push(lsn);
         state.acceptor.first_vote(take.hash());
@@ -377,7 +377,7 @@ impl DurableState {
         self.discard(state.logged);
     }
 
-    fn note_swap(&mut self, take: &TakePayload) {
+    fn note_swap(&mut self, take: &TakeRequest) {
         if take.replacement.is_some() {
             self.swaps.insert(take.id.clone());
         }
@@ -386,13 +386,13 @@ impl DurableState {
 
 impl AcceptorState {
     /// Returns the take requests in the votes and in the latest promise.
-    pub(crate) fn takes(&self) -> impl Iterator<Item = &Verified<TakePayload>> {
+    pub(crate) fn takes(&self) -> impl Iterator<Item = &Verified<TakeRequest>> {
         let promised = self.promise.iter().flat_map(|(_, takes)| takes);
         self.first.iter().chain(&self.prepared).chain(promised)
     }
 
     /// Returns the take request with this hash, if it got the replica's first vote or its latest commit vote.
-    pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakePayload>> {
+    pub(crate) fn take(&self, hash: &TakeHash) -> Option<&Verified<TakeRequest>> {
         self.first
             .iter()
             .chain(&self.prepared)

@@ -18,19 +18,19 @@ use crate::codec;
 use crate::consensus::certificate::{ValidQuorumCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
-use crate::content::{PreparedTake, TakePayload};
+use crate::content::{PreparedTake, TakeRequest};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, ClientRef, ReplicaId, RequestId, VersionId};
+use crate::ids::{Ballot, ClientId, ReplicaId, RequestId, VersionId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::{PeerMessage, Reply, ReplyBody};
 use crate::verified::Verified;
 
 /// A take request whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A
 /// verified request is not enough for a vote, because anybody can make an expiry request.
-pub(crate) struct VotableTake(Verified<TakePayload>);
+pub(crate) struct VotableTake(Verified<TakeRequest>);
 
 /// A [`VotableTake`] that the policy allows (A4).
-pub(crate) struct AllowedTake(Verified<TakePayload>);
+pub(crate) struct AllowedTake(Verified<TakeRequest>);
 
 /// The result of an attempt to give a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl Kernel {
 
     /// Tells a client that its take request has this replica's first vote. The client counts such replies. They need no signature,
     /// because the client never relays them.
-    pub(crate) fn reply_voted(&mut self, to: ClientRef, request: RequestId, take: &AllowedTake) {
+    pub(crate) fn reply_voted(&mut self, to: ClientId, request: RequestId, take: &AllowedTake) {
         let first = self.state.acceptor(&take.id).first();
         assert_eq!(
             first,
@@ -77,8 +77,8 @@ impl Kernel {
         &mut self,
         id: &VersionId,
         ballot: Ballot,
-        takes: Vec<Verified<TakePayload>>,
-    ) -> (SignedPromise, Vec<Verified<TakePayload>>) {
+        takes: Vec<Verified<TakeRequest>>,
+    ) -> (SignedPromise, Vec<Verified<TakeRequest>>) {
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
         let payload = PromisePayload::of(id, self.state.acceptor(id), ballot, names);
@@ -150,35 +150,35 @@ impl Kernel {
     }
 
     /// Returns the proof that the replica may vote for this take request, or `None` if it may not.
-    pub(crate) fn votable(&self, take: &Verified<TakePayload>) -> Option<VotableTake> {
+    pub(crate) fn votable(&self, take: &Verified<TakeRequest>) -> Option<VotableTake> {
         self.is_votable(take).then(|| VotableTake(take.clone()))
     }
 
     /// Returns the proof that the replica may give its first vote to this take request, or `None` if it may not.
-    pub(crate) fn allowed(&self, take: &Verified<TakePayload>) -> Option<AllowedTake> {
+    pub(crate) fn allowed(&self, take: &Verified<TakeRequest>) -> Option<AllowedTake> {
         self.allows(take).then(|| AllowedTake(take.clone()))
     }
 
     /// Returns whether the take request is a [`VotableTake`].
-    pub(crate) fn is_votable(&self, take: &TakePayload) -> bool {
+    pub(crate) fn is_votable(&self, take: &TakeRequest) -> bool {
         self.state.holds(&take.id, &take.content) && !self.is_premature(take)
     }
 
     /// Returns whether the take request is an [`AllowedTake`].
-    pub(crate) fn allows(&self, take: &TakePayload) -> bool {
+    pub(crate) fn allows(&self, take: &TakeRequest) -> bool {
         let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_premature(take)
     }
 
-    fn is_premature(&self, take: &TakePayload) -> bool {
+    fn is_premature(&self, take: &TakeRequest) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }
 }
 
 impl Deref for AllowedTake {
-    type Target = Verified<TakePayload>;
+    type Target = Verified<TakeRequest>;
 
     fn deref(&self) -> &Self::Target {
         &self.0

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::collections::id_map::IdMap;
 use super::collections::usage::Usage;
 use crate::codec;
-use crate::ids::{AbsenceCheckId, ClientRef, Lsn, PublicKey, SpaceName, VersionId};
+use crate::ids::{AbsenceCheckId, ClientId, Lsn, PublicKey, SpaceName, VersionId};
 use crate::limits::{
     ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, WAITER_OVERHEAD_BYTES,
 };
@@ -43,7 +43,7 @@ impl AbsenceCheck {
 
 #[derive(Debug)]
 struct Reservation {
-    client: ClientRef,
+    client: ClientId,
     until: Time,
     /// Whether another client asked for the entry meanwhile.
     wanted: bool,
@@ -65,7 +65,7 @@ impl SessionState {
 /// The reads, blocked operations and watches of connected clients.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    sessions: BTreeMap<ClientRef, SessionState>,
+    sessions: BTreeMap<ClientId, SessionState>,
     waiters: Waiters,
     notifications: Notifications,
     /// Bytes that blocked operations and absence checks use, by client key.
@@ -89,12 +89,12 @@ impl Readers {
         }
     }
 
-    pub(super) fn connect(&mut self, client: ClientRef, now: Time) {
+    pub(super) fn connect(&mut self, client: ClientId, now: Time) {
         self.disconnect(client, now);
         self.sessions.insert(client, SessionState::default());
     }
 
-    pub(super) fn disconnect(&mut self, client: ClientRef, now: Time) {
+    pub(super) fn disconnect(&mut self, client: ClientId, now: Time) {
         let Some(state) = self.sessions.remove(&client) else {
             return;
         };
@@ -153,7 +153,7 @@ impl Readers {
     /// fit, because other sessions of the client key use all of the key's memory.
     fn begin_check(
         &mut self,
-        client: &ClientRef,
+        client: &ClientId,
         check: AbsenceCheck,
         memory_limit: usize,
     ) -> Option<AbsenceCheckId> {
@@ -181,7 +181,7 @@ impl Readers {
         fits.then_some(AbsenceCheckId(self.next_check))
     }
 
-    fn check_of(&self, client: &ClientRef, id: AbsenceCheckId) -> Option<&AbsenceCheck> {
+    fn check_of(&self, client: &ClientId, id: AbsenceCheckId) -> Option<&AbsenceCheck> {
         let state = self.sessions.get(client)?;
         state
             .checks
@@ -189,21 +189,21 @@ impl Readers {
             .map(|(_, check)| check)
     }
 
-    fn check_mut(&mut self, client: &ClientRef, id: AbsenceCheckId) -> Option<&mut AbsenceCheck> {
+    fn check_mut(&mut self, client: &ClientId, id: AbsenceCheckId) -> Option<&mut AbsenceCheck> {
         let state = self.sessions.get_mut(client)?;
         let index = state.index_of(id)?;
         state.checks.get_mut(index).map(|(_, check)| check)
     }
 
     /// Advances an absence check to this instant, so that the replica does not examine earlier arrivals again.
-    fn advance_check(&mut self, client: &ClientRef, id: AbsenceCheckId, since: Option<Lsn>) {
+    fn advance_check(&mut self, client: &ClientId, id: AbsenceCheckId, since: Option<Lsn>) {
         if let Some(check) = self.check_mut(client, id) {
             check.since = since;
         }
     }
 
     /// Returns the client for which an entry is reserved, and until when.
-    fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientRef, Time)> {
+    fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientId, Time)> {
         self.reservations
             .get(id)
             .filter(|held| held.until > now)
@@ -219,7 +219,7 @@ impl Readers {
 
     /// Reserves an entry until `until`. A client key cannot renew a reservation at once if another client asked for the entry
     /// meanwhile. It must first wait for the length of one reservation.
-    fn reserve(&mut self, id: &VersionId, client: ClientRef, now: Time, until: Time) {
+    fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
             return;
         };

@@ -11,7 +11,7 @@ use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
 use crate::hash::{Domain, Hasher};
-use crate::ids::{ClientRef, PublicKey, VersionId};
+use crate::ids::{ClientId, PublicKey, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
 use crate::replica::derived::index::Projections;
@@ -27,7 +27,7 @@ const OFFER_STRETCH_MAX: u64 = 10;
 pub(super) struct Offers {
     rounds: u32,
     /// The client that was offered the entry first, and when.
-    first: Option<(ClientRef, Time)>,
+    first: Option<(ClientId, Time)>,
     /// For each client key: how many of its waiters were offered the entry, and which one was the last.
     made: BTreeMap<PublicKey, (usize, Turn)>,
     /// Whether a content arrived since the last offer. The replica then offers the entry to all waiters again, because some may
@@ -172,7 +172,7 @@ impl Readers {
         &mut self,
         ctx: &Context,
         id: &VersionId,
-        by: ClientRef,
+        by: ClientId,
     ) {
         let first = self.offers.get(id).and_then(|offers| offers.first);
         if let Some((_, offered_at)) = first.filter(|(client, _)| *client == by) {

@@ -8,7 +8,7 @@ use crate::codec;
 use crate::content::{Attributes, NewTuple};
 use crate::counters;
 use crate::hash::Digest;
-use crate::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, RequestId, SpaceName, VersionId};
+use crate::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, RequestId, SpaceName, VersionId};
 use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
 use crate::replica::context::{Context, Deferred, Need, Page};
@@ -39,7 +39,7 @@ impl Readers {
     pub(in crate::replica) fn on_read(
         &mut self,
         ctx: &mut Context,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         viewer: &Viewer,
         read: ReadRequest,
@@ -81,7 +81,7 @@ impl Readers {
     fn answer_empty(
         &mut self,
         ctx: &mut Context,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         read: ReadRequest,
     ) {
@@ -102,7 +102,7 @@ impl Readers {
     pub(in crate::replica) fn on_still_empty(
         &mut self,
         ctx: &mut Context,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         check: AbsenceCheckId,
         nonce: u64,
@@ -128,7 +128,7 @@ impl Readers {
         ctx.reply(from, request, body);
     }
 
-    fn was_empty_since(&self, ctx: &Context, client: &ClientRef, check: &AbsenceCheck) -> bool {
+    fn was_empty_since(&self, ctx: &Context, client: &ClientId, check: &AbsenceCheck) -> bool {
         let policy = ctx.options.configuration.policy();
         let (space, template) = (&check.space, &check.template);
         let sees = |attributes: Option<&Attributes>| {
@@ -147,7 +147,7 @@ impl Readers {
     pub(in crate::replica) fn on_list(
         &mut self,
         ctx: &mut Context,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         viewer: &Viewer,
         listing: Page,
@@ -187,7 +187,7 @@ impl Readers {
     pub(in crate::replica) fn candidates(
         &self,
         ctx: &Context,
-        client: &ClientRef,
+        client: &ClientId,
         named: impl Iterator<Item = (VersionId, ContentHash)>,
         full: bool,
     ) -> Vec<Candidate> {
@@ -216,7 +216,7 @@ impl Readers {
         ctx: &Context,
         id: &VersionId,
         content: &ContentHash,
-        asker: ClientRef,
+        asker: ClientId,
     ) -> EntryStatus {
         let asked = ctx.state().holds(id, content).then_some(*content);
         let others = ctx.state().hashes(id).filter(|hash| hash != content);
@@ -234,7 +234,7 @@ impl Readers {
     pub(in crate::replica) fn admit(
         &self,
         ctx: &Context,
-        from: &ClientRef,
+        from: &ClientId,
         space: &SpaceName,
         template: &Template,
         is_take: bool,
@@ -252,7 +252,7 @@ impl Readers {
     pub(in crate::replica) fn admit_read(
         &self,
         ctx: &Context,
-        from: &ClientRef,
+        from: &ClientId,
         request: RequestId,
         read: &ReadRequest,
     ) -> Result<Viewer, Refused> {
@@ -269,7 +269,7 @@ impl Readers {
     pub(super) fn check_waiter_limits(
         &self,
         ctx: &Context,
-        (from, request): (ClientRef, RequestId),
+        (from, request): (ClientId, RequestId),
         space: &SpaceName,
         template: &Template,
         kind: WaiterKind,
@@ -297,7 +297,7 @@ impl Readers {
     fn matches(
         &self,
         ctx: &mut Context,
-        from: &ClientRef,
+        from: &ClientId,
         viewer: &Viewer,
         read: &ReadRequest,
     ) -> Matches {
@@ -345,7 +345,7 @@ impl Readers {
     fn reserve_first(
         &mut self,
         ctx: &mut Context,
-        from: &ClientRef,
+        from: &ClientId,
         named: &[(Preference, (VersionId, ContentHash))],
     ) {
         let until = ctx.now + ctx.options.reservation;
@@ -364,7 +364,7 @@ impl Readers {
 /// Returns an undecided swap whose replacement matches. Ignores swaps for which this replica first voted after `until`.
 fn undecided_swap(
     ctx: &Context,
-    client: &ClientRef,
+    client: &ClientId,
     (space, template, is_take): (&SpaceName, &Template, bool),
     until: Lsn,
 ) -> Option<VersionId> {

@@ -10,7 +10,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use crate::codec;
 use crate::hash::{Domain, Hasher};
-use crate::ids::{ClientRef, PublicKey, RequestId, Session, SpaceName};
+use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
 use crate::limits::{REPORTED_BLOCKED_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{Blocked, ReadMode};
 use crate::replica::derived::index::{Projections, TemplateIndex};
@@ -22,7 +22,7 @@ const REPORTED_PER_KEY_MAX: usize = REPORTED_BLOCKED_MAX / 4;
 const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
 
 /// Names a blocked operation: its client, and the request that registered it.
-pub(super) type WaiterKey = (ClientRef, RequestId);
+pub(super) type WaiterKey = (ClientId, RequestId);
 
 /// The position of a waiter in the round-robin order of its client key.
 pub(super) type Turn = (u64, WaiterKey);
@@ -91,7 +91,7 @@ impl Waiters {
     ) -> Vec<Blocked> {
         let at = |key, number| {
             (
-                ClientRef {
+                ClientId {
                     key,
                     session: Session(number),
                 },
@@ -150,7 +150,7 @@ impl Waiters {
         Some(waiter)
     }
 
-    pub(super) fn remove_session(&mut self, client: ClientRef) -> Vec<(WaiterKey, Waiter)> {
+    pub(super) fn remove_session(&mut self, client: ClientId) -> Vec<(WaiterKey, Waiter)> {
         let range = (client, RequestId(0))..=(client, RequestId(u64::MAX));
         let keys: Vec<_> = self.all.range(range).map(|(key, _)| *key).collect();
         let removed = keys.into_iter();
@@ -241,7 +241,7 @@ fn turn_of(key: WaiterKey) -> Turn {
 
 /// Returns the next turn after `last`, in a round that begins at `start`.
 fn next(group: &BTreeSet<Turn>, start: u64, last: Option<Turn>) -> Option<Turn> {
-    let nobody = ClientRef {
+    let nobody = ClientId {
         key: PublicKey([0; 32]),
         session: Session(0),
     };
@@ -267,7 +267,7 @@ mod tests {
         let waiter = |turn: u64| {
             let session = Session(turn);
             let key = PublicKey([7; 32]);
-            (turn * 10, (ClientRef { key, session }, RequestId(turn)))
+            (turn * 10, (ClientId { key, session }, RequestId(turn)))
         };
         let group: BTreeSet<_> = (1..=5).map(waiter).collect();
         for start in [0, 10, 25, 50, 51, u64::MAX] {

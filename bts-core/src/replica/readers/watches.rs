@@ -3,7 +3,7 @@
 
 use super::Readers;
 use super::waiters::{Waiter, WaiterKind};
-use crate::ids::{ClientRef, RequestId, VersionId};
+use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{Cursor, JournalEvent, JournalPage, ReplyBody, WatchRequest};
 use crate::replica::context::Context;
@@ -12,7 +12,7 @@ impl Readers {
     pub(in crate::replica) fn on_watch(
         &mut self,
         ctx: &mut Context,
-        from: ClientRef,
+        from: ClientId,
         request: RequestId,
         watch: WatchRequest,
     ) {
@@ -64,7 +64,7 @@ impl Readers {
 /// Returns the page that follows a cursor. The limits of a page also count the events that do not match, so a page may be empty.
 fn read_journal(
     ctx: &Context,
-    client: &ClientRef,
+    client: &ClientId,
     watch: &WatchRequest,
     cursor: Cursor,
 ) -> JournalPage {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bts_core::ids::{ClientRef, PublicKey, Session};
+use bts_core::ids::{ClientId, PublicKey, Session};
 use bts_link::{Dialer, LinkLimits, Listener};
 
 use super::{StoreFault, driver};
@@ -25,7 +25,7 @@ async fn driver_disconnects_clients_when_it_restores_the_machine() {
         dialed.expect("a link"),
         accepted.expect("a link").link.split(),
     );
-    let client = ClientRef {
+    let client = ClientId {
         key: PublicKey([1; 32]),
         session: Session(1),
     };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use bts_core::codec;
-use bts_core::ids::{ClientRef, RequestId};
+use bts_core::ids::{ClientId, RequestId};
 use opentelemetry::trace::{Link, SpanContext, SpanKind, Status, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue, SpanId, TraceFlags, TraceId};
 use opentelemetry_otlp::SpanExporter;
@@ -101,7 +101,7 @@ impl Exporter for Otlp {
 }
 
 /// Returns the ids of the client's span for a request. Processes of different versions must compute the same ids.
-fn client_context(client: ClientRef, request: RequestId) -> SpanContext {
+fn client_context(client: ClientId, request: RequestId) -> SpanContext {
     let input = codec::encode(&("bts trace", client.key, client.session, request));
     let hash = digest(&SHA256, &input);
     let trace = hash.as_ref().first_chunk().expect("a hash has 32 bytes");

@@ -1,7 +1,7 @@
 //! The additions of the wide mode, which the fuzz targets use: replies that fit a request, keys, watches, sessions, altered
 //! signed parts and extreme numbers. This mode invents the parts that the adversaries do not know.
 
-use bts_core::content::{Attributes, Content, NewTuple, TakePayload};
+use bts_core::content::{Attributes, Content, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::hash::Digest;
@@ -185,7 +185,7 @@ impl RandomMessages<'_> {
     /// Returns a new take request of a malicious client, or an expiry take request. Some are altered.
     pub(super) fn any_take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let client = self.client()?;
-        let payload = TakePayload {
+        let payload = TakeRequest {
             client: client.public(),
             session: client.session(),
             number: TakeNumber(self.number(5)),
@@ -195,7 +195,7 @@ impl RandomMessages<'_> {
         };
         let mut take = match self.rng.once_in(8) {
             false => client.sign_take(&payload),
-            true => keys::unsigned(&TakePayload {
+            true => keys::unsigned(&TakeRequest {
                 session: Session(0),
                 number: TakeNumber::EXPIRY,
                 replacement: id.is_key().then(|| key::tuple(NAME, None).into()),

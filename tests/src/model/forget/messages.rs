@@ -8,7 +8,7 @@ use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
-    ClientRef, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId,
+    ClientId, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
     ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest,
@@ -202,7 +202,7 @@ impl fmt::Display for Action {
 struct Won {
     id: VersionId,
     hash: TakeHash,
-    winner: ClientRef,
+    winner: ClientId,
     decision: Decision,
     /// The commit vote of each replica.
     votes: Vec<VoteBatch>,
@@ -215,7 +215,7 @@ pub(super) struct Messages {
     won: [Won; 2],
     /// A take request of x that lost.
     rival: SignedBytes,
-    stranger: ClientRef,
+    stranger: ClientId,
 }
 
 impl Messages {
@@ -242,7 +242,7 @@ impl Messages {
         self.cluster.options(u16::from(number), BALLOT_TIMEOUT)
     }
 
-    pub(super) fn clients(&self) -> [ClientRef; 3] {
+    pub(super) fn clients(&self) -> [ClientId; 3] {
         let [x, y] = &self.won;
         [x.winner, y.winner, self.stranger]
     }

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bts_core::consensus::ballot::proposer;
 use bts_core::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Decision, TakePayload, TakePromise};
+use bts_core::content::{Decision, TakePromise, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientRef, ContentHash, ReplicaId, TakeHash};
+use bts_core::ids::{Ballot, ClientId, ContentHash, ReplicaId, TakeHash};
 use bts_core::quorum::ClusterSize;
 use bts_core::verified::{Verified, Verifier};
 
@@ -39,7 +39,7 @@ pub(super) struct Messages {
     pub(super) cluster: Cluster,
     pub(super) contents: Vec<(ContentHash, SignedBytes)>,
     verifier: Verifier,
-    takes: Vec<Verified<TakePayload>>,
+    takes: Vec<Verified<TakeRequest>>,
     certificates: RefCell<BTreeMap<(u8, Pick), ValidQuorumCertificate>>,
     promises: RefCell<BTreeMap<(u16, u8, ReportedVotes), TakePromise>>,
 }
@@ -85,7 +85,7 @@ impl Messages {
     }
 
     /// Returns the client of a take request.
-    pub(super) fn taker(&self, pick: Pick) -> ClientRef {
+    pub(super) fn taker(&self, pick: Pick) -> ClientId {
         session_of(&self.cluster.client(110 + pick))
     }
 

@@ -7,7 +7,7 @@ use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, ClientRef, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
+use bts_core::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody, Since,
 };
@@ -42,8 +42,8 @@ pub(super) struct Messages {
     take: SignedBytes,
     /// Another take request of x by the same client, which puts nothing in place.
     rival: SignedBytes,
-    swapper: ClientRef,
-    pub(super) reader: ClientRef,
+    swapper: ClientId,
+    pub(super) reader: ClientId,
     prepared: QuorumCertificate,
     pub(super) decision: Decision,
 }
@@ -191,13 +191,13 @@ impl Messages {
 #[derive(Debug)]
 pub(super) struct RealReplica {
     replica: Replica,
-    reader: ClientRef,
+    reader: ClientId,
 }
 
 /// An input of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ToReplica {
-    Client(ClientRef, ClientRequest),
+    Client(ClientId, ClientRequest),
     Peer(u16, PeerMessage),
 }
 

@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, ClientRef, ReplicaId};
+use bts_core::ids::{Ballot, ClientId, ReplicaId};
 use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
@@ -74,7 +74,7 @@ pub(super) struct SignedMessages {
     /// The entry, unless it is a key.
     entry: Option<SignedBytes>,
     /// The take requests and their clients.
-    pub(super) takes: Vec<(SignedBytes, ClientRef)>,
+    pub(super) takes: Vec<(SignedBytes, ClientId)>,
     /// The votes of the faulty replica for each take request.
     pub(super) lies: Vec<[Event; 2]>,
 }

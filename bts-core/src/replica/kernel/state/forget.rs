@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{DurableState, Kept, Observer};
-use crate::ids::{ClientRef, Lsn, Seq, TakeNumber, VersionId};
+use crate::ids::{ClientId, Lsn, Seq, TakeNumber, VersionId};
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
 impl DurableState {
@@ -36,14 +36,14 @@ impl DurableState {
     /// Returns the versions that a session has won by the take requests with these numbers. Covers only kept decisions.
     pub(crate) fn won_between(
         &self,
-        winner: &ClientRef,
+        winner: &ClientId,
         numbers: Range<TakeNumber>,
     ) -> impl Iterator<Item = &VersionId> {
         self.removed.won_between(winner, numbers)
     }
 
     /// Returns the logged settled watermark of a session.
-    pub(crate) fn settled(&self, winner: &ClientRef) -> TakeNumber {
+    pub(crate) fn settled(&self, winner: &ClientId) -> TakeNumber {
         self.settled
             .get(winner)
             .map_or(TakeNumber(0), |(number, _)| *number)
@@ -62,7 +62,7 @@ impl DurableState {
     }
 
     /// Returns whether the replica keeps a decision that this session has won.
-    pub(crate) fn has_won(&self, winner: &ClientRef) -> bool {
+    pub(crate) fn has_won(&self, winner: &ClientId) -> bool {
         self.removed.has_won(winner)
     }
 
@@ -169,7 +169,7 @@ impl DurableState {
         }
     }
 
-    pub(super) fn settle(&mut self, lsn: Lsn, client: &ClientRef, number: TakeNumber) {
+    pub(super) fn settle(&mut self, lsn: Lsn, client: &ClientId, number: TakeNumber) {
         if let Some((_, before)) = self.settled.insert(*client, (number, lsn)) {
             self.obsolete.push(before);
         }

@@ -6,7 +6,7 @@ use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use crate::content::DecidedTake;
-use crate::ids::{ClientRef, Lsn, ReplicaSet, TakeNumber, VersionId};
+use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
@@ -42,7 +42,7 @@ pub(super) struct Removed {
     in_order: BTreeSet<VersionId>,
     by_number: BTreeMap<Lsn, VersionId>,
     /// Winners of kept decisions, with the numbers of their take requests and of the records.
-    won: BTreeSet<(ClientRef, TakeNumber, Lsn)>,
+    won: BTreeSet<(ClientId, TakeNumber, Lsn)>,
     /// Removed entries whose last decision is forgotten.
     forgotten: RemovedRanges,
     /// The records of these ranges.
@@ -103,7 +103,7 @@ impl Removed {
 
     pub(super) fn won_between(
         &self,
-        winner: &ClientRef,
+        winner: &ClientId,
         numbers: Range<TakeNumber>,
     ) -> impl Iterator<Item = &VersionId> {
         let [first, end] = [numbers.start, numbers.end].map(|number| (*winner, number, Lsn(0)));
@@ -111,7 +111,7 @@ impl Removed {
         won.filter_map(|(_, _, lsn)| self.by_number.get(lsn))
     }
 
-    pub(super) fn has_won(&self, winner: &ClientRef) -> bool {
+    pub(super) fn has_won(&self, winner: &ClientId) -> bool {
         let first = (*winner, TakeNumber(0), Lsn(0));
         let next = self.won.range(first..).next();
         next.is_some_and(|(of, _, _)| of == winner)

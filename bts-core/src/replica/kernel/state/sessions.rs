@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::DurableState;
-use crate::ids::{ClientRef, Lsn, PublicKey, Session};
+use crate::ids::{ClientId, Lsn, PublicKey, Session};
 use crate::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 use crate::replica::collections::remove_from;
 
@@ -13,7 +13,7 @@ use crate::replica::collections::remove_from;
 #[derive(Debug, Default)]
 pub(super) struct SessionEnds {
     /// Ended sessions, with the records that say so.
-    ended: BTreeMap<ClientRef, Lsn>,
+    ended: BTreeMap<ClientId, Lsn>,
     /// Ended sessions that have won no kept decision, in the order of their records.
     idle: BTreeMap<PublicKey, BTreeSet<(Lsn, Session)>>,
     unended: BTreeMap<PublicKey, BTreeSet<Session>>,
@@ -21,7 +21,7 @@ pub(super) struct SessionEnds {
 
 impl SessionEnds {
     /// Notes that the replica keeps a decision that this session has won.
-    pub(super) fn on_kept(&mut self, winner: ClientRef) {
+    pub(super) fn on_kept(&mut self, winner: ClientId) {
         match self.ended.get(&winner) {
             Some(lsn) => remove_from(&mut self.idle, &winner.key, &(*lsn, winner.session)),
             None => insert_into(&mut self.unended, winner.key, winner.session),
@@ -29,14 +29,14 @@ impl SessionEnds {
     }
 
     /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete.
-    pub(super) fn on_last_forgotten(&mut self, winner: ClientRef) -> Option<Lsn> {
+    pub(super) fn on_last_forgotten(&mut self, winner: ClientId) -> Option<Lsn> {
         remove_from(&mut self.unended, &winner.key, &winner.session);
         let lsn = *self.ended.get(&winner)?;
         self.add_idle(winner, lsn)
     }
 
     /// Ends a session. Returns the record that has become obsolete.
-    fn end(&mut self, lsn: Lsn, session: ClientRef, has_won: bool) -> Option<Lsn> {
+    fn end(&mut self, lsn: Lsn, session: ClientId, has_won: bool) -> Option<Lsn> {
         if self.ended.contains_key(&session) {
             return Some(lsn);
         }
@@ -50,14 +50,14 @@ impl SessionEnds {
 
     /// Remembers the end of a session that has no kept decisions. If the client key has too many such ends, drops the oldest one,
     /// and returns its record.
-    fn add_idle(&mut self, session: ClientRef, lsn: Lsn) -> Option<Lsn> {
+    fn add_idle(&mut self, session: ClientId, lsn: Lsn) -> Option<Lsn> {
         insert_into(&mut self.idle, session.key, (lsn, session.session));
         let idle = self.idle.get_mut(&session.key)?;
         if idle.len() <= ENDED_SESSIONS_PER_CLIENT_MAX {
             return None;
         }
         let (lsn, oldest) = idle.pop_first()?;
-        self.ended.remove(&ClientRef {
+        self.ended.remove(&ClientId {
             key: session.key,
             session: oldest,
         });
@@ -67,14 +67,14 @@ impl SessionEnds {
 
 impl DurableState {
     /// Applies the end of a session.
-    pub(super) fn end_session(&mut self, lsn: Lsn, session: ClientRef) {
+    pub(super) fn end_session(&mut self, lsn: Lsn, session: ClientId) {
         let has_won = self.removed.has_won(&session);
         let obsolete = self.session_ends.end(lsn, session, has_won);
         self.discard(obsolete.into_iter().collect());
     }
 
     /// Returns whether the session is known to have ended.
-    pub(crate) fn has_ended(&self, session: &ClientRef) -> bool {
+    pub(crate) fn has_ended(&self, session: &ClientId) -> bool {
         self.session_ends.ended.contains_key(session)
     }
 
@@ -84,9 +84,9 @@ impl DurableState {
     }
 
     /// Returns the unended sessions of this client key, the oldest first.
-    pub(crate) fn unended_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientRef> {
+    pub(crate) fn unended_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientId> {
         let unended = self.session_ends.unended.get(&key).into_iter().flatten();
-        unended.map(move |session| ClientRef {
+        unended.map(move |session| ClientId {
             key,
             session: *session,
         })
