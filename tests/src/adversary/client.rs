@@ -108,7 +108,7 @@ impl MaliciousClient {
             candidates: self.rng.between(0, 20) as u8,
             full: self.some_replica(),
         };
-        self.to_all(ClientBody::Read(read))
+        self.for_all(ClientBody::Read(read))
     }
 
     /// Writes an entry that looks like those of correct clients.
@@ -116,7 +116,7 @@ impl MaliciousClient {
         let id = self.new_id();
         let tuple = self.tuple();
         let entry = self.forge.entry(id, tuple);
-        self.to_some(ClientBody::Out { entry })
+        self.for_some(ClientBody::Out { entry })
     }
 
     fn two_contents(&mut self) -> Sent {
@@ -153,7 +153,7 @@ impl MaliciousClient {
         };
         let take = self.take(&id, hash);
         let content = self.rng.chance(800).then_some(content);
-        self.to_some(take_message(take, content))
+        self.for_some(take_message(take, content))
     }
 
     /// Presents real votes as a decision, even if they are too few.
@@ -203,10 +203,10 @@ impl MaliciousClient {
         let hash = forge::take_hash_of(self.adversaries.configuration(), &decision.take);
         let content = Content::Replacement(Box::new(decision));
         if self.rng.chance(500) {
-            return self.to_some(ClientBody::WriteBack { id, content });
+            return self.for_some(ClientBody::WriteBack { id, content });
         }
         let take = self.take(&id, ContentHash(hash.0));
-        self.to_some(take_message(take, Some(content)))
+        self.for_some(take_message(take, Some(content)))
     }
 
     /// Returns a certificate in which the signatures belong to something else.
@@ -237,7 +237,7 @@ impl MaliciousClient {
         let requests: Vec<_> = requests.collect();
         drop(knowledge);
         match self.rng.pick(&requests) {
-            Some(body) => self.to_some(body.clone()),
+            Some(body) => self.for_some(body.clone()),
             None => Vec::new(),
         }
     }
@@ -262,7 +262,7 @@ impl MaliciousClient {
                 candidates: u8::MAX,
                 full: self.some_replica(),
             };
-            self.to_all(ClientBody::Read(read))
+            self.for_all(ClientBody::Read(read))
         });
         reads.collect()
     }
@@ -276,12 +276,12 @@ impl MaliciousClient {
     fn end_sessions(&mut self) -> Sent {
         let (own, session) = (self.forge.public(), self.forge.session());
         if self.rng.chance(300) {
-            return self.to_some(ClientBody::EndSession(self.forge.end(own, session)));
+            return self.for_some(ClientBody::EndSession(self.forge.end(own, session)));
         }
         if self.rng.chance(500) {
             let ends = (0..MANY).flat_map(|_| {
                 let end = self.forge.end(own, Session(self.rng.number()));
-                self.to_some(ClientBody::EndSession(end))
+                self.for_some(ClientBody::EndSession(end))
             });
             return ends.collect();
         }
@@ -295,9 +295,9 @@ impl MaliciousClient {
         match self.rng.pick(&takes) {
             Some(other) => {
                 let end = self.forge.end(other.key, other.session);
-                self.to_all(ClientBody::EndSession(end))
+                self.for_all(ClientBody::EndSession(end))
             }
-            None => self.to_all(ClientBody::Sessions),
+            None => self.for_all(ClientBody::Sessions),
         }
     }
 
@@ -320,7 +320,7 @@ impl MaliciousClient {
         ];
         // Draws from a copy of the generator, because old seeds depend on that.
         let body = bodies[self.rng.clone().index(bodies.len())].clone();
-        self.to_some(body)
+        self.for_some(body)
     }
 
     fn take(&mut self, id: &VersionId, hash: ContentHash) -> SignedBytes {
@@ -354,15 +354,15 @@ impl MaliciousClient {
         self.rng.pick(&replicas).copied().unwrap_or_default()
     }
 
-    fn to_all(&self, body: ClientBody) -> Sent {
+    fn for_all(&self, body: ClientBody) -> Sent {
         self.connected
             .iter()
             .map(|to| (*to, body.clone()))
             .collect()
     }
 
-    fn to_some(&mut self, body: ClientBody) -> Sent {
-        let all = self.to_all(body);
+    fn for_some(&mut self, body: ClientBody) -> Sent {
+        let all = self.for_all(body);
         all.into_iter().filter(|_| self.rng.chance(600)).collect()
     }
 }
